@@ -77,6 +77,7 @@ ROOMS |= {module.with_suffix("").as_posix(): home for module, home in MOVED.item
 PURE = {
     Path(name)
     for name in ("election/lease.py", "election/record.py", "election/rules.py", "election/locks/rules.py",
+                 "election/durations.py",
                  "election/stores/etcd/generation.py",
                  "election/stores/etcd/operations.py",
                  "election/stores/quorum/rules.py", "election/stores/quorum/cells.py", "politics/worker/slots.py",
@@ -115,7 +116,7 @@ DOORS = {
 SHARED = {  # what a package may import of the other two; `politics` may import everything
     "election": set[str](),
     "discovery": {"election/clock.py", "election/forks.py", "election/greenlets.py", "election/names.py",
-                  "election/retries.py",
+                  "election/durations.py", "election/retries.py",
                   # A board is kept in the store of the leases.
                   "election/record.py", "election/register.py", "election/stores/__init__.py",
                   "politics/neighbours.py"},

@@ -1,0 +1,69 @@
+"""Durations: seconds or a `timedelta` in Python; `90`, `90s`, `5m`, `12h` or `1d` in options and the environment."""
+
+import math
+from collections.abc import Callable
+from datetime import timedelta
+from numbers import Real
+from typing import TypeAlias, overload
+
+from election.errors import BadPolicy
+
+Duration: TypeAlias = float | timedelta
+"""A number of seconds, or a `timedelta`."""
+
+ErrorType: TypeAlias = Callable[[str], Exception]
+
+SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+
+@overload
+def to_seconds(
+    value: Duration, setting: str, *, positive: bool = ..., infinite: bool = ..., error: ErrorType = ...
+) -> float: ...
+@overload
+def to_seconds(
+    value: Duration | None, setting: str, *, positive: bool = ..., infinite: bool = ..., error: ErrorType = ...
+) -> float | None: ...
+def to_seconds(
+    value: object, setting: str, *, positive: bool = False, infinite: bool = False, error: ErrorType = BadPolicy
+) -> float | None:
+    """Convert a duration argument to seconds. None is passed through, for optional settings.
+
+    Args:
+        value: a number of seconds or a `timedelta`.
+        setting: the name to use in the error message.
+        positive: reject zero.
+        infinite: accept `math.inf`.
+        error: the exception class to raise.
+
+    Raises:
+        BadPolicy: `value` has another type (bool and str included), or is NaN, negative or out of range.
+    """
+    if value is None:
+        return None
+    number = value.total_seconds() if isinstance(value, timedelta) else value
+    if isinstance(number, bool) or not isinstance(number, Real) or math.isnan(seconds := float(number)):
+        raise error(f"{setting} must be a number of seconds or a timedelta, not {value!r}")
+    if seconds < 0 or (positive and seconds == 0):
+        raise error(f"{setting} must be {'more than 0' if positive else '0 or more'} seconds, not {seconds:g}")
+    if seconds == math.inf and not infinite:
+        raise error(f"{setting} must be a finite number of seconds, not {value!r}")
+    return seconds
+
+
+def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> float:
+    """Parse `90`, `90s`, `1.5m`, `12h` or `1d` into seconds. The caller checks the range, e.g. with `to_seconds`.
+
+    Raises:
+        BadPolicy: `text` is not a duration. `error` selects another exception class.
+    """
+    number, unit = text.strip(), "s"
+    if number[-1:] in SECONDS_PER_UNIT:
+        number, unit = number[:-1], number[-1]
+    try:
+        seconds = float(number) * SECONDS_PER_UNIT[unit]
+    except ValueError:
+        seconds = math.nan
+    if math.isnan(seconds):
+        raise error(f"{setting} must be a duration such as 90, 90s, 5m, 12h or 1d, not {text!r}")
+    return seconds
