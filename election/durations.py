@@ -64,6 +64,6 @@ def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> 
         seconds = float(number) * SECONDS_PER_UNIT[unit]
     except ValueError:
         seconds = math.nan
-    if math.isnan(seconds):
+    if math.isnan(seconds) or not number.isascii() or number[-1].isspace():
         raise error(f"{setting} must be a duration such as 90, 90s, 5m, 12h or 1d, not {text!r}")
     return seconds

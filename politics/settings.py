@@ -3,6 +3,7 @@
 import os
 
 from election import BadPolicy
+from election.durations import parse_duration
 from election.stores.choice import choose_store, default_store, find_store, open_store, unnamed
 
 __all__ = [
@@ -25,13 +26,10 @@ def heartbeat() -> float:
     """Return the seconds between two announcements of a worker: `$POLITICS_HEARTBEAT`, else `HEARTBEAT`.
 
     Raises:
-        BadPolicy: it is not a number between 0.1 and 60.
+        BadPolicy: it is not a duration between 0.1 and 60 seconds.
     """
     text = os.environ.get("POLITICS_HEARTBEAT", "") or str(HEARTBEAT)
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = 0.0
+    seconds = parse_duration(text, "$POLITICS_HEARTBEAT")
     if not 0.1 <= seconds <= 60:
         raise BadPolicy(f"$POLITICS_HEARTBEAT must be between 0.1 and 60 seconds, not {text!r}")
     return seconds

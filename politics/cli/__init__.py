@@ -69,7 +69,9 @@ Environment:
   POLITICS_SECRET      the secret that signs announcements of services
   POLITICS_INTERFACES  the network interfaces to use: eth1, 192.168.56.0/24
   POLITICS_ADVERTISE   the address at which others reach this machine
-  POLITICS_HEARTBEAT   seconds between two announcements of a worker
+  POLITICS_HEARTBEAT   the interval between a worker's announcements
+
+A DURATION is 90, 90s, 5m, 12h or 1d. A bare number means seconds.
 
 Start with: politics demo
 """

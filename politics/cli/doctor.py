@@ -18,6 +18,7 @@ from discovery.registry.offer import KIND
 from election import LeasePolicy, Register
 from election.stores import address_of
 from politics.cli.common import ServersOption, StoreOption, err, out, register_of, styled, wrapped
+from politics.cli.durations import DURATION, duration
 from politics.doctor import clocks, findings, links, probe
 from politics.doctor.checks import of_store
 from politics.doctor.findings import Finding, Level
@@ -33,7 +34,9 @@ COLOURS = {Level.FINE: "green", Level.ADVICE: "yellow", Level.DANGER: "red"}
 def doctor(
     store: StoreOption = None,
     servers: ServersOption = None,
-    lease_ttl: Annotated[float, typer.Option(help="The lease to check for.", metavar="SECONDS")] = 10.0,
+    lease_ttl: Annotated[
+        float, typer.Option(help="The lease to check for.", metavar=DURATION, parser=duration())
+    ] = 10.0,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON array, an object per finding.")] = False,
 ) -> None:
     """Check the store, the clocks, the network and the workers.

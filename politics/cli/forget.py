@@ -14,7 +14,7 @@ from election.record import check_name, decode, is_usable, refuse_newer
 from election.register import completed
 from election.removal import find_removable, remove
 from politics.cli.common import ServersOption, StoreOption, complain, out, register_of, same_store, say, span
-from politics.cli.lock import parsed
+from politics.cli.durations import DURATION, duration
 from politics.command.leases import is_unused
 from politics.overview.orders import give_orders, meant
 from politics.worker.agenda import VOID, text_of
@@ -22,13 +22,6 @@ from politics.worker.ticks import EARLIEST, Tick, ahead, read_note
 
 LEAST = 86_400
 """The least of `--unused-for`, in seconds. A fence goes back only if a clock is behind by more than that."""
-
-
-def age(text: str) -> float:
-    """Return the seconds of `1d` or `30d`."""
-    if (found := parsed(text)) < LEAST:
-        raise typer.BadParameter(f"{text!r} is not a time such as 1d or 30d, of a day at least")
-    return found
 
 
 def forget(
@@ -47,7 +40,11 @@ def forget(
     ] = False,
     unused_for: Annotated[
         float | None,
-        typer.Option(parser=age, help="Remove the locks that nobody has used for this long: 1d, 30d.", metavar="TIME"),
+        typer.Option(
+            parser=duration(LEAST),
+            help="Remove the locks that nobody has used for this long: 1d, 30d.",
+            metavar=DURATION,
+        ),
     ] = None,
 ) -> None:
     """Replace a record of GROUP that nobody can read, forget the tick of a wrong clock, or remove old locks.

@@ -1,7 +1,6 @@
 """`politics lock`: run a command while a lease is held."""
 
 import contextlib
-import re
 import sys
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any
@@ -26,12 +25,12 @@ from election.locks.rules import HELD
 from election.locks.waiting import Waiting
 from election.rules import View
 from politics.cli.common import ServersOption, StoreOption, complain, pause, register_of, span
+from politics.cli.durations import DURATION, duration
 from politics.cli.guarded import collected, need_a_guard, run_while, telling_a_service_manager
 from politics.command.leases import LONGEST, ON_TIME, SLACK, after_success, carried_on, held_since, ran_within
 
 # Exit statuses: 69 and 75 are from sysexits.h, and 77 says in test suites that a test was skipped.
 STORE_UNAVAILABLE, NOT_ACQUIRED, SKIPPED = 69, 75, 77
-UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 BLIP = 5.0
 """Seconds for which the store may be silent even with `--wait 0`. It may be restarted, or have many writers, just when
@@ -46,25 +45,15 @@ class Skipped(Exception):
     """The command is not run, since a successful run began within `--once-per`."""
 
 
-def parsed(text: str) -> float:
-    """Return the seconds of `90`, `90s`, `15m`, `12h` or `1d`; 0.0 if it is no time."""
-    found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)([smhd]?)", text)
-    return float(found[1]) * UNITS[found[2]] if found else 0.0
-
-
-def seconds(text: str) -> float:
-    """Return the same for a time that a lock may take."""
-    result = parsed(text)
-    if not 0 < result <= LONGEST:
-        raise typer.BadParameter(f"{text!r} is not a time such as 90s, 15m, 12h or 1d, of 28 days at most")
-    return result
-
+seconds = duration(0.001, LONGEST)
+"""Parses a duration that a lock's record has to outlive."""
 
 WaitOption = Annotated[
     float | None,
     typer.Option(
         help="How long to wait for a holder that is alive. 0 tries once.",
-        metavar="SECONDS",
+        metavar=DURATION,
+        parser=duration(),
         show_default="as long as it takes",
     ),
 ]
@@ -73,7 +62,7 @@ StoreTimeoutOption = Annotated[
     typer.Option(
         parser=seconds,
         help="Give up if the store has not answered for this long.",
-        metavar="TIME",
+        metavar=DURATION,
         show_default="as long as --wait, and five seconds at least; without that, the time of --once-per",
     ),
 ]
@@ -82,7 +71,7 @@ HoldOption = Annotated[
     typer.Option(
         parser=seconds,
         help="Keep the lease for this long from the start, also when COMMAND has ended earlier.",
-        metavar="TIME",
+        metavar=DURATION,
         show_default="no longer than COMMAND runs",
     ),
 ]
@@ -91,7 +80,7 @@ TimeLimitOption = Annotated[
     typer.Option(
         parser=seconds,
         help="Stop COMMAND if it takes longer.",
-        metavar="TIME",
+        metavar=DURATION,
         show_default="as long as it takes",
     ),
 ]
@@ -100,7 +89,7 @@ OncePerOption = Annotated[
     typer.Option(
         parser=seconds,
         help="Do not run COMMAND if a run that ended well began within this time, less a tenth.",
-        metavar="TIME",
+        metavar=DURATION,
         show_default="run it each time",
     ),
 ]
@@ -136,7 +125,9 @@ def lock(
     servers: ServersOption = None,
     ttl: Annotated[
         float,
-        typer.Option(help="A silent holder is replaced after this time. The same for all.", metavar="SECONDS"),
+        typer.Option(
+            help="A silent holder is replaced after this time. The same for all.", metavar=DURATION, parser=duration()
+        ),
     ] = 10.0,
     wait: WaitOption = None,
     store_timeout: StoreTimeoutOption = None,

@@ -18,6 +18,7 @@ from politics.cli.common import (
     say,
     when_the_store_answers,
 )
+from politics.cli.durations import DURATION, duration
 from politics.overview.orders import meant
 
 LOOK = 0.1
@@ -30,7 +31,9 @@ def resign(
     group: Annotated[str, typer.Argument(metavar="GROUP", help="The group whose leader is asked.")],
     store: StoreOption = None,
     servers: ServersOption = None,
-    timeout: Annotated[float, typer.Option(help="How long to wait for the handover.", metavar="SECONDS")] = 30.0,
+    timeout: Annotated[
+        float, typer.Option(help="How long to wait for the handover.", metavar=DURATION, parser=duration())
+    ] = 30.0,
 ) -> None:
     """Ask the leader of GROUP to hand over.
 

@@ -19,6 +19,7 @@ from election import ElectionError, Event
 from election.events import OnEvent
 from politics import Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from politics.cli.common import ServersOption, StoreOption, as_typed, complain
+from politics.cli.durations import DURATION, duration
 from politics.cli.logs import LogLevel, configure, hear_again
 from politics.sharding.balance import lease_of
 from politics.worker import process_all
@@ -29,6 +30,7 @@ log = logging.getLogger("politics")
 
 F = TypeVar("F", bound=Callable[..., object])
 Runnable = GroupWorker[Any] | ShardWorker | Scheduler
+_DURATIONS = ("SECONDS", DURATION)
 _OURS = (GroupWorker, TokenWorker, StaticQueueWorker, ShardWorker)
 
 Targets = Annotated[
@@ -73,6 +75,7 @@ def _takes_settings(command: F) -> F:
     """Replace `**settings` of a command by the options in `ON_COMMAND_LINE`, which come after those of the store."""
     *own, _settings = inspect.signature(command).parameters.values()
     types = get_type_hints(WorkerOptions)
+    types |= {name: float | None for name, (value, _) in ON_COMMAND_LINE.items() if value in _DURATIONS}
     settings = [
         inspect.Parameter(name, own[1].kind, default=None, annotation=Annotated[types[name], _instead(value, text)])
         for name, (value, text) in ON_COMMAND_LINE.items()
@@ -83,6 +86,8 @@ def _takes_settings(command: F) -> F:
 
 def _instead(value: str, text: str) -> Any:
     """Return an option that replaces a setting of the worker's class. A shell completes a value like `one|other`."""
+    if value in _DURATIONS:
+        return typer.Option(help=text, metavar=DURATION, parser=duration(), show_default="the class's")
     values = value.split("|") if "|" in value else []
     complete = (lambda: values) if values else None
     return typer.Option(help=text, metavar=value or None, show_default="the class's", autocompletion=complete)

@@ -32,6 +32,7 @@ from politics.cli.common import (
     span,
     when_the_store_answers,
 )
+from politics.cli.durations import DURATION, duration
 from politics.cli.run import load, saying_whose_error
 from politics.overview.orders import give_orders
 from politics.overview.row import lease_left
@@ -200,7 +201,8 @@ def trigger(
         float | None,
         typer.Option(
             help="How long to wait until it has ended; 0: only order it.",
-            metavar="SECONDS",
+            metavar=DURATION,
+            parser=duration(),
             show_default="as long as it takes",
         ),
     ] = None,

@@ -19,6 +19,7 @@ from discovery.remote import Client, Proxy, RemoteStream, Unknown, address_of
 from discovery.rings import RingFinger
 from discovery.signals import SignalQueue
 from politics.cli.common import ServersOption, complain, out, register_of, say
+from politics.cli.durations import DURATION, duration
 from politics.cli.guarded import LEASE_LOST, collected, need_a_guard, run_while, telling_a_service_manager
 from politics.cli.lock import NOT_ACQUIRED
 from politics.overview.services import describe_service
@@ -59,7 +60,7 @@ InterfaceOption = Annotated[
     ),
 ]
 TimeoutOption = Annotated[
-    float, typer.Option("--timeout", metavar="SECONDS", help="How long to look for the service.", min=0.0)
+    float, typer.Option("--timeout", metavar=DURATION, help="How long to look for the service.", parser=duration())
 ]
 UrlArgument = Annotated[str, typer.Argument(metavar="URL", help="distributed://app/Service, or only its name.")]
 
@@ -134,9 +135,9 @@ def call(
         float | None,
         typer.Option(
             "--within",
-            metavar="SECONDS",
+            metavar=DURATION,
             help="How long the call may take.",
-            min=0.001,
+            parser=duration(0.001),
             show_default="as long as its provider is there",
         ),
     ] = None,
@@ -172,14 +173,14 @@ def borrow(
     url: UrlArgument,
     command: Annotated[list[str], typer.Argument(metavar="-- COMMAND", help="The command to run.")],
     ttl: Annotated[
-        float, typer.Option(help="How long the loan lasts without a renewal.", metavar="SECONDS", min=0.1)
+        float, typer.Option(help="How long the loan lasts without a renewal.", metavar=DURATION, parser=duration(0.1))
     ] = 10.0,
     wait: Annotated[
         float | None,
         typer.Option(
             help="How long to wait for the loan. 0 tries once.",
-            metavar="SECONDS",
-            min=0.0,
+            metavar=DURATION,
+            parser=duration(),
             show_default="as long as it takes",
         ),
     ] = None,

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from politics.cli.common import ServersOption, StoreOption, as_typed
+from politics.cli.durations import DURATION, duration
 from politics.cli.guarded import telling_a_service_manager
 from politics.cli.logs import LogLevel, configure
 from politics.cli.run import LogLevelOption, import_place, saying_whose_error
@@ -26,7 +27,10 @@ def share(
     store: StoreOption = None,
     servers: ServersOption = None,
     ttl: Annotated[
-        float, typer.Option(help="A silent server is replaced after this time. The same for all.", metavar="SECONDS")
+        float,
+        typer.Option(
+            help="A silent server is replaced after this time. The same for all.", metavar=DURATION, parser=duration()
+        ),
     ] = 10.0,
     log_level: LogLevelOption = LogLevel.INFO,
 ) -> None:

@@ -26,6 +26,7 @@ from politics.cli.common import (
     pause,
     register_of,
 )
+from politics.cli.durations import DURATION
 from politics.cli.lock import seconds
 from politics.cli.picture import fitting, picture
 from politics.group.directory import listening
@@ -57,7 +58,7 @@ def status(
         typer.Option(
             parser=seconds,
             help="With --check: each GROUP is a lock, and needs a run that ended well in this time: 26h.",
-            metavar="TIME",
+            metavar=DURATION,
         ),
     ] = None,
 ) -> None:

@@ -177,8 +177,8 @@ def test_a_time_has_a_unit(text: str, expected: float) -> None:
 
 @pytest.mark.parametrize("text", ["", "0", "-1", "1w", "nan", "inf", "1e9", "29d", "d", "1 d", "9" * 5000, "\u0661d"])
 def test_a_time_that_makes_no_sense_is_refused(text: str) -> None:
-    """The message shows the forms."""
-    with pytest.raises(typer.BadParameter, match="such as 90s, 15m, 12h or 1d"):
+    """The message shows the syntax or the limit."""
+    with pytest.raises(typer.BadParameter, match="must be"):
         seconds(text)
 
 

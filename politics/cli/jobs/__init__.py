@@ -1,1 +1,18 @@
 """The commands for jobs: `politics jobs …` for operators, and the worker."""
+
+import importlib
+
+from election import BadStoreURL
+from election.stores.extras import installing
+
+
+def require_extra() -> None:
+    """Check that the `jobs` extra is installed. Commands call this when they run, so `--help` works without it.
+
+    Raises:
+        BadStoreURL: it is missing; the message has the install command.
+    """
+    try:
+        importlib.import_module("politics.jobs")
+    except ModuleNotFoundError as exc:
+        raise BadStoreURL(f"the commands for jobs need a library: {installing('jobs')} ({exc})") from exc

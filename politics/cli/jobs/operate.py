@@ -16,20 +16,18 @@ from rich.progress import Progress, SpinnerColumn, TextColumn
 from rich.text import Text
 
 from discovery.signals import SignalQueue
-from election import BadPolicy, BadStoreURL
-from election.stores.extras import installing
+from election import BadPolicy
 from politics.cli import SETTINGS
 from politics.cli.common import aligned, complain, err, lines_of, out, span, styled
 from politics.cli.common import pause as wait
+from politics.cli.jobs import require_extra
 from politics.cli.usage import Command, Group, texts_of
 
-try:
+with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs.admin import JobAdmin, JobDetails, QueueStats
     from politics.jobs.data import cause, shown
     from politics.jobs.database import Database
     from politics.jobs.tables import JobState
-except ModuleNotFoundError as exc:
-    raise BadStoreURL(f"the commands for jobs need a library: {installing('jobs')} ({exc})") from exc
 
 DatabaseOption = Annotated[
     str | None,
@@ -53,7 +51,7 @@ StateOption = Annotated[
         "--state",
         metavar="STATE",
         help="later, waiting, running, done or dead. Repeat it for several.",
-        autocompletion=lambda: [state.name.lower() for state in JobState],
+        autocompletion=lambda: ["later", "waiting", "running", "done", "dead"],
     ),
 ]
 
@@ -78,6 +76,7 @@ def _jobs() -> None:
 @contextlib.contextmanager
 def admin_of(url: str | None) -> Iterator[JobAdmin]:
     """Open the database that the option or the environment names, until the block ends."""
+    require_extra()
     url = url or os.environ.get("POLITICS_JOBS", "")
     if not url:
         raise BadPolicy("say where the jobs are: --database sqlite:////path/jobs.db, or set $POLITICS_JOBS")
@@ -194,6 +193,7 @@ def short(text: str, most: int = LONGEST) -> str:
 
 def states_of(words: list[str] | None) -> list[JobState]:
     """Return the states that the option names."""
+    require_extra()
     names = [name for word in words or () for name in word.split(",")]
     if wrong := [name for name in names if name.upper() not in JobState.__members__]:
         raise typer.BadParameter(f"{wrong[0]!r} is no state: write {', '.join(map(str, JobState))}")

@@ -17,20 +17,19 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from election import BadStoreURL, ElectionError
-from election.stores.extras import installing
+from election import ElectionError
+from politics.cli.durations import DURATION, duration
+from politics.cli.jobs import require_extra
 from politics.cli.logs import LogLevel, configure
 from politics.cli.run import LogLevelOption, MetricsHostOption, MetricsPortOption, import_place, saying_whose_error
 from politics.worker.daemon import Begin, process
 
-try:
+with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs import BadJob, Jobs, JobWorker
     from politics.jobs.admin import JobAdmin
     from politics.jobs.data import shown
     from politics.jobs.tasks.processes import WorkerProcesses
     from politics.jobs.tasks.worker import Ended
-except ModuleNotFoundError as exc:
-    raise BadStoreURL(f"the commands for jobs need a library: {installing('jobs')} ({exc})") from exc
 
 if TYPE_CHECKING:
     from politics.metrics import JobMetrics
@@ -70,7 +69,10 @@ def work(
         ),
     ] = None,
     grace: Annotated[
-        float, typer.Option(help="Seconds that jobs may take to end after a signal.", metavar="SECONDS", min=0)
+        float,
+        typer.Option(
+            help="How long running jobs may take to finish after a signal.", metavar=DURATION, parser=duration()
+        ),
     ] = 10.0,
     log_level: LogLevelOption = LogLevel.INFO,
     log_json: Annotated[bool, typer.Option("--log-json", help="Log one JSON object per line.")] = False,
@@ -91,6 +93,7 @@ def work(
 
     Example: politics work app.jobs:jobs --queues mail,video
     """
+    require_extra()
     if processes and concurrency:
         raise typer.BadParameter("--processes do one job each: leave out --concurrency")
     if processes and not hasattr(os, "killpg"):
