@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from election.cell import LeaseCell
 from election.clock import Clock, SystemClock, wall_ms
+from election.durations import Duration, total_seconds
 from election.errors import BadRecord, NotElected, StoreUnavailable
 from election.events import Event, EventKind, OnEvent, tell
 from election.forks import fork_detector
@@ -253,7 +254,7 @@ class Candidate:
 
     def campaign(
         self,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         *,
         plan: Plan = lambda _view: {},
         stop: threading.Event | None = None,
@@ -279,6 +280,7 @@ class Candidate:
                 return self.attempt(plan)
             return self._attempt(plan, polled=True)
 
+        timeout = total_seconds(timeout)
         end = math.inf if timeout is None else self._clock.now() + timeout
 
         def remaining() -> float:

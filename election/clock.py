@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
+from election.durations import Duration, total_seconds
 from election.machine import handed_in, machine_of_test
 
 # time.monotonic() stands still on Linux and macOS while a laptop or a virtual machine sleeps: a leader would wake up
@@ -93,13 +94,13 @@ class LostEvent:
         """Whether the work must stop."""
         return bool(self._term._asked) or not self._term.valid
 
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until it is set, at most `timeout` seconds (None: for as long as it takes); return whether it is set."""
         # The first thread that waits makes the event, before it checks `is_set`. So `wake` finds the event if the
         # reason is set after that check.
         event: threading.Event = vars(self).setdefault("_event", threading.Event())
         clock = self._term._clock
-        end = float("inf") if timeout is None else clock.now() + timeout
+        end = float("inf") if timeout is None else clock.now() + total_seconds(timeout)
         while not self.is_set():
             now = clock.now()
             if now >= end:

@@ -51,6 +51,18 @@ def to_seconds(
     return seconds
 
 
+@overload
+def total_seconds(value: Duration) -> float: ...
+@overload
+def total_seconds(value: None) -> None: ...
+def total_seconds(value: Duration | None) -> float | None:
+    """Convert a `timedelta` to seconds and return anything else unchanged.
+
+    For callers that check the range themselves, and for timeouts, where a negative value means "do not wait".
+    """
+    return value.total_seconds() if isinstance(value, timedelta) else value
+
+
 def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> float:
     """Parse `90`, `90s`, `1.5m`, `12h` or `1d` into seconds. The caller checks the range, e.g. with `to_seconds`.
 

@@ -3,13 +3,14 @@
 from dataclasses import dataclass, field
 from typing import Any
 
+from election.durations import Duration, total_seconds
 from election.errors import BadPolicy
 from election.record import MAX_TTL, Record
 
 MIN_TTL = 0.1
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class LeasePolicy:
     """The timings of a lease, in seconds. Every candidate of a name uses the same `ttl` and `drift`.
 
@@ -25,6 +26,12 @@ class LeasePolicy:
     ttl: float = 10.0
     drift: float = 0.01
     poll_every: float | None = None
+
+    def __init__(self, ttl: Duration = 10.0, drift: float = 0.01, poll_every: Duration | None = None) -> None:
+        object.__setattr__(self, "ttl", total_seconds(ttl))
+        object.__setattr__(self, "drift", drift)
+        object.__setattr__(self, "poll_every", total_seconds(poll_every))
+        self.__post_init__()
 
     def __post_init__(self) -> None:
         _check("lease_ttl", self.ttl, MIN_TTL, MAX_TTL)

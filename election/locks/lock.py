@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import ParamSpec, TypeVar
 
 from election.candidate import Plan
+from election.durations import Duration, total_seconds
 from election.errors import BadPolicy, NotElected
 from election.greenlets import runs_event_loop
 from election.lease import LeasePolicy
@@ -62,7 +63,7 @@ class Lock:
     _reentrant = False
 
     def __init__(
-        self, name: str, *, store: str | Register | None = None, ttl: float = 10.0, timeout: float | None = None
+        self, name: str, *, store: str | Register | None = None, ttl: Duration = 10.0, timeout: Duration | None = None
     ) -> None:
         self.name, self.timeout = check_name(name), _checked(timeout)
         self._leases: Sequence[str] = [name]
@@ -71,7 +72,7 @@ class Lock:
         if store is not None:
             self._register()  # raises if the URL is wrong
 
-    def acquire(self, timeout: float | None = None) -> LeaseTerm:
+    def acquire(self, timeout: Duration | None = None) -> LeaseTerm:
         """Wait until you hold the lock, and return its term, which is a context manager too.
 
         `term.resign()` releases the lock, from any thread. Ctrl-C ends the wait, and then nothing is held. If the
@@ -89,14 +90,16 @@ class Lock:
         """
         return self.wait_for(self.timeout if timeout is None else _checked(timeout))
 
-    def wait_for(self, timeout: float | None, *, plan: Plan = keep_date, waiting: Waiting | None = None) -> LeaseTerm:
+    def wait_for(
+        self, timeout: Duration | None, *, plan: Plan = keep_date, waiting: Waiting | None = None
+    ) -> LeaseTerm:
         """Do what `acquire` does, for a program that waits in its own way: see `Acquisition`."""
         register = self._register()
         if not self._reentrant and blocks.would_wait_for_itself(register.shard(self.name), self.name):
             remedy = f": {IN_COROUTINES}" if runs_event_loop() else ""
             raise NotElected(f"{self.name}: this thread holds it already, and would wait for itself{remedy}")
         return Acquisition(register, self.name, self._leases, self._policy, self._kind, self._seen, plan, waiting).run(
-            timeout
+            total_seconds(timeout)
         )
 
     def __enter__(self) -> LeaseTerm:
@@ -178,8 +181,8 @@ class Semaphore(Lock):
         permits: int,
         *,
         store: str | Register | None = None,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
     ) -> None:
         super().__init__(name, store=store, ttl=ttl, timeout=timeout)
         if type(permits) is not int or not 1 <= permits <= MAX_PERMITS:
@@ -214,7 +217,7 @@ class ReadWriteLock:
     """
 
     def __init__(
-        self, name: str, *, store: str | Register | None = None, ttl: float = 10.0, timeout: float | None = None
+        self, name: str, *, store: str | Register | None = None, ttl: Duration = 10.0, timeout: Duration | None = None
     ) -> None:
         check_name(turn_of(name))
         self.name = name
@@ -225,7 +228,8 @@ class ReadWriteLock:
         return f"<ReadWriteLock {self.name!r}>"
 
 
-def _checked(timeout: float | None) -> float | None:
+def _checked(timeout: Duration | None) -> float | None:
+    timeout = total_seconds(timeout)
     # `True` would count as one second. In `threading.Lock.acquire` it means that the call may block.
     if timeout is not None and (type(timeout) is bool or not isinstance(timeout, int | float) or not timeout >= 0):
         raise BadPolicy(f"timeout must be a number of seconds, 0 or more, not {timeout!r}")

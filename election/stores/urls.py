@@ -9,6 +9,8 @@ import socket
 from collections.abc import Iterable
 from urllib.parse import SplitResult, urlsplit
 
+from election.durations import parse_duration
+
 log = logging.getLogger("election")
 
 UNESCAPED = (
@@ -147,7 +149,7 @@ def pop_timeout(options: dict[str, str], default: float) -> float:
     """
     text = options.pop("timeout", str(default))
     try:
-        timeout = float(text)
+        timeout = parse_duration(text, "timeout")
     except ValueError:
         timeout = math.nan
     if not 0 < timeout <= 60:

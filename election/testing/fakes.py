@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from election.clock import Clock
+from election.durations import Duration, total_seconds
 from election.errors import StoreUnavailable
 from election.forks import fork_detector
 from election.register import Cell, FullRegister, Swap
@@ -34,21 +35,21 @@ class FakeClock:
         """Return what the clock shows."""
         return self._now
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: Duration) -> None:
         """Let `seconds` pass."""
-        self._now += max(0.0, seconds)
+        self._now += max(0.0, total_seconds(seconds))
         if self._on_advance:
             self._on_advance(self._now)
 
-    def wait(self, event: threading.Event, seconds: float) -> bool:
+    def wait(self, event: threading.Event, seconds: Duration) -> bool:
         """Let `seconds` pass at once, unless `event` is set; return whether it is set."""
         if not event.is_set():
             self.advance(seconds)
         return event.is_set()
 
-    def skewed(self, rate: float = 1.0, offset: float = 0.0) -> Clock:
+    def skewed(self, rate: float = 1.0, offset: Duration = 0.0) -> Clock:
         """Return the same time on a worse clock, which runs `rate` times as fast and shows `offset` seconds more."""
-        return _Skewed(self, rate, offset)
+        return _Skewed(self, rate, total_seconds(offset))
 
 
 class _Skewed:
@@ -81,13 +82,13 @@ class FaultyStore:
     While `mute` is true, hints are lost. `live` is what the watchers are told. `tell` sends a hint for no reason.
     """
 
-    def __init__(self, clock: Clock, age: float = math.inf, *, hints: bool = False) -> None:
+    def __init__(self, clock: Clock, age: Duration = math.inf, *, hints: bool = False) -> None:
         self.hints, self.mute, self.live = hints, False, True
         self._watches: dict[str, dict[FaultyHints, None]] = {}
         self._changed: collections.deque[str] = collections.deque()
         self.cells: dict[str, Cell] = {}
         self._clock = clock
-        self._born = clock.now() - age
+        self._born = clock.now() - total_seconds(age)
         self._lossy = False
         self._epoch = 1
         self._versions = itertools.count(1)

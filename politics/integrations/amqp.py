@@ -25,6 +25,7 @@ from tenacity import RetryCallState, retry_if_exception_type
 
 from election import BadPolicy, LeadershipLost, LeaseTerm
 from election.clock import SystemClock
+from election.durations import Duration
 from election.retries import LogThrottle, retrying
 from politics.integrations.amqp_connection import beating, closing, hear
 from politics.integrations.amqp_effort import Efforts, queue_of
@@ -97,7 +98,7 @@ class ElectedConsumer(Daemon):
         group: str = "",
         prefetch: int = 1,
         attempts: int | None = None,
-        grace: float = 10.0,
+        grace: Duration = 10.0,
         **options: Unpack[Options],
     ) -> None:
         queues = [queue] if isinstance(queue, str | Queue) else queue

@@ -38,6 +38,7 @@ except ModuleNotFoundError as exc:
 
 from election import LeadershipLost, LeaseTerm, StoreUnavailable
 from election.clock import SystemClock, wall_ms
+from election.durations import Duration
 from election.retries import LogThrottle
 from election.rules import View
 from politics.leading import Options, Standing
@@ -65,7 +66,7 @@ BEHIND = 60.0
 class LeaderJobs:
     """What `run_on_leader` returns."""
 
-    def __init__(self, scheduler: BaseScheduler, name: str, grace: float, options: Options) -> None:
+    def __init__(self, scheduler: BaseScheduler, name: str, grace: Duration, options: Options) -> None:
         self._scheduler, self._name, self._grace, self._options = scheduler, name, grace, options
         self._standing, self._clock = self._new(), SystemClock()
         self._trouble = LogThrottle(log, self._clock)
@@ -243,7 +244,7 @@ class LeaderJobs:
 
 
 def run_on_leader(
-    scheduler: BaseScheduler, name: str, *, grace: float = 10.0, **options: Unpack[Options]
+    scheduler: BaseScheduler, name: str, *, grace: Duration = 10.0, **options: Unpack[Options]
 ) -> LeaderJobs:
     """Let `scheduler` run jobs only while this process leads. Call it before `scheduler.start()`, in all processes.
 

@@ -42,6 +42,7 @@ from election import (
     StoreUnavailable,
 )
 from election.clock import SystemClock
+from election.durations import Duration, total_seconds
 from election.errors import BadRecord
 from election.register import Hints
 from election.retries import LogThrottle
@@ -410,7 +411,8 @@ def _is_ours(scheduler: Any) -> bool:
     return isinstance(scheduler, type) and issubclass(scheduler, LeaderScheduler)
 
 
-def _checked(seconds: Any) -> float:
+def _checked(duration: Duration) -> float:
+    seconds = total_seconds(duration)
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= YEAR:
         raise BadPolicy(f"politics_catch_up must be between 0 and {YEAR:g} seconds, not {seconds!r}")
     return seconds

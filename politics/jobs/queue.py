@@ -12,6 +12,7 @@ from typing import Any, Self
 from sqlalchemy import func, select
 
 from election.clock import SystemClock
+from election.durations import Duration, total_seconds
 from election.errors import StoreUnavailable
 from election.forks import fork_detector
 from election.retries import backoff
@@ -72,15 +73,16 @@ class Queue:
         self,
         url: str | Database,
         name: str = "default",
-        lease: float = 30.0,
+        lease: Duration = 30.0,
         *,
         retries: int = 10,
-        backoff: float = 5.0,
-        keep: float = 3600.0,
+        backoff: Duration = 5.0,
+        keep: Duration = 3600.0,
         on_dead: OnDead | None = None,
     ) -> None:
         if not name or not name.isprintable() or len(name.encode()) > 80:
             raise BadJob(f"{name!r} cannot be the name of a queue: it needs 1 to 80 printable bytes")
+        lease, backoff, keep = total_seconds(lease), total_seconds(backoff), total_seconds(keep)
         for what, number, least, most in (
             ("lease", lease, 0.1, 86400.0),
             ("retries", retries, 0, 1000),
@@ -175,7 +177,7 @@ class Queue:
             self._begin()
         return self._table
 
-    def claim(self, timeout: float | None = None) -> Job | None:
+    def claim(self, timeout: Duration | None = None) -> Job | None:
         """Take the next job. Wait for one if there is none: at most `timeout` seconds, or without end if it is None.
 
         Return None if there was no job in this time, or if another thread has called `close`. While the database does
@@ -185,7 +187,7 @@ class Queue:
             StoreUnavailable: the timeout is over, and the database has not answered; or it has refused us from the
                 beginning, for a reason that stays until a person acts.
         """
-        return self._claim(math.inf if timeout is None else timeout)
+        return self._claim(math.inf if timeout is None else total_seconds(timeout))
 
     def _claim(self, timeout: float, before: Mark | None = None) -> Job | None:
         """Do what `claim` does. With `before`, take only jobs that were there at that time, each once."""

@@ -22,6 +22,7 @@ from typing import Any, NoReturn, Unpack
 
 from election import BadPolicy, ElectionError, LeadershipLost, LeasePolicy, LeaseTerm
 from election.clock import LostEvent
+from election.durations import Duration
 from election.retries import backoff
 from politics.leading.standing import LONGEST_PAUSE, Options, Standing
 from politics.worker.awaiting import tend_async_connections
@@ -80,7 +81,7 @@ class AsyncTerm:
 class Lead:
     """What `lead` returns: an asynchronous context manager, to be entered once."""
 
-    def __init__(self, name: str, cancel: bool, time_limit: float | None, options: Options) -> None:
+    def __init__(self, name: str, cancel: bool, time_limit: Duration | None, options: Options) -> None:
         # A grace of 0: when the interpreter exits, the loop stands still, and nobody leaves the block any more.
         self._standing = Standing(
             name, self._govern, grace=0.0, ended=self._report_end, time_limit=time_limit, **options
@@ -201,7 +202,7 @@ class Lead:
             self._let_go()
 
 
-def lead(name: str, *, cancel: bool = True, time_limit: float | None = None, **options: Unpack[Options]) -> Lead:
+def lead(name: str, *, cancel: bool = True, time_limit: Duration | None = None, **options: Unpack[Options]) -> Lead:
     """Wait until this process leads, and lead inside the block: `async with lead("billing") as term: …`.
 
     Leaving the block hands the lease over, and returns when that is done. You may cancel the task at any point: while

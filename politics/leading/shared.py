@@ -20,6 +20,7 @@ from discovery.remote.address import Address
 from discovery.remote.proxy import Proxy
 from election import LeaseTerm, StoreUnavailable
 from election.clock import SystemClock
+from election.durations import Duration
 from election.record import State
 from election.retries import LogThrottle
 from election.rules import View
@@ -71,7 +72,7 @@ class Shared(Generic[T]):
         name: str,
         server: Callable[[], T] | None = None,
         *,
-        grace: float = 10.0,
+        grace: Duration = 10.0,
         **options: Unpack[Options],
     ) -> None:
         refuse_what_a_call_does_not_run(repr(name), [("server", server)])

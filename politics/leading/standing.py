@@ -8,6 +8,7 @@ from typing import TypedDict, Unpack
 from election import BadPolicy, Candidate, LeadershipLost, LeasePolicy, LeaseTerm, Register
 from election.candidate import Plan
 from election.clock import SystemClock
+from election.durations import Duration, total_seconds
 from election.errors import ElectionError
 from election.events import OnEvent
 from election.record import check_name
@@ -41,7 +42,7 @@ class Options(TypedDict, total=False):
     this machine."""
     servers: Sequence[str] | None
     """memcached servers, each `host:port`, instead of `store`."""
-    lease_ttl: float
+    lease_ttl: Duration
     """Seconds after which a silent leader is replaced (10); the same for all who use this name."""
     on_event: OnEvent | None
     """Called with each `Event`, in the thread in which it happens. It must return at once."""
@@ -77,20 +78,21 @@ class Standing(LeaseRun):
         name: str,
         govern: Govern,
         *,
-        grace: float = GRACE,
+        grace: Duration = GRACE,
         plan: Plan = lambda _view: {},
         ended: Callable[[], object] | None = None,
-        time_limit: float | None = None,
+        time_limit: Duration | None = None,
         **options: Unpack[Options],
     ) -> None:
         if unknown := options.keys() - set(OPTIONS):
             raise TypeError(f"there is no option {', '.join(sorted(unknown))}: there are {', '.join(OPTIONS)}")
+        grace = total_seconds(grace)
         if isinstance(grace, bool) or not isinstance(grace, int | float) or not 0 <= grace <= threading.TIMEOUT_MAX:
             raise BadPolicy(f"grace must be a number of seconds, not {grace!r}")
         super().__init__(check_name(name), grace, SystemClock())
         self.policy = LeasePolicy(ttl=options.pop("lease_ttl", 10.0))
         self._govern, self._decide, self._ended, self._options = govern, plan, ended, options
-        self._failures, self._limit = 0, check_limit(time_limit)
+        self._failures, self._limit = 0, check_limit(total_seconds(time_limit))
         self.store = ""
         """The URL of the store without its password, from `begin` on; "" if it is a `Register` without one."""
 

@@ -12,6 +12,7 @@ from typing import Self, Unpack
 
 from election import LeadershipLost, LeaseTerm
 from election.clock import SystemClock
+from election.durations import Duration, total_seconds
 from politics.leading.standing import Options, Standing, wait_until_ending
 from politics.worker.daemon import begun_once, process
 from politics.worker.mistakes import refuse_event_loop, refuse_what_a_call_does_not_run
@@ -58,13 +59,13 @@ class WhileLeading:
         start: Callable[[], object],
         stop: Callable[[], object],
         *,
-        grace: float = 10.0,
-        time_limit: float | None = None,
+        grace: Duration = 10.0,
+        time_limit: Duration | None = None,
         **options: Unpack[Options],
     ) -> None:
         refuse_what_a_call_does_not_run(repr(name), [("start", start), ("stop", stop)])
         self._name, self._starts, self._stops, self._options = name, start, stop, options
-        self._grace, self._limit = grace, time_limit
+        self._grace, self._limit = total_seconds(grace), total_seconds(time_limit)
         self._standing = self._new()
 
     def _new(self, ended: Callable[[], None] | None = None) -> Standing:
@@ -179,8 +180,8 @@ def run_while_leading(
     start: Callable[[], object],
     stop: Callable[[], object],
     *,
-    grace: float = 10.0,
-    time_limit: float | None = None,
+    grace: Duration = 10.0,
+    time_limit: Duration | None = None,
     **options: Unpack[Options],
 ) -> None:
     """Run anything that has a start and a stop on the leader and nowhere else, until SIGTERM or SIGINT.

@@ -13,6 +13,7 @@ import traceback
 from datetime import UTC, datetime
 from typing import Any
 
+from election.durations import Duration, total_seconds
 from election.testing import FakeClock
 from politics.worker.frames import frame_of
 
@@ -114,7 +115,7 @@ class WorkerClock(FakeClock):
         """Return what `time.time_ns` returns on a machine with this clock."""
         return round((BEGIN.timestamp() + self.now() - self._begin) * 1e9)
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: Duration) -> None:
         """Let `seconds` pass. The workers do what they do in this time.
 
         You can also call this in the work of a worker, in the place of `time.sleep`: the work then takes so long.
@@ -151,8 +152,9 @@ class WorkerClock(FakeClock):
         for number in [id(worker) for worker in workers] or list(self._paused):
             self._paused.pop(number, None)
 
-    def wait(self, event: threading.Event, seconds: float) -> bool:
+    def wait(self, event: threading.Event, seconds: Duration) -> bool:
         """Let `seconds` pass, or less if `event` is set before. Return whether it is set."""
+        seconds = total_seconds(seconds)
         me, until = threading.current_thread(), self.now() + max(INSTANT, seconds)
         if me is self._test:
             while not event.is_set() and (thread := self._next(until)):

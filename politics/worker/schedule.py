@@ -14,6 +14,7 @@ from typing import Protocol
 
 from cronsim import CronSim, CronSimError
 
+from election.durations import Duration, total_seconds
 from election.errors import BadPolicy
 from politics.worker.surprises import find_surprises, find_surprises_of_zone
 
@@ -115,7 +116,8 @@ class Every:
         BadPolicy: it is not such an interval.
     """
 
-    def __init__(self, seconds: float) -> None:
+    def __init__(self, seconds: Duration) -> None:
+        seconds = total_seconds(seconds)
         right = isinstance(seconds, int | float) and not isinstance(seconds, bool) and 0.1 <= seconds <= 366 * 86400
         if not right:
             raise BadPolicy(f"an interval must be a number of seconds from 0.1 to a year, not {seconds!r}")

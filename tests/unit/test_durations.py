@@ -1,12 +1,16 @@
 """Durations have one syntax on the command line and in the environment, and accept a `timedelta` in Python."""
 
 import math
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
 
-from election import BadPolicy
+from election import BadPolicy, Candidate, LeasePolicy, Lock, NotElected, Semaphore, open_register
 from election.durations import parse_duration, to_seconds
+from election.testing import FakeClock
+from politics.jobs import Jobs, JobWorker
+from politics.leading import Standing
 
 
 @pytest.mark.parametrize(
@@ -31,3 +35,40 @@ def test_to_seconds():
 def test_conversion_error_names_the_setting(value):
     with pytest.raises(LookupError, match="ttl"):
         to_seconds(value, "ttl", positive=True, error=LookupError)
+
+
+SECOND, NO_WAIT = timedelta(seconds=1), timedelta(0)
+
+
+def test_leases_and_locks_accept_a_timedelta():
+    assert LeasePolicy(5 * SECOND, poll_every=SECOND) == LeasePolicy(5, poll_every=1)
+    store = open_register("memory://durations")
+    with Lock("held", store=store, ttl=5 * SECOND, timeout=60 * SECOND) as term:
+        assert term.ttl == 5
+        assert not term.lost.wait(NO_WAIT)
+        with pytest.raises(NotElected):
+            Candidate(store, "held", LeasePolicy(5)).campaign(NO_WAIT)
+    with Semaphore("permits", 2, store=store, ttl=5 * SECOND).acquire(60 * SECOND) as term:
+        assert term.ttl == 5
+
+
+def test_leading_accepts_a_timedelta():
+    standing = Standing("x", print, grace=2 * SECOND, time_limit=SECOND, lease_ttl=5 * SECOND)
+    assert (standing.grace, standing.policy.ttl) == (2, 5)
+
+
+def test_jobs_accept_a_timedelta(tmp_path):
+    with closing(Jobs(f"sqlite:///{tmp_path}/jobs.db", lease=60 * SECOND)) as jobs:
+        task = jobs.task(len, backoff=2 * SECOND, timeout=3 * SECOND, keep=timedelta(days=1))
+        options = jobs.tasks["len"].options
+        assert (jobs.lease, options.backoff, options.timeout, options.keep) == (60, 2, 3, 86_400)
+        assert JobWorker(jobs, grace=4 * SECOND, alone=True).grace == 4
+        assert jobs.queue("default").claim(NO_WAIT) is None
+        with pytest.raises(TimeoutError):
+            jobs.later(task, "abc").result(NO_WAIT)
+
+
+def test_fake_clock_accepts_a_timedelta():
+    clock = FakeClock(0.0)
+    clock.advance(timedelta(minutes=5))
+    assert (clock.now(), clock.skewed(offset=SECOND).now()) == (300, 301)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType, ModuleType
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, overload
 
+from election.durations import Duration, total_seconds
 from politics.jobs.admin import sizes
 from politics.jobs.database import Database
 from politics.jobs.errors import BadJob
@@ -101,9 +102,9 @@ class Jobs:
     """
 
     def __init__(
-        self, url: str, *, results: str | None = None, lease: float = 30.0, on_dead: OnDead | None = None
+        self, url: str, *, results: str | None = None, lease: Duration = 30.0, on_dead: OnDead | None = None
     ) -> None:
-        self.database, self.lease, self.on_dead = Database(url), lease, on_dead
+        self.database, self.lease, self.on_dead = Database(url), total_seconds(lease), on_dead
         self.results = ResultStore(results) if results else None
         self._known: dict[str, Known] = {}
         self._queues: dict[str, Queue] = {}
@@ -121,9 +122,9 @@ class Jobs:
         name: str | None = None,
         queue: str = "default",
         retries: int = 10,
-        backoff: float = 5.0,
-        timeout: float | None = None,
-        keep: float = 3600.0,
+        backoff: Duration = 5.0,
+        timeout: Duration | None = None,
+        keep: Duration = 3600.0,
         find: Callable[[Any], Any] | None = None,
     ) -> Decorator: ...
     def task(
@@ -135,9 +136,9 @@ class Jobs:
         find: Callable[[Any], Any] | None = None,
         queue: str = "default",
         retries: int = 10,
-        backoff: float = 5.0,
-        timeout: float | None = None,
-        keep: float = 3600.0,
+        backoff: Duration = 5.0,
+        timeout: Duration | None = None,
+        keep: Duration = 3600.0,
     ) -> Any:
         """Make a function a task, or a class, so that you can call the methods of its objects later.
 
@@ -158,7 +159,7 @@ class Jobs:
         Raises:
             BadJob: `work` cannot be called later, or there is another task of this name; the message says why.
         """
-        options = TaskOptions(queue, retries, backoff, timeout, keep)
+        options = TaskOptions(queue, retries, total_seconds(backoff), total_seconds(timeout), total_seconds(keep))
         if work is None:
             return lambda work: self._add(work, name, options, find)
         return self._add(work, name, options, find)

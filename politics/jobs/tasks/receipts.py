@@ -14,6 +14,7 @@ from tenacity import retry_if_exception
 
 from election import open_register
 from election.clock import SystemClock
+from election.durations import Duration, total_seconds
 from election.errors import BadStoreURL, StoreUnavailable
 from election.retries import retrying
 from election.stores.memcached import MemcachedRegister
@@ -110,7 +111,7 @@ class Receipt:
         """
         return status(self._database, self.id)
 
-    def result(self, timeout: float | None = None) -> Any:
+    def result(self, timeout: Duration | None = None) -> Any:
         """Wait until the job is done, and return what the task has returned. A tuple arrives as a list.
 
         If you call this in a task, the worker begins the job at once, in a thread more. Otherwise tasks that wait for
@@ -126,7 +127,7 @@ class Receipt:
             StoreUnavailable: the time is over, and the database has not answered, or waiting would not help.
         """
         now = SystemClock().now
-        end = now() + (math.inf if timeout is None else timeout)
+        end = now() + (math.inf if timeout is None else total_seconds(timeout))
         return retrying(
             SystemClock(),
             first=0.02,

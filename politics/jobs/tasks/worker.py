@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from election.clock import SystemClock
+from election.durations import Duration, total_seconds
 from election.errors import ElectionError, StoreUnavailable
 from election.retries import LogThrottle, Silence
 from politics.jobs.admin import waiting
@@ -82,13 +83,13 @@ class JobWorker(Daemon):
         queues: Sequence[str] | None = None,
         *,
         concurrency: int = 10,
-        grace: float = 10.0,
+        grace: Duration = 10.0,
         alone: bool = False,
         on_end: Callable[[Ended], object] = _count_none,
     ) -> None:
         if not jobs.tasks:
             raise BadJob("there are no tasks: write @jobs.task above a function, in a module that is imported here")
-        self.jobs, self.concurrency, self.grace = jobs, concurrency, grace
+        self.jobs, self.concurrency, self.grace = jobs, concurrency, total_seconds(grace)
         self.alone, self.on_end = alone, on_end
         self.queues = tuple(queues or dict.fromkeys(known.options.queue for known in jobs.tasks.values()))
         for name, known in jobs.tasks.items():
