@@ -5,7 +5,7 @@ import importlib
 import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
-from urllib.parse import SplitResult, parse_qsl, urlsplit
+from urllib.parse import SplitResult, parse_qsl, urlencode, urlsplit
 from weakref import WeakKeyDictionary
 
 from election.errors import BadStoreURL
@@ -162,6 +162,24 @@ def fault(url: object, exc: Exception) -> object:
 def address_of(register: Register) -> str:
     """Return the URL of a store without its password, so that it may be shown; "" if it was not opened by a URL."""
     return str(redacted(_urls.get(register, ("", None))[0]))
+
+
+def public_url(register: Register) -> str:
+    """Return a store's URL without user, password or client-side options, so that it can be announced on the network.
+
+    Return "" if the register was not opened from a URL, or if an unescaped `@` makes the end of the password ambiguous.
+    """
+    url, _ = _urls.get(register, ("", None))
+    parts = _split(url)
+    if parts.scheme == "sqlite":
+        return f"sqlite:///{vars(register)['path']}"  # absolute, because other processes have other directories
+    if not url or "@" in parts.path + parts.query + parts.fragment:
+        return ""
+    location = [
+        (key, value) for key, value in parse_qsl(parts.query) if key in ("host", "port", "dbname", "db", "socket")
+    ]
+    query = f"?{urlencode(location, safe='/')}" if location else ""
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}{query}"
 
 
 def redacted(url: object) -> object:

@@ -12,8 +12,9 @@ import typer
 from discovery.signals import SignalQueue
 from election import BadStoreURL
 from election.stores.extras import installing
-from politics.cli.common import ServersOption, StoreOption, name_of_store, out, register_of, why_not_bound
+from politics.cli.common import ServersOption, StoreOption, name_of_store, out, why_not_bound
 from politics.cli.logs import LogLevel, configure
+from politics.cli.readonly import existing_register
 from politics.settings import service_manager
 from politics.worker.daemon import ServiceManager
 
@@ -88,7 +89,7 @@ def dashboard(
         raise typer.BadParameter("--host is empty: name an address, or leave the option out")
     configure(LogLevel.INFO, as_json=False)
     with contextlib.ExitStack() as stack, SignalQueue(signal.SIGTERM, signal.SIGINT) as signals:
-        register, parts = stack.enter_context(register_of(store, servers)), PageParts()
+        register, parts = stack.enter_context(existing_register(store, servers)), PageParts()
         where = name_of_store(store, servers)
         looks = [sources.groups(parts, stack, register, where, groups or []), sources.services(parts, stack, register)]
         admin = _admin_of(database or os.environ.get("POLITICS_JOBS", ""), stack)

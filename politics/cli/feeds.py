@@ -11,6 +11,7 @@ from election.cell import order
 from election.record import State, check_name
 from politics.cli import SETTINGS
 from politics.cli.common import ServersOption, StoreOption, aligned, complain, out, register_of, styled
+from politics.cli.readonly import existing_register
 from politics.cli.usage import Command, Group, texts_of
 from politics.sharing.feeds.shelf import Shelf
 from politics.sharing.feeds.state import AGAIN
@@ -41,7 +42,7 @@ def list_(
 
     Example: politics feeds list letters
     """
-    with register_of(store, servers) as register:
+    with existing_register(store, servers) as register:
         found = sorted(Shelf(register, check_name(feed)).read(), key=lambda trial: trial.number)
         is_known = found or register.shard(feed).read(feed)
     if as_json:

@@ -15,7 +15,7 @@ from rich.text import Text
 
 from discovery.errors import MulticastUnavailable
 from discovery.signals import SignalQueue
-from election import Register
+from election import BadStoreURL, Register, open_register
 from politics.cli.check import PATIENCE, PAUSE, check, end
 from politics.cli.common import (
     ServersOption,
@@ -24,18 +24,21 @@ from politics.cli.common import (
     name_of_store,
     out,
     pause,
-    register_of,
 )
 from politics.cli.durations import DURATION
 from politics.cli.lock import seconds
 from politics.cli.picture import fitting, picture
+from politics.cli.readonly import existing_register, without_creating
 from politics.group.directory import listening
 from politics.group.peers import Peer
+from politics.overview.announced import STORE, from_announcements, is_announced
 from politics.overview.groups import FEW, Rows
 from politics.overview.history import History
 from politics.overview.row import TIMES
 from politics.overview.verdict import Status
-from politics.settings import unnamed
+from politics.settings import default_store, unnamed
+
+NOTHING_FOUND = "Nothing matching was found over mDNS. If your network has no multicast, add --store URL."
 
 
 def status(
@@ -64,6 +67,9 @@ def status(
 ) -> None:
     """Show who leads each group, and who stands by.
 
+    Without a store it shows every group found over mDNS, and the groups in this user's default SQLite file. Rows marked
+    mDNS come from announcements alone: the command never connects to an announced store.
+
     The store says who leads: host and process, how much of the lease is left, the slot and its state.
 
     Of a group whose work is divided into shards it says who has which.
@@ -88,12 +94,14 @@ def status(
     Example: politics status mailer --watch --servers 10.0.0.5:11211
     """
     groups = groups or []
+    # An empty $POLITICS_STORE is probably a mistake, so it still gets the warning about the default store.
+    configured = store is not None or bool(servers) or "POLITICS_STORE" in os.environ
 
     @contextlib.contextmanager
     def opened() -> Iterator[Rows]:
-        with register_of(store, servers) as register, network(register) as heard:
+        with _store(store, servers, configured=configured) as (register, where), network(register) as heard:
             # With --json all rows are printed: a program cannot read the hint that says how many are left out.
-            yield Rows(register, name_of_store(store, servers), groups, heard, math.inf if as_json else FEW)
+            yield Rows(register, where, groups, heard, math.inf if as_json else FEW)
 
     if checks:
         if watch or wide or as_json:
@@ -113,10 +121,12 @@ def status(
                 history.see(found, rows.now)  # our clocks may differ: a leader that lives renews its lease meanwhile
                 time.sleep(PAUSE)
                 found = rows.look()
+            found = [rows.with_suggestion(row if configured else from_announcements(row)) for row in found]
             if as_json:
                 return json.dumps([printed(row) for row in found])
-            history.see(found, rows.now)
-            told = found, rows.hint, history.wrong(rows.now)
+            history.see([row for row in found if not is_announced(row)], rows.now)
+            nothing = not configured and all(row["state"] == "unknown" and "similar" not in row for row in found)
+            told = found, rows.hint or (NOTHING_FOUND if nothing else ""), history.wrong(rows.now)
             return fitting(*told, wide=wide) if live else picture(*told, wide=wide)
 
         first = show(0.0 if watch else PATIENCE)
@@ -140,6 +150,21 @@ def status(
 
 
 @contextlib.contextmanager
+def _store(store: str | None, servers: list[str] | None, *, configured: bool) -> Iterator[tuple[Register, str]]:
+    """Yield the configured store, or the default file without its warning, and the address to display."""
+    if configured:
+        with existing_register(store, servers) as register:
+            yield register, name_of_store(store, servers)
+        return
+    try:
+        url = default_store()
+    except BadStoreURL:  # no home directory, as in many containers: mDNS still works
+        url = "memory://"
+    with contextlib.closing(open_register(url)) as register:
+        yield without_creating(register), url
+
+
+@contextlib.contextmanager
 def network(register: Register) -> Iterator[Callable[[], list[Peer]]]:
     """Listen inside the block. Yields a function that returns the peers. If they cannot be heard, print why."""
     with contextlib.ExitStack() as stack:
@@ -153,4 +178,4 @@ def network(register: Register) -> Iterator[Callable[[], list[Peer]]]:
 
 def printed(row: dict[str, Any]) -> dict[str, Any]:
     """Return a row as `--json` prints it."""
-    return {key: value for key, value in row.items() if key not in TIMES}
+    return {key: value for key, value in row.items() if key not in TIMES} | {"source": row.get("source", STORE)}

@@ -66,6 +66,7 @@ class PeerDirectory:
         self.heard, self.noted = Heard(), Heard()  # by multicast, and in stores
         self._voices: dict[AnnouncedMember, tuple[Board, Voice]] = {}
         self.wake = threading.Event()
+        self.watchers = set[threading.Event]()  # set when a peer of any member joins or leaves over mDNS
         self._lock = threading.Lock()  # never held while anything waits
         self._thread: threading.Thread | None = None
         self._serving = False
@@ -195,6 +196,11 @@ class PeerDirectory:
     def _hear(self, heard: Heard, change: Change, sighting: Sighting) -> None:
         """Record an announcement. If a lease may be free, nudge some standbys. The beacon's thread calls this."""
         before, after = record(heard, change, sighting)
+        if self.watchers and not (before and after):
+            peer = before or after
+            if peer and any(member.group == peer.group for member in self.members):
+                for watcher in self.watchers.copy():
+                    watcher.set()
         if before and may_be_free(before, after):
             for member in self.members:
                 if member.group == before.group and looks(heard.count(before.group), random.random()):

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
 from election import BadPolicy, Candidate, Register
-from politics.group.peers import Peer
+from politics.group.peers import Peer, PeerChange
 from politics.settings import heartbeat
 
 if TYPE_CHECKING:
@@ -38,6 +38,27 @@ class Member:
         run.announcer.refresh()
         peers: tuple[Peer, ...] = run.announcer.peers()
         return peers
+
+    def watch_peers(self, callback: Callable[[PeerChange, Peer], object]) -> Callable[[], None]:
+        """Call `callback("joined", peer)` and `callback("left", peer)` as the result of `peers()` changes.
+
+        Call this before or after the worker starts. Current peers are reported as joined, and all peers leave when this
+        worker stops. The callback runs on a dedicated thread, one call at a time, and its exceptions are logged.
+
+        Returns:
+            A function that cancels the watch.
+
+        Raises:
+            TypeError: `callback` is not a regular callable.
+            BadPolicy: the worker has `announce=False`, so it discovers no peers.
+        """
+        from politics.group.watch import watch  # deferred, because it loads mDNS
+
+        if not callable(callback) or inspect.iscoroutinefunction(callback):
+            raise TypeError(f"watch_peers needs a regular function callback(change, peer), not {callback!r}")
+        if not self.announce:
+            raise BadPolicy("watch_peers needs peer discovery: remove announce=False")
+        return watch(lambda: Member.peers(self), callback)  # a subclass may use the name `peers` for something else
 
     def _make_announcer(self, candidate: Candidate) -> "Membership":
         from politics.group.membership import Membership  # here, since only announcements need multicast DNS

@@ -13,8 +13,9 @@ from discovery.beacon import Announcement, Beacon
 from discovery.board import Notices
 from election import Candidate, LeaseTerm, Register, StoreUnavailable
 from election.clock import SystemClock
+from election.stores import public_url
 from politics.group.directory import PeerDirectory, of_this_process
-from politics.group.peers import KIND, LISTEN, Peer, SplitDetector, known_as, polls_suffice
+from politics.group.peers import KIND, LISTEN, Peer, SplitDetector, known_as, polls_suffice, safe_url
 from politics.settings import heartbeat
 
 log = logging.getLogger("politics")
@@ -51,6 +52,7 @@ class Membership:
     def __init__(self, candidate: Candidate, register: Register, *, closes: bool = False) -> None:
         self.candidate, self.group = candidate, candidate.name
         self.register, self.closes, self.has_left = register, closes, False
+        self.store_url = safe_url(public_url(register))
         self.term: LeaseTerm | None = None
         self.identity, self.asked = "", 0.0
         self.nudged, self.nudge_at, self.settled_at = 0.0, math.inf, math.inf
@@ -203,7 +205,8 @@ class Membership:
         """Return what others are to know of this worker now."""
         term = self.term
         fence = term.fence if term and term.valid else None
-        return Peer(self.group, self.candidate.id, known_as(socket.gethostname()), os.getpid(), self.identity, fence)
+        host = known_as(socket.gethostname())
+        return Peer(self.group, self.candidate.id, host, os.getpid(), self.identity, fence, self.store_url)
 
     def says(self) -> Notices:
         """Return what to announce in the store. The thread of its board calls this, even if multicast never works.
@@ -212,7 +215,7 @@ class Membership:
         """
         if self.is_time_to_ask():
             self.identity, self.asked = self.ask(), now()
-        us = replace(self.as_peer(), fence=None)
+        us = replace(self.as_peer(), fence=None, store_url="")
         return {us.id: us.properties()}
 
     def is_put_off(self) -> bool:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Literal
 
 from election.errors import BadPolicy
 from election.record import check_name
@@ -25,6 +26,10 @@ SOON = 0.005
 """The standbys of a group need no nudge if one of them looks at the lease every so many seconds."""
 MAX_REPORTED = 100
 """How many peers a worker reports at most. So forged ones do not fill its log."""
+MAX_URL_BYTES = 240
+"""A longer store URL does not fit in one TXT string, and is not announced."""
+
+PeerChange = Literal["joined", "left"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +39,9 @@ class Peer:
     `id` is random for each worker. `store` is the identity of the store that has the lease, or empty while the store
     does not answer. `fence` is the fence of the worker's term, or None while it does not lead. Where no multicast
     passes, it is always None.
+
+    `store_url` is the store's address without credentials. It is empty for peers found only through the store, for
+    custom registers and for releases that do not announce it.
     """
 
     group: str
@@ -42,6 +50,7 @@ class Peer:
     pid: int
     store: str = ""
     fence: int | None = None
+    store_url: str = ""
 
     @property
     def leads(self) -> bool:
@@ -51,6 +60,7 @@ class Peer:
     def properties(self) -> dict[str, str]:
         """Return the properties of the worker's announcement, which `parse` reads."""
         texts = {"group": self.group, "id": self.id, "host": self.host, "pid": str(self.pid), "store": self.store}
+        texts |= {"url": self.store_url} if self.store_url else {}
         return texts | ({} if self.fence is None else {"fence": str(self.fence)})
 
 
@@ -72,7 +82,22 @@ def parse(properties: Mapping[str, str]) -> Peer | None:
     if not well_formed or not parts["store"].isprintable():
         return None
     fence = int(parts["fence"]) if parts["fence"] else None
-    return Peer(group, parts["id"], parts["host"], int(parts["pid"]), parts["store"], fence)
+    return Peer(
+        group, parts["id"], parts["host"], int(parts["pid"]), parts["store"], fence, safe_url(properties.get("url", ""))
+    )
+
+
+def safe_url(url: str) -> str:
+    """Return `url` if it is a store URL that can be announced and displayed, otherwise an empty string."""
+    fits = url.isprintable() and len(url.encode()) <= MAX_URL_BYTES
+    return url if fits and re.fullmatch(r"[a-z+]+://[^@]*", url) else ""
+
+
+def changes(before: Sequence[Peer], after: Sequence[Peer]) -> list[tuple[PeerChange, Peer]]:
+    """Return the peers that left, then the peers that joined. A change of leadership is neither."""
+    old, new = {peer.id for peer in before}, {peer.id for peer in after}
+    left: list[tuple[PeerChange, Peer]] = [("left", peer) for peer in before if peer.id not in new]
+    return left + [("joined", peer) for peer in after if peer.id not in old]
 
 
 def known_as(host: str) -> str:

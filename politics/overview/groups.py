@@ -1,6 +1,7 @@
 """The groups, as the store and the network know them: a plain dictionary for each."""
 
 import contextlib
+import difflib
 import math
 import time
 from collections.abc import Callable, Mapping, Set
@@ -104,6 +105,16 @@ class Rows:
             rows = [{"group": None, **self._unreachable(), "split": False, "members": [], "elsewhere": False}]
         return rows
 
+    def with_suggestion(self, row: dict[str, Any]) -> dict[str, Any]:
+        """Add the key `similar` to the row of an unknown group whose name resembles a known one."""
+        if not self._groups or row["state"] != "unknown" or row["members"]:
+            return row
+        names = {peer.group for peer in self._heard()}
+        with contextlib.suppress(StoreUnavailable):
+            names.update(name for name in self._register.names() or () if not is_place(name))
+        similar = difflib.get_close_matches(row["group"], names - {row["group"]}, n=1)
+        return {**row, "similar": similar[0]} if similar else row
+
     def _choose(self, heard: Set[str]) -> list[str]:
         """Return the groups to look at, in alphabetical order: all but the leases that are known to be unused."""
         listed = self._list(heard) - self._unused.keys()
@@ -184,6 +195,7 @@ class Rows:
             "split": len(stores(members)) > 1,
             "members": [
                 {"host": peer.host, "pid": peer.pid, "leads": peer.leads, "fence": peer.fence, "store": peer.store}
+                | {"store_url": peer.store_url}
                 for peer in members
             ],
         }

@@ -19,6 +19,10 @@ def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
     """Yield lines about a group, and then one for each member."""
     if row.get("trouble"):
         yield row["trouble"]
+    if "similar" in row:
+        yield f"did you mean {row['similar']!r}?"
+    if row["state"] == "no store":
+        yield "no member can reach its store"
     if row.get("paused"):
         since = f" since {row['paused_since']}" if "paused_since" in row else ""
         yield f"paused{since}: what comes due is skipped"
@@ -51,13 +55,14 @@ def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
         if owns and not (wide or row["split"] or row["elsewhere"]):
             continue  # the lines above say all
         leads = "led last" if row["state"] == "silent" else "leads"
-        says = leads if member["leads"] else "owns shards" if owns else "works" if bucket else "stands by"
+        idle = "is running" if row["state"] == "running" else "stands by"  # announcements do not mention shards
+        says = leads if member["leads"] else "owns shards" if owns else "works" if bucket else idle
         if wide and member["leads"]:
             says += f" (fence {member['fence']})"
         if bucket:
             says += f", on {bucket}"
         if wide or row["split"] or row["elsewhere"]:
-            says += f", {member['store'] or 'store unknown'}"
+            says += f", {member.get('store_url') or member['store'] or 'store unknown'}"
         yield f"{member['host']}:{member['pid']} {says}"
     for who, bucket in hands.items():
         yield f"{who} works, on {bucket}"

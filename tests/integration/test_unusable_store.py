@@ -134,8 +134,11 @@ def test_without_a_home_it_asks_for_a_store(
         monkeypatch.delenv(variable, raising=False)
     monkeypatch.setattr(pwd, "getpwuid", nobody)
     ended = politics(*command, cwd=tmp_path)
-    assert ended.status == 2
-    assert "there is no home directory for a file: name one with" in ended.said
+    if command == ("status",):  # it needs no store
+        assert ended.status == 0
+    else:
+        assert ended.status == 2
+        assert "there is no home directory for a file: name one with" in ended.said
     ended = politics(command[0], "--store", "sqlite:///~/leases.db", *command[1:], cwd=tmp_path)
     assert ended.status == 2
     assert "needs a home directory, and there is none: write the whole path" in ended.said

@@ -1,0 +1,53 @@
+"""Open a store for a read-only command without creating an SQLite file."""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any, NoReturn, cast
+
+from election import Register, StoreUnavailable
+from election.stores.memory import MemoryRegister
+from election.stores.sqlite import SQLiteRegister
+from politics.cli.common import complain, register_of
+
+
+class _Missing(MemoryRegister):
+    """Reads as an empty store and rejects writes."""
+
+    def swap(self, name: str, data: bytes, expected: int | None) -> NoReturn:
+        raise StoreUnavailable("the store's file does not exist: start a worker first", permanent=True)
+
+
+class _OnceCreated:
+    """Delegates to an SQLite register once another process has created its file, so `--watch` picks it up."""
+
+    def __init__(self, register: SQLiteRegister) -> None:
+        self._register, self._missing = register, _Missing()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._missing if is_missing(self._register) else self._register, name)
+
+
+def is_missing(register: Register) -> bool:
+    """Return whether `register` is an SQLite file that does not exist."""
+    try:
+        if isinstance(register, SQLiteRegister):
+            register.path.stat()
+    except OSError as exc:  # the register reports other errors itself, with a fix
+        return isinstance(exc, FileNotFoundError)
+    return False
+
+
+def without_creating(register: Register) -> Register:
+    """Return a view of `register` that is empty while its SQLite file is missing. The caller closes `register`."""
+    if isinstance(register, SQLiteRegister) and is_missing(register):
+        return cast(Register, _OnceCreated(register))
+    return register
+
+
+@contextlib.contextmanager
+def existing_register(store: str | None, servers: list[str] | None) -> Iterator[Register]:
+    """Like `register_of`, but report a missing SQLite file instead of creating it."""
+    with register_of(store, servers) as register:
+        if isinstance(register, SQLiteRegister) and is_missing(register):
+            complain(f"{register.path} does not exist: check the path, or start a worker")
+        yield without_creating(register)
