@@ -29,6 +29,7 @@ nav:
       - Rings: docs/rings.md
   - Run it:
       - Stores: docs/stores.md
+      - Peer discovery: docs/peers.md
       - When something is wrong: docs/trouble.md
       - Monitoring: docs/operations.md
       - The live page: docs/dashboard.md

@@ -5,6 +5,7 @@ import os
 import queue
 import signal
 import socket
+import sys
 
 import pytest
 
@@ -13,13 +14,14 @@ from election import BadPolicy, open_register
 from election.stores import public_url
 from politics import Peer, TokenWorker
 from politics.group.peers import KIND, parse
-from tests.commands import POLITICS, politics
+from tests.commands import politics
 from tests.processes import python, running
 from tests.terminal import terminal
 from tests.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.one_process("network")
 
+POLITICS = (sys.executable, "-m", "politics")
 WORKER = """
 import sys
 from politics import TokenWorker
@@ -55,7 +57,7 @@ def test_status_without_a_store_shows_leader_and_standby(group, old_memcached, h
             assert [each["pid"] for each in row["members"] if not each["leads"]] == [standby.popen.pid]
             confirmed = row_of(group, "--store", row["store"])
             assert (confirmed["source"], confirmed["fence"]) == ("store", row["fence"])
-            with terminal(POLITICS, "status", group, group[1:]) as screen:
+            with terminal(*POLITICS, "status", group, group[1:]) as screen:
                 assert screen.wait() == 0
             assert "\x1b[32mled" in screen.text
             assert f"  did you mean {group!r}?" in screen.lines
@@ -104,10 +106,10 @@ def test_read_only_commands_create_no_files(command, home):
 
 def test_watch_picks_up_a_file_that_is_created_later(group, home):
     store = f"sqlite:///{home}/leases.db"
-    with running(POLITICS, "status", group, "--watch", "--json", "--store", store) as watch:
+    with running(*POLITICS, "status", group, "--watch", "--json", "--store", store) as watch:
         watch.line('"state": "unknown"')
         with python(WORKER, group, store):
-            until(lambda: any(state in watch.text for state in ('"state": "vacant"', '"state": "led"')))
+            watch.line('"lease_left"')
 
 
 @pytest.mark.parametrize(
