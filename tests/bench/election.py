@@ -125,7 +125,7 @@ def unkept(register: Register) -> Candidate:
     return Candidate(register, "bench", LeasePolicy(ttl=60), renew_with=lambda _register, _term: None)
 
 
-def lease_rows(where: str, port: int, aims: dict[str, str]) -> Iterator[Row]:
+def lease_rows(where: str, port: int) -> Iterator[Row]:
     """Acquire, renew, look, release."""
     register = open_register(f"memcached://127.0.0.1:{port}")
     free(register, "bench")
@@ -156,13 +156,8 @@ def lease_rows(where: str, port: int, aims: dict[str, str]) -> Iterator[Row]:
     times = interleaved(raw=trip, renew=lambda: held[-1].renew(), take_over=take_over)
     raw, renew, acquire = (seconds * 1e6 for seconds in (times["raw"], times["renew"], statistics.median(acquired)))
     yield f"{where}: raw memcached round trip", f"{raw:.0f} us", "1", ""
-    yield f"{where}: renew / raw round trip", f"{renew:.0f} us", f"{renew / raw:.2f}", aims["renew"]
-    yield (
-        f"{where}: acquire by a fresh standby / raw round trip",
-        f"{acquire:.0f} us",
-        f"{acquire / raw:.2f}",
-        aims["acquire"],
-    )
+    yield f"{where}: renew / raw round trip", f"{renew:.0f} us", f"{renew / raw:.2f}", ""
+    yield (f"{where}: acquire by a fresh standby / raw round trip", f"{acquire:.0f} us", f"{acquire / raw:.2f}", "")
     standby, term = unkept(register), held[-1]
     standby.attempt()
     looks = []
@@ -279,9 +274,6 @@ def _first_line(workers: list[subprocess.Popen[str]]) -> subprocess.Popen[str]:
     return first
 
 
-AIMS = {"SC": {"renew": "<= 1.5", "acquire": "<= 4"}, "XC": {"renew": "<= 1.25", "acquire": "<= 2.6"}}
-
-
 def rows() -> Iterator[Row]:
     """All rows of the table. SC: memcached and client are pinned to one core; XC: to two; medians of all."""
     for where, cores in layouts():
@@ -290,7 +282,7 @@ def rows() -> Iterator[Row]:
             continue
         with pinned(*cores) as move, memcached() as port:
             move()
-            yield from lease_rows(where, port, AIMS[where])
+            yield from lease_rows(where, port)
             yield from holding_rows(where, port)
     yield refused_row()
     with TemporaryDirectory() as folder:

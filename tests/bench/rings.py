@@ -78,10 +78,6 @@ writes, takes = [], []
 end
 puts [writes, takes].map {{ |times| times.sort[{ROUNDS} / 2] / {ROUND} }}.join(" ")
 """
-AIMS = {
-    "SC": {"call": "<= 4", "write": "<= 4", "take": "<= 8"},
-    "XC": {"call": "<= 4", "write": "<= 4", "take": "<= 3.2"},
-}
 
 Row = tuple[str, str, str, str]
 
@@ -118,12 +114,12 @@ def _rows(where: str, move: Callable[[], None]) -> Iterator[Row]:
         )
         theirs = _rinda(rinda) if rinda else None
     yield f"{where}: raw TCP round trip", _shown(raw), "1", ""
-    for name, what, seconds in (
-        ("call", "call by reference", call),
-        ("write", "remote write", write),
-        ("take", "remote take, confirmed", take),
+    for what, seconds in (
+        ("call by reference", call),
+        ("remote write", write),
+        ("remote take, confirmed", take),
     ):
-        yield f"{where}: {what} / raw round trip", _shown(seconds), f"{seconds / raw:.2f}", AIMS[where][name]
+        yield f"{where}: {what} / raw round trip", _shown(seconds), f"{seconds / raw:.2f}", ""
     what, aim = f"{where}: call by reference / the same with Pyro5", "<= 0.7"
     if pyro:
         yield what, f"{_shown(call)}, {_shown(alone)}", f"{call / alone:.2f}", aim

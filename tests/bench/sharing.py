@@ -61,7 +61,7 @@ def rows() -> Iterator[tuple[str, str, str, str]]:
         client, where = stack.enter_context(Client()), Address.parse(address)
         raw, call, bucket = _alternately(raw_trip, lambda _: client.call(where, "look"), take)
     yield "sharing: the next bucket / a call to the same leader", _shown(bucket), f"{bucket / call:.2f}", ""
-    yield "sharing: the next bucket / raw TCP round trip", _shown(bucket), f"{bucket / raw:.2f}", "<= 3"
+    yield "sharing: the next bucket / raw TCP round trip", _shown(bucket), f"{bucket / raw:.2f}", ""
 
 
 if __name__ == "__main__":

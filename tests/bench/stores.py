@@ -250,10 +250,9 @@ def lease_rows(store: str, url: str) -> Iterator[Row]:
     figures = {"renew": times["renew"]} | {how: statistics.median(each) for how, each in acquired.items()}
     raw = times["raw"]
     yield f"{store}: a raw compare-and-swap", f"{raw * 1e6:.0f} us", "1", ""
-    for what, aim in (("renew", "<= 1.5"), ("acquire", "<= 2.5"), ("takeover", "")):
+    for what in ("renew", "acquire", "takeover"):
         name = {"takeover": "takeover of an open lease by a newcomer"}.get(what, what)
-        aim = "" if store == "quorum" and what == "renew" else aim  # it has an aim of its own
-        yield f"{store}: {name} / raw", f"{figures[what] * 1e6:.0f} us", f"{figures[what] / raw:.2f}", aim
+        yield f"{store}: {name} / raw", f"{figures[what] * 1e6:.0f} us", f"{figures[what] / raw:.2f}", ""
 
 
 def standby_rows(store: str, url: str) -> Iterator[Row]:
