@@ -2,6 +2,7 @@
 
 import contextlib
 import sys
+import time
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any
 
@@ -184,7 +185,7 @@ def lock(
 
     def plan(view: View) -> dict[str, Any]:
         nonlocal before
-        if age := ran_within(view.record, once_per, wall_ms(), SystemClock().now() - started):
+        if age := ran_within(view.record, once_per, wall_ms(), SystemClock().now() - started, utc_offset):
             raise Skipped(f"{name} is not run: a run that began {age} has ended well")
         before = carried_on(view.record)
         return before
@@ -201,7 +202,8 @@ def lock(
             """Return what to say of a run that is left out; "" if it is nothing."""
             if isinstance(exc, NotElected) and (once_per or hold):
                 with contextlib.suppress(StoreUnavailable):
-                    held = held_since(look(register, name), wall_ms(), SystemClock().now() - started, once_per, hold)
+                    record, waited = look(register, name), SystemClock().now() - started
+                    held = held_since(record, wall_ms(), waited, once_per, hold, utc_offset)
                     if held:
                         return f"{exc} for {span(held)}, so this run is left out: a --time-limit ends one that hangs"
             return "" if quiet and not isinstance(exc, WaitsForItself) else str(exc)
@@ -236,6 +238,11 @@ def lock(
             status = run_while(term, ttl, command, variables, signals, time_limit, record)
             keep(term, began + (hold or 0.0), signals)
             raise typer.Exit(status)  # the status also says that the lease was lost
+
+
+def utc_offset(unix_time: float) -> float:
+    """Return the UTC offset in seconds of the local time zone, which cron uses: `$TZ`, or the host's."""
+    return time.localtime(unix_time).tm_gmtoff
 
 
 def _acquire(wait_for: Callable[[], LeaseTerm], reason: Callable[[Exception], str]) -> LeaseTerm:

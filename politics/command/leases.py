@@ -11,7 +11,7 @@ runs at a time. `politics lock` has two answers, and neither needs a new rule fo
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from election.locks.rules import ASKED, HELD, RAN, SHARED, carried
@@ -31,6 +31,12 @@ ALIKE = 0.01
 
 ON_TIME = "on_time_ms"
 """The key of the metadata that says when the last run that was on time was asked for. Later ones were late."""
+
+CATCH_UP_SECONDS = 300
+"""Cron starts the jobs of the hour that DST skips right after the change. A run within this time may be one of them."""
+
+UtcOffset = Callable[[float], float]
+"""Returns the local UTC offset in seconds at a Unix time."""
 
 LONGEST = 28 * 86_400
 """The longest `--once-per` and `--hold`, in seconds. memcached forgets a record that was not written for 30 days."""
@@ -56,7 +62,13 @@ def carried_on(record: Record | None) -> dict[str, Any]:
     return found | ({ON_TIME: on_time} if type(on_time) is int and 0 < on_time < 2**53 else {})
 
 
-def ran_within(record: Record | None, once_per: float | None, wall_ms: int, waited: float = 0.0) -> str:
+def _utc(_unix_time: float) -> float:
+    return 0.0
+
+
+def ran_within(
+    record: Record | None, once_per: float | None, wall_ms: int, waited: float = 0.0, utc_offset: UtcOffset = _utc
+) -> str:
     """Return when the last successful run began, in words, if this one is left out because of it. Otherwise return "".
 
     A run counts for nine tenths of `once_per` seconds, and for a third if this one is on time. The time ends when this
@@ -70,12 +82,20 @@ def ran_within(record: Record | None, once_per: float | None, wall_ms: int, wait
     if RAN not in found or once_per is None:
         return ""
     ago, asked = wall_ms - found[RAN], wall_ms - 1000 * waited
-    if asked - found[RAN] >= _counts_for(found, once_per, asked) or -ago >= 1000 * once_per * (1 - SLACK):
+    counts_for = _counts_for(found, once_per, found[RAN], asked, utc_offset)
+    if asked - found[RAN] >= counts_for or -ago >= 1000 * once_per * (1 - SLACK):
         return ""
     return f"{abs(ago) / 1000:.0f} s {'ago' if ago >= 0 else 'ahead of this clock'}"
 
 
-def held_since(record: Record | None, wall_ms: int, waited: float, once_per: float | None, hold: float | None) -> float:
+def held_since(
+    record: Record | None,
+    wall_ms: int,
+    waited: float,
+    once_per: float | None,
+    hold: float | None,
+    utc_offset: UtcOffset = _utc,
+) -> float:
     """Return for how many seconds a run of an earlier period has had the lock; 0.0 if the run is of this period.
 
     Without `once_per`, those who begin within `hold` seconds belong to the same period. A new fence is not below the
@@ -84,7 +104,9 @@ def held_since(record: Record | None, wall_ms: int, waited: float, once_per: flo
     if record is None or record.state is not State.HELD or not (once_per or hold):
         return 0.0
     asked = wall_ms - 1000 * waited
-    same = _counts_for(carried_on(record), once_per, asked) if once_per else 1000 * (hold or 0.0)
+    same = 1000 * (hold or 0.0)
+    if once_per:
+        same = _counts_for(carried_on(record), once_per, record.fence, asked, utc_offset)
     return (wall_ms - record.fence) / 1000 if asked - record.fence >= same else 0.0
 
 
@@ -108,10 +130,16 @@ def after_success(before: Mapping[str, Any], once_per: float, began: int, waited
     return {key: value for key, value in before.items() if not (early and key == ON_TIME)} | {RAN: began}
 
 
-def _counts_for(found: Mapping[str, Any], once_per: float, asked: float) -> float:
-    """Return for how many milliseconds an earlier run keeps out one that was `asked` for at this moment."""
+def _counts_for(found: Mapping[str, Any], once_per: float, began: int, asked: float, utc_offset: UtcOffset) -> float:
+    """Return for how many milliseconds a run that `began` earlier keeps out one that was `asked` for at this moment.
+
+    When DST moves the clocks forward, the gap between two cron starts shrinks by as much, and so does this time. It
+    never drops below a tenth of the period, so the other hosts of the same cron start are still skipped.
+    """
+    shift = max(0.0, utc_offset(asked / 1000) - utc_offset(min(began, asked) / 1000 - CATCH_UP_SECONDS))
+    usual = max(once_per * (1 - SLACK) - shift, once_per * SLACK)
     on_time = abs(_off(found.get(ON_TIME), once_per, asked)) <= ALIKE
-    return 1000 * once_per * (FOR_THE_NEXT if on_time else 1 - SLACK)
+    return 1000 * (min(usual, once_per * FOR_THE_NEXT) if on_time else usual)
 
 
 def _off(earlier: int | None, once_per: float, asked: float) -> float:

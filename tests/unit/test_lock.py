@@ -1,11 +1,15 @@
 """What `politics lock` makes of the record that it finds, and how commands wait for a store."""
 
+import itertools
 import signal
 import sys
 import threading
+import time
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 import typer
@@ -20,6 +24,7 @@ from politics.cli import common
 from politics.cli.guarded import LEASE_LOST, run_while
 from politics.cli.lock import SignalWaiting, seconds
 from politics.command.leases import LONGEST, ON_TIME, after_success, carried_on, held_since, is_unused, ran_within
+from politics.worker.schedule import Cron
 from tests.commands import politics
 
 NOW = 1_000_000
@@ -110,6 +115,36 @@ def test_a_late_run_takes_no_place_and_gives_none(
 ) -> None:
     """A job that is due at three o'clock runs each night, and once, although some runs are late or made by hand."""
     assert bool(ran_within(runs(*before), DAY, TODAY + round(hour * HOUR_MS))) is skipped, why
+
+
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe"])
+@pytest.mark.parametrize(
+    ("cron", "hours"),
+    [("0 */6 * * *", 6), ("0 */8 * * *", 8), ("0 1-23/2 * * *", 2), ("0 0-22/2 * * *", 2), ("45 0-23 * * *", 1)],
+)
+def test_once_per_runs_each_cron_start_once_across_dst(zone, cron, hours):
+    def utc_offset(unix_time):
+        return datetime.fromtimestamp(unix_time, ZoneInfo(zone)).utcoffset().total_seconds()
+
+    new_year = 1_767_225_600_000
+    record = Record(7, "holder", 1, 10_000, State.OPEN)
+    for start in itertools.islice(Cron(cron, zone).after(new_year), 365 * 24 // hours):
+        assert not ran_within(record, hours * 3600, start, 0.0, utc_offset), datetime.fromtimestamp(start / 1000, UTC)
+        record = replace(record, note=after_success(carried_on(record), hours * 3600, start, 0.0))
+        assert ran_within(record, hours * 3600, start + 60_000, 0.0, utc_offset), "a second host, a minute late"
+
+
+@pytest.mark.parametrize(("zone", "status"), [("Europe/Berlin", 0), ("UTC", 77)])
+def test_once_per_uses_the_local_time_zone(zone, status, monkeypatch, request):
+    midnight = int(datetime.fromisoformat("2026-03-29T00:00+01:00").timestamp() * 1000)
+    request.addfinalizer(time.tzset)
+    with monkeypatch.context() as patch:
+        patch.setenv("TZ", zone)
+        time.tzset()
+        for now, expected in ((midnight, 0), (midnight + 5 * HOUR_MS, status)):
+            patch.setattr("politics.cli.lock.wall_ms", lambda now=now: now)
+            result = politics("lock", zone, "--store", "memory://dst", "--once-per", "6h", "--", "true")
+            assert result.status == expected
 
 
 def test_a_run_is_on_time_if_it_was_asked_for_in_time() -> None:
