@@ -37,6 +37,8 @@ _ELSEWHERE = {
     r"^H\b": "write a minute, and set jitter if many must not begin at once",
 }
 """What other programs understand, and what to write here."""
+_TYPO_SIMILARITY = 0.8
+_WEEKDAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 _SOME_DAY = datetime(2000, 1, 1, tzinfo=UTC)
 
 NICKNAMES = {
@@ -86,6 +88,8 @@ class Cron:
         try:
             CronSim(self._fields, _SOME_DAY)
         except CronSimError as exc:
+            if schedule := _before_command(self._fields):  # the command is not quoted: it may contain a password
+                raise BadPolicy(f"schedule {schedule!r} is followed by a command, as in a crontab: remove it") from exc
             raise BadPolicy(f"schedule {expression!r} {_what_is_wrong(self._fields, exc)}") from exc
         try:
             next(CronSim(self._fields, _SOME_DAY))
@@ -160,18 +164,56 @@ def find_zone(name: str) -> tzinfo:
         known = zoneinfo.available_timezones()
         if not known:
             raise BadPolicy(f"this machine has no time zones, so not {name!r} either: pip install tzdata") from exc
-        # Nobody who writes PST or UTC+1 means a zone whose name is similar.
-        places = {each.casefold(): each for each in known if each == "UTC" or "/" in each}
-        near = [] if re.search(r"\d", str(name)) else difflib.get_close_matches(str(name).casefold(), places, n=1)
-        hint = f": did you mean {places[near[0]]!r}?" if near else ": write a region and a city, as in 'Europe/Berlin'"
-        if "US/Pacific" not in known:  # Debian and Ubuntu have moved such names into a package of its own
+        meant = _zone_meant(str(name), known)
+        hint = f": did you mean {meant!r}?" if meant else ": write a region and a city, as in 'Europe/Berlin'"
+        if not meant and "US/Pacific" not in known:  # Debian and Ubuntu have moved such names into a package of its own
             hint += " (for old names, such as US/Pacific: pip install tzdata)"
         raise BadPolicy(f"there is no time zone {name!r}{hint}") from exc
+
+
+def _zone_meant(name: str, known: set[str]) -> str | None:
+    """Return the zone that `name` misspells, or whose city it is.
+
+    The region and the city must each be close. Names that merely look alike have different offsets, such as Asia/Mumbai
+    and Asia/Dubai, or Etc/GMT+1 and Etc/GMT+11.
+    """
+
+    def similarity(one: str, other: str) -> float:
+        return difflib.SequenceMatcher(None, one, other).ratio()
+
+    if re.search(r"\d", name):
+        return None
+    typed = name.strip().casefold().replace(" ", "_").split("/")
+    scores = {}
+    for zone in sorted(known, key=lambda zone: (len(zone), zone)):
+        parts = zone.casefold().split("/")
+        if len(typed) == 1:
+            scores[zone] = float(typed[0] == parts[-1] and (zone == "UTC" or len(parts) > 1))
+        else:
+            scores[zone] = min(similarity(typed[0], parts[0]), similarity(typed[-1], parts[-1]))
+    best = max(scores, key=scores.__getitem__)
+    return best if scores[best] > _TYPO_SIMILARITY else None
 
 
 def as_time(instant: int) -> datetime:
     """Return an instant in milliseconds as a date and time in UTC."""
     return datetime.fromtimestamp(instant / 1000, UTC)
+
+
+def _before_command(line: str) -> str:
+    """Return the schedule of a crontab line that includes its command, or "" if `line` is not such a line."""
+    parts = line.split()
+    count = 1 if parts and parts[0].lower() in NICKNAMES else 5
+    schedule, rest = " ".join(parts[:count]), parts[count:]
+    weekday_or_year = rf"(?:[\d*?,/#L-]|{'|'.join(_WEEKDAYS)})+"
+    if all(re.fullmatch(weekday_or_year, part.upper()) for part in rest):
+        return ""
+    try:
+        CronSim(NICKNAMES.get(schedule.lower(), schedule), _SOME_DAY)
+    except CronSimError:
+        return ""
+    # With six fields, the last one may also be a misspelled weekday after a seconds field.
+    return "" if count == 5 and len(rest) == 1 and rest[0].upper().startswith(_WEEKDAYS) else schedule
 
 
 def _what_is_wrong(fields: str, exc: CronSimError) -> str:
@@ -184,14 +226,18 @@ def _what_is_wrong(fields: str, exc: CronSimError) -> str:
             return f"is written for another program: {advice}"
     if parts[0].startswith("@"):
         return f"is none that we know: there are {', '.join(NICKNAMES)}"
+    if re.search(r"[,/-]\s+\S|\S\s+[,/-]", fields):
+        return "has a space inside a field: spaces separate fields, so write 8,20 or 1-5 without one"
     if len(parts) not in (5, 6):
         return f"has {len(parts)} fields; there are five: minute hour day month weekday, or six with seconds first"
+    six = " (it has six fields, so the first is the second; there is no year field)"
+    note = six if len(parts) == 6 and str(exc) != "Bad second" else ""
     try:
         CronSim(" ".join([*parts[:-2], "*", parts[-1]]), _SOME_DAY)
     except CronSimError:
-        return _of_field(str(exc))
+        return _of_field(str(exc)) + note
     if str(exc) == "Bad month":
-        return _of_field(str(exc))
+        return _of_field(str(exc)) + note
     return "never fires: no month that it names has such a day"
 
 

@@ -165,6 +165,39 @@ def test_a_mistake_in_a_time_zone_is_named(timezone: Any, message: str) -> None:
     assert str(caught.value).startswith(message)
 
 
+@pytest.mark.parametrize(
+    ("name", "meant"),
+    [
+        ("Berlin", "Europe/Berlin"),
+        ("America/New York", "America/New_York"),
+        ("Europa/Berlin", "Europe/Berlin"),
+        *((name, None) for name in ("Asia/Mumbai", "Asia/Beijing", "America/San_Francisco", "Europe/Munich", "IST")),
+    ],
+)
+def test_time_zone_suggestion_is_the_same_place(name, meant):
+    with pytest.raises(BadPolicy) as caught:
+        Cron("@daily", name)
+    assert repr(meant) in str(caught.value) if meant else "did you mean" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("expression", "keyword"),
+    [
+        ("0 8, 20 * * *", "space"),
+        ("0 9 * * 1 - 5", "space"),
+        ("0 3 * * * backup", "command"),
+        ("@daily /srv/backup", "command"),
+        ("0 3 * * * curl https://user:hunter2@example.com/?full", "command"),
+        ("0 3 * * * 2027", "six fields"),
+        ("0 0 3 * * Monday", "day-of-week"),
+    ],
+)
+def test_cron_error_names_the_real_mistake(expression, keyword):
+    with pytest.raises(BadPolicy, match=keyword) as caught:
+        Cron(expression)
+    assert "hunter2" not in str(caught.value)
+
+
 def test_a_machine_without_time_zones_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     """Windows and slim images have none. UTC needs none."""
     before = zoneinfo.TZPATH
