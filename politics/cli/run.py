@@ -1,16 +1,10 @@
 """`politics run`: run workers, as a service manager or a container does."""
 
 import contextlib
-import importlib
-import importlib.util
 import inspect
 import logging
-import os
-import sys
 import traceback
 from collections.abc import Callable, Iterator
-from pathlib import Path
-from types import ModuleType
 from typing import Annotated, Any, TypeVar, cast, get_type_hints
 
 import typer
@@ -20,7 +14,8 @@ from election.events import OnEvent
 from politics import Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from politics.cli.common import ServersOption, StoreOption, as_typed, complain
 from politics.cli.durations import DURATION, duration
-from politics.cli.logs import LogLevel, configure, hear_again
+from politics.cli.importing import import_place
+from politics.cli.logs import LogLevel, configure
 from politics.sharding.balance import lease_of
 from politics.worker import process_all
 from politics.worker.mistakes import extends, without_our_frames
@@ -251,77 +246,3 @@ def load(target: str) -> type[GroupWorker[Any] | ShardWorker] | Scheduler:
 def _is_runnable(found: object) -> bool:
     kinds = (GroupWorker, ShardWorker)
     return isinstance(found, Scheduler) or (isinstance(found, type) and issubclass(found, kinds) and found not in _OURS)
-
-
-def import_place(place: str) -> ModuleType:
-    """Import `path/to/file.py` or `package.module`, and set up the Django that the environment names.
-
-    Raises:
-        typer.BadParameter: there is no such thing; the message names it.
-    """
-    try:
-        module = _import(place)
-        _set_up_django()
-    except Exception as exc:
-        if type(exc).__name__ != "AppRegistryNotReady":
-            raise
-        importlib.import_module("django").setup()
-        module = _import(place)
-    hear_again()
-    return module
-
-
-def _set_up_django() -> None:
-    """Set up Django, since the work may import its models only when it runs."""
-    if not os.environ.get("DJANGO_SETTINGS_MODULE"):
-        return
-    try:
-        if not importlib.import_module("django.apps").apps.ready:  # otherwise the program has done it
-            importlib.import_module("django").setup()
-    except Exception as exc:  # noqa: BLE001 - a variable that is left over does no harm to work without Django
-        log.warning("Django is not set up: %s: %s", type(exc).__name__, exc)
-
-
-def _import(place: str) -> ModuleType:
-    return _import_file(Path(place)) if place.endswith(".py") else _import_module(place)
-
-
-def _import_file(path: Path) -> ModuleType:
-    if not path.is_file():
-        raise typer.BadParameter(f"there is no file {path}")
-    # As if the file had been started itself, so that it can import the modules beside it.
-    sys.path.insert(0, str(path.parent.absolute()))
-    spec = importlib.util.spec_from_file_location(path.stem, path)
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[path.stem] = module
-    try:
-        spec.loader.exec_module(module)
-    except ImportError as exc:
-        if "no known parent package" not in str(exc):
-            raise
-        del sys.modules[path.stem]
-        return _import_of_package(path.absolute())
-    return module
-
-
-def _import_of_package(path: Path) -> ModuleType:
-    """Import a file that says `from . import other`: as a module of the package that its folder is."""
-    root, name = path.parent, path.stem
-    while name == path.stem or (root / "__init__.py").is_file():
-        root, name = root.parent, f"{root.name}.{name}"
-    sys.path.insert(0, str(root))
-    return importlib.import_module(name)
-
-
-def _import_module(name: str) -> ModuleType:
-    if name.partition(".")[0] in sys.stdlib_module_names:
-        raise typer.BadParameter(f"{name} is a module of Python's standard library; rename yours")
-    sys.path.insert(0, str(Path.cwd()))
-    try:
-        return importlib.import_module(name)
-    except ModuleNotFoundError as exc:
-        if exc.name is None or not f"{name}.".startswith(f"{exc.name}."):
-            raise
-        raise typer.BadParameter(f"there is no module {name} here or among the installed ones") from exc

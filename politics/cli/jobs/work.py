@@ -19,9 +19,10 @@ import typer
 
 from election import ElectionError
 from politics.cli.durations import DURATION, duration
+from politics.cli.importing import import_place
 from politics.cli.jobs import require_extra
 from politics.cli.logs import LogLevel, configure
-from politics.cli.run import LogLevelOption, MetricsHostOption, MetricsPortOption, import_place, saying_whose_error
+from politics.cli.run import LogLevelOption, MetricsHostOption, MetricsPortOption, saying_whose_error
 from politics.worker.daemon import Begin, process
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it

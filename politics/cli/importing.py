@@ -1,0 +1,164 @@
+"""Imports the application that a command names: `path/to/file.py` or `package.module`."""
+
+import contextlib
+import importlib
+import importlib.util
+import itertools
+import logging
+import os
+import re
+import sys
+from pathlib import Path
+from types import ModuleType
+
+import typer
+
+from politics.cli.logs import hear_again
+
+log = logging.getLogger("politics")
+
+
+def import_place(place: str) -> ModuleType:
+    """Import `path/to/file.py` or `package.module`, and set up the Django that the environment names.
+
+    Raises:
+        typer.BadParameter: there is no such thing; the message names it.
+    """
+    try:
+        module = _import(place)
+        _set_up_django()
+    except Exception as exc:
+        if type(exc).__name__ != "AppRegistryNotReady":
+            raise
+        importlib.import_module("django").setup()
+        module = _import(place)
+    hear_again()
+    if len(copies := _loaded_from(Path(getattr(module, "__file__", None) or place))) > 1:
+        names = sorted((copy.__name__ for copy in copies), key=len)
+        log.warning(
+            "%s was imported twice, as %s, so jobs added to the other copy will not run: use %s as the target",
+            place,
+            " and ".join(names),
+            names[-1],
+        )
+    return module
+
+
+def _set_up_django() -> None:
+    """Set up Django, since the work may import its models only when it runs."""
+    if not os.environ.get("DJANGO_SETTINGS_MODULE"):
+        return
+    try:
+        if not importlib.import_module("django.apps").apps.ready:  # otherwise the program has done it
+            importlib.import_module("django").setup()
+    except Exception as exc:  # noqa: BLE001 - a variable that is left over does no harm to work without Django
+        log.warning("Django is not set up: %s: %s", type(exc).__name__, exc)
+
+
+def _import(place: str) -> ModuleType:
+    return _import_file(Path(place)) if place.endswith(".py") else _import_module(place)
+
+
+def _import_file(path: Path) -> ModuleType:
+    """Import a file once, whether other modules call it `jobs` or `app.jobs`."""
+    if not path.is_file():
+        raise typer.BadParameter(f"there is no file {path}")
+    path = Path(os.path.abspath(path))
+    package = _import_package(path)
+    # As if the file had been started itself, so that it can import the modules beside it.
+    sys.path.insert(0, str(path.parent))
+    if loaded := _loaded_from(path):  # by an earlier target, or by its package's __init__.py
+        sys.modules.setdefault(path.stem, loaded[0])
+        return loaded[0]
+    try:
+        return _execute(path, package)
+    except ImportError as exc:
+        own_package = isinstance(exc, ModuleNotFoundError) and exc.name == _root_package(path)
+        if "no known parent package" not in str(exc) and not own_package:
+            raise
+        return _import_of_package(path)
+
+
+def _execute(path: Path, package: str) -> ModuleType:
+    """Run a file as a module, registered under its bare name and, if there is a `package`, its dotted name."""
+    names = [path.stem, f"{package}.{path.stem}"] if package else [path.stem]
+    if path.stem == package.partition(".")[0]:
+        del names[0]  # in app/app.py, `app` is the package
+    # Prefer the bare name: it is part of logger names, and of the class names that peers exchange.
+    relative_imports = re.search(rb"^[ \t]*from +\.", path.read_bytes(), re.MULTILINE)
+    spec = importlib.util.spec_from_file_location(names[-1 if relative_imports else 0], path)
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    sys.modules.update(dict.fromkeys(names, module))
+    if package:
+        vars(sys.modules[package]).setdefault(path.stem, module)
+    try:
+        spec.loader.exec_module(module)
+    except BaseException:
+        for name in names:
+            sys.modules.pop(name, None)
+        if package and getattr(sys.modules[package], path.stem, None) is module:
+            delattr(sys.modules[package], path.stem)
+        raise
+    return module
+
+
+def _import_package(path: Path) -> str:
+    """Import the package that contains the file, and return its name; "" if there is none that can be imported."""
+    if package := _package_of(path):
+        try:
+            importlib.import_module(package)
+        except Exception as exc:  # noqa: BLE001 - the file may work without its package
+            log.warning("loading %s without its package %s: %s: %s", path.name, package, type(exc).__name__, exc)
+            return ""
+    return package
+
+
+def _package_of(path: Path) -> str:
+    """Return the dotted name under which the file's directory is importable, or ""."""
+    for top in sorted(path.parents, key=lambda directory: not (directory / "__init__.py").is_file()):
+        parts = path.parent.relative_to(top.parent).parts
+        if not parts or not all(part.isidentifier() for part in parts):
+            continue
+        if (path.parent / f"{top.name}.py").is_file() and not (top / "__init__.py").is_file():
+            continue  # in mailer/mailer.py, `import mailer` means the file
+        with contextlib.suppress(ValueError):  # an imported module of this name has no spec
+            spec = importlib.util.find_spec(top.name)
+            if spec and top.resolve() in (Path(each).resolve() for each in spec.submodule_search_locations or ()):
+                return ".".join(parts)
+    return ""
+
+
+def _root_package(path: Path) -> str:
+    """Return the name of the outermost package that contains the file, or ""."""
+    packages = [*itertools.takewhile(lambda directory: (directory / "__init__.py").is_file(), path.parents)]
+    return packages[-1].name if packages else ""
+
+
+def _loaded_from(path: Path) -> list[ModuleType]:
+    """Return the distinct modules that were imported from this file."""
+    modules = {id(each): each for each in tuple(sys.modules.values()) if type(each) is ModuleType}.values()
+    files = ((each, Path(str(vars(each).get("__file__")))) for each in modules)
+    return [each for each, file in files if file.name == path.name and file.resolve() == path.resolve()]
+
+
+def _import_of_package(path: Path) -> ModuleType:
+    """Import a file that says `from . import other`: as a module of the package that its folder is."""
+    root, name = path.parent, path.stem
+    while name == path.stem or (root / "__init__.py").is_file():
+        root, name = root.parent, f"{root.name}.{name}"
+    sys.path.insert(0, str(root))
+    return importlib.import_module(name)
+
+
+def _import_module(name: str) -> ModuleType:
+    if name.partition(".")[0] in sys.stdlib_module_names:
+        raise typer.BadParameter(f"{name} is a module of Python's standard library; rename yours")
+    sys.path.insert(0, str(Path.cwd()))
+    try:
+        return importlib.import_module(name)
+    except ModuleNotFoundError as exc:
+        if exc.name is None or not f"{name}.".startswith(f"{exc.name}."):
+            raise
+        raise typer.BadParameter(f"there is no module {name} here or among the installed ones") from exc
