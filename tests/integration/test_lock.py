@@ -317,7 +317,7 @@ def test_once_per_skips_after_success_only(locks: Locks) -> None:
 
 LINES = [
     line
-    for page in ("README.md", "docs/cli.md")
+    for page in ("docs/cron.md", "docs/cli.md")
     for line in re.findall(r"^ {4}0 3 \* \* \* +(.+)$", (ROOT / page).read_text(), re.MULTILINE)
 ]
 

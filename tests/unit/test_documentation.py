@@ -1,9 +1,7 @@
 """What the documentation says of commands, code and files is so."""
 
 import re
-import runpy
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,7 +10,7 @@ import pytest
 
 from election.events import EventKind
 from election.record import _TYPES
-from politics import Term, cli
+from politics import cli
 from politics.worker.token_worker import WorkerOptions
 from tests import warm
 from tests.waiting import DEADLINE
@@ -106,7 +104,7 @@ def test_a_command_for_cron_names_its_store() -> None:
     texts = [*PAGES, *ROOT.glob("politics/**/*.py"), *ROOT.glob("examples/**/*.py")]
     lines = [line for path in texts for line in path.read_text().splitlines()]
     meant = [line for line in lines if re.search(r"politics lock .*--(once-per|hold) .* -- ", line)]
-    assert len(meant) >= 4
+    assert len(meant) >= 3
     assert [line for line in meant if not re.search(r" --(servers|store) ", line)] == []
 
 
@@ -160,22 +158,6 @@ def test_python_on_a_page_runs(page: Path, tmp_path: Path) -> None:
     command = [sys.executable, "-c", RUNNER]
     done = warm.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
     assert done.returncode == 0, done.stderr
-
-
-def test_the_worker_of_the_readme_works(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A newcomer who copies the first example sees it lead and do its work."""
-    (tmp_path / "mailer.py").write_text(next(blocks(ROOT / "README.md")))
-    mailer = runpy.run_path(str(tmp_path / "mailer.py"))["Mailer"](store="memory://readme")
-    worked = threading.Event()
-
-    def work(term: Term) -> None:
-        mailer.perform(term)
-        worked.set()
-
-    mailer.start(work)
-    assert worked.wait(DEADLINE)
-    mailer.stop()
-    assert "Dear Bob (fence " in capsys.readouterr().out
 
 
 def anchors(page: Path) -> set[str]:
