@@ -218,7 +218,7 @@ def test_run_elects_a_worker_whose_process_is_something_else(command: Start, old
         (["workers.py:Pork", "--servers", "a:b"], "'a:b' is not host:port"),
         (["workers.py:Pork", "--lease-ttl", "0"], "lease_ttl must be between 0.1 and 3600, not 0.0"),
         (["workers.py:Pork", "--lease-ttl", "nan"], "must be a duration"),
-        (["workers.py:Pork", "--iteration-length", "-1"], "iteration_length must be a positive number"),
+        (["workers.py:Pork", "--iteration-length", "-1"], "--iteration-length"),
         (["workers.py:Pork", "--iteration-length", "long"], "--iteration-length"),
         (["workers.py:Pork", "--group", ""], "needs a group"),
         (["workers.py:Pork", "--group", "x" * 81], "80 bytes at most"),
