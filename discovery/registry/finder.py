@@ -30,6 +30,7 @@ from discovery.remote.address import Address
 from discovery.remote.client import PATIENCE, Call, Client
 from discovery.remote.proxy import Proxy
 from election.clock import uptime
+from election.durations import Duration
 
 Server = tuple[str, int]
 log = logging.getLogger("discovery")
@@ -83,7 +84,7 @@ class Finder:
             for server in {*before[:1], *seen.places[:1]}:
                 self.client.follow(server, seen.places)
 
-    def find(self, wanted: Wanted, asked: str, timeout: float | None) -> Any:
+    def find(self, wanted: Wanted, asked: str, timeout: Duration | None) -> Any:
         """Return a proxy, or the text of a `url=` service, see `Registry.lookup`."""
         try:
             url = self.view.pick(wanted, timeout).url

@@ -169,6 +169,8 @@ class LoanQueue:
 class Borrower(Stream):
     """The owner's side of one loan, or of one request that waits for it."""
 
+    delays_shutdown = False  # withdrawing the service ends the loan
+
     def __init__(self, queue: LoanQueue, service: Lendable, ttl: float, timeout: float) -> None:
         self.service, self.ttl, self._queue, self._timeout = service, ttl, queue, timeout
         self.answered, self.over = threading.Event(), threading.Event()

@@ -50,6 +50,7 @@ class Offer:
         hosts: under which others reach that server, the most likely one first.
         on_loan: whether somebody has borrowed the service.
         revision: the number of the change, which the provider counts.
+        unique: the provider registered without `shared`. Older releases do not announce this.
     """
 
     name: str
@@ -58,6 +59,7 @@ class Offer:
     on_loan: bool = False
     revision: int = 0
     hosts: tuple[str, ...] = field(default=(), compare=False)
+    unique: bool = False
 
     @property
     def server(self) -> tuple[str, int] | None:
@@ -113,6 +115,7 @@ class Offer:
         app, service, where, description = self.service
         found = {"app": app, "name": service, "url": where, "lender": self.lender, "n": str(self.revision)}
         found |= {"loan": "1"} if self.on_loan else {}
+        found |= {"unique": "1"} if self.unique else {}
         found |= {"text": description} if description else {}
         more = ",".join(self.hosts[1 : 1 + MORE])
         if more and len(pack(found)) + len(more) < MAX_SIZE - RESERVED:
@@ -150,7 +153,7 @@ def parse(name: str, properties: Mapping[str, str], secret: bytes, now: float) -
     except (KeyError, ValueError, BadURL, BadAddress, BadAnnouncement) as exc:
         raise Refused(f"malformed: {repr(exc)[:200]}") from exc
     hosts = () if address is None else (address.host, *more)
-    return Offer(name, service, lender, "loan" in properties, revision, hosts)
+    return Offer(name, service, lender, "loan" in properties, revision, hosts, "unique" in properties)
 
 
 @functools.lru_cache(4096)

@@ -74,7 +74,7 @@ class Offering:
         self._contested = ""  # the name of an announcement after which it has listened for rivals
         self._turn = 0.0  # when the last name was taken without listening
         self._claimed: set[str] = set()  # names that are being registered now
-        self._served: dict[str, Any] = {}
+        self._served: dict[str, Address | None] = {}
         self._unique: set[str] = set()  # names of services that nobody else should offer
         self._expiring: TupleSpace | None = None
         # Locks for adding and removing offers, and for announcing. If you need several, take `_lock` first, then that
@@ -96,14 +96,10 @@ class Offering:
     ) -> None:
         """Offer a service; see `Registry.register`."""
         with self._claim(where):
-            if not shared:
-                self._wait(self._since + self.listen - uptime(), where)
-                if self._transport.heard - len(self.offers) >= MANY:
-                    self._wait(self._since + beacon.ANSWERED - uptime(), where)
-                self._transport.settle()
-                self._refuse_if_taken(where, "")
+            self._discover_providers(where, shared)
+            self._refuse_if_taken(where, "", shared)
             wins = not shared and self._contested in self.announced and self._view.count(where.app) <= len(self.offers)
-            mine = self._publish(where, target, endpoint, description, wins=wins)
+            mine = self._publish(where, target, endpoint, description, wins=wins, unique=not shared)
             try:
                 if wins:
                     with self._lock:
@@ -171,17 +167,32 @@ class Offering:
         if self._closed.wait(max(0.0, seconds)):
             raise _closed(where)
 
-    def _refuse_if_taken(self, where: ServiceURL, mine: str) -> None:
-        """Raise `ServiceTaken` if somebody else offers this name.
+    def _discover_providers(self, where: ServiceURL, shared: bool) -> None:
+        """Wait until the view has the other providers of a name. For shared names, only the first one waits."""
+        if shared and self._mine is not None:
+            return
+        self._wait(self._since + (min(self.listen, LISTEN) if shared else self.listen) - uptime(), where)
+        if self._transport.heard - len(self.offers) >= MANY:
+            self._wait(self._since + beacon.ANSWERED - uptime(), where)
+        self._transport.settle()
+
+    def _refuse_if_taken(self, where: ServiceURL, mine: str, shared: bool = False) -> None:
+        """Raise `ServiceTaken` if another process offers this name, unless both share it.
 
         `mine` is the name of our announcement, if there is one already. Of two that were made at the same moment, the
         smaller name wins.
         """
         for other in self._view.providers(where):
-            if other.name != mine and (not mine or other.name < mine):
-                raise ServiceTaken(f"{where} is offered already, at {other.service.url}; shared=True joins it")
+            if (other.unique or not shared) and other.name != mine and (not mine or other.name < mine):
+                host = other.server[0] if other.server else "another host"
+                raise ServiceTaken(
+                    f"{where} is already registered by a process on {host}. Use another app or name, or register it "
+                    "with shared=True in every provider"
+                )
 
-    def _publish(self, where: ServiceURL, target: Any, endpoint: str | None, description: str, *, wins: bool) -> Offer:
+    def _publish(
+        self, where: ServiceURL, target: Any, endpoint: str | None, description: str, *, wins: bool, unique: bool
+    ) -> Offer:
         with self._lock:
             if self._closed.is_set():
                 raise _closed(where)
@@ -192,8 +203,8 @@ class Offering:
             name = beacon.new_name(KIND)
             if wins:
                 name = f"{KIND}-0000{name[-12:]}"
-            mine = self._mine = Offer(name, service, lender)
-            self._served[where.service] = target
+            mine = self._mine = Offer(name, service, lender, unique=unique)
+            self._served[where.service] = address
             lent = endpoint if target is None else target
             self.loans._add(  # first, since somebody may wait to borrow it
                 Lendable(where.service, lent, address, lambda on_loan: self._change(where.service, on_loan))
@@ -204,7 +215,7 @@ class Offering:
             except DiscoveryError:
                 self.loans._remove(where.service)
                 if (served := self._served.pop(where.service)) is not None:
-                    self._server.unserve(served)
+                    self._server.unserve_address(served)
                 raise
             return mine
 
@@ -244,10 +255,10 @@ class Offering:
                 self.announced.discard(mine.name)
                 self._transport.withdraw(mine.name)
                 self._view.drop(mine.name)
-            target = self._served.pop(name, None)
+            address = self._served.pop(name, None)
             self._unique.discard(name)
-        if target is not None:
-            self._server.unserve(target)
+        if address is not None:
+            self._server.unserve_address(address)
         return True
 
     def _expire(self, mine: Offer, expires: Expiry) -> None:

@@ -11,8 +11,10 @@
 from __future__ import annotations
 
 import atexit
+import contextlib
 import logging
 import os
+import queue
 import signal
 import socket
 import threading
@@ -20,17 +22,19 @@ import time
 import warnings
 import weakref
 from collections.abc import Callable, Sequence
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from discovery import beacon
 from discovery.addresses import chosen_interfaces
-from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
+from discovery.errors import BadTime, DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry import offer, url
 from discovery.registry.finder import Finder
 from discovery.registry.loan import TTL, Loan
 from discovery.registry.offer import Refused, Service
 from discovery.registry.offering import Offering
 from discovery.registry.ring_transport import RingTransport
+from discovery.registry.settings import check_endpoint, reject_unexpanded, signing_secret
 from discovery.registry.transport import MulticastTransport, Properties, Transport
 from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceView, Watch
@@ -41,6 +45,8 @@ from discovery.remote.server import Server
 from discovery.signals import SignalQueue
 from discovery.tuples.entry import Expiry
 from discovery.tuples.template import Fields
+from election.clock import uptime
+from election.durations import Duration, to_seconds
 from election.forks import call_in_children
 
 if TYPE_CHECKING:
@@ -49,6 +55,11 @@ if TYPE_CHECKING:
 log = logging.getLogger("discovery")
 
 T = TypeVar("T")
+
+WITHDRAWAL_DELAY_SECONDS = 0.5
+"""How long a draining provider keeps idle connections open. A client that has not seen the withdrawal yet then gets a
+rejection and fails over, instead of losing its connection in the middle of a request."""
+DRAIN_POLL_SECONDS = 0.02
 
 
 class Registry:
@@ -68,7 +79,7 @@ class Registry:
         advertise: the address under which others reach this machine, if it does not know that address. A container on a
             network of its own does not know its host's: publish `port` there under the same number.
         secret: announcements are signed with this. Give the same to all processes that are to find each other. Other
-            announcements are ignored, and counted in `refused`.
+            announcements are ignored, and counted in `refused`. Defaults to `$POLITICS_SECRET`; `""` disables signing.
         access: who may call the services of this process, see `Server`.
         tls: the certificates of both sides, see `Server`.
         keep: seconds for which an object that was sent by reference is kept after its last use.
@@ -93,25 +104,29 @@ class Registry:
         ring: str | None = None,
         port: int = 0,
         advertise: str | None = None,
-        secret: str | bytes = b"",
+        secret: str | bytes | None = None,
         access: Access | None = None,
         tls: TLS | None = None,
-        keep: float = 600.0,
-        timeout: float | None = None,
-        heartbeat: float = beacon.PERIOD,
+        keep: Duration = 600.0,
+        timeout: Duration | None = None,
+        heartbeat: Duration = beacon.PERIOD,
     ) -> None:
+        secret = signing_secret(secret)
         self._given = {name: value for name, value in locals().items() if name != "self"}  # for a forked child
+        heartbeat = to_seconds(heartbeat, "heartbeat", error=BadTime)
         interfaces = chosen_interfaces(interfaces)
         if store is not None and ring is not None:
             raise TypeError("services are announced in a store or in a ring, not in both")
         self.app = url.name(app or f"{socket.gethostname()}_{os.getpid()}", "an app")
+        for setting, value in {"app": app, "ring": ring, "advertise": advertise}.items():
+            reject_unexpanded(value or "", setting)
         self.refused = 0
         self._closed = threading.Event()
         self._starting = threading.Lock()  # held while the ring is looked for
         self._lock = threading.Lock()
         self._started = False
         self._signals: SignalQueue | None = None
-        self._secret = secret.encode(errors="surrogateescape") if isinstance(secret, str) else secret
+        self._secret = secret
         self._view = ServiceView()
         trusted = client_tls(tls)
         self._client = Client(
@@ -193,17 +208,21 @@ class Registry:
             description: a text for people.
             url: in place of a target, any text that others are to find.
             expires: how long to offer the service, as for `TupleSpace.write`.
-            shared: whether several processes may offer the same name. Then the registry does not listen before.
+            shared: allow several providers of this name. Every provider must set it.
 
         Raises:
-            ServiceTaken: another process offers this name under this app, and it is not `shared`.
-            BadURL: the name has characters that a name cannot have, or is too long.
+            ServiceTaken: another process offers this name under this app, and one of the two is not `shared`.
+            BadURL: the name has characters that a name cannot have, or is too long; or the name or `url` is empty or
+                contains an unexpanded variable such as `$HOST`.
             BadAnnouncement: the announcement would be too long, or cannot be printed.
             DiscoveryError: the registry was closed.
         """
         if (target is None) == (url is None):
             raise TypeError(f"{name}: give either something to serve, or url=")
         where = ServiceURL(self.app, _checked(name))
+        reject_unexpanded(name, "the service name")
+        if url is not None:
+            check_endpoint(url, name)
         self.start()
         try:
             self._offering.add(where, target, url, description, expires, shared)
@@ -223,15 +242,15 @@ class Registry:
             raise ServiceNotFound(f"{self!r} offers no {name!r}")
 
     @overload
-    def lookup(self, url: str, *, timeout: float | None = 1.0) -> Any: ...
+    def lookup(self, url: str, *, timeout: Duration | None = 1.0) -> Any: ...
 
     @overload
-    def lookup(self, url: str, interface: Callable[..., T], *, timeout: float | None = 1.0) -> T: ...
+    def lookup(self, url: str, interface: Callable[..., T], *, timeout: Duration | None = 1.0) -> T: ...
 
     @overload  # a time by position, as in 0.1.0
-    def lookup(self, url: str, interface: float) -> Any: ...
+    def lookup(self, url: str, interface: Duration) -> Any: ...
 
-    def lookup(self, url: str, interface: object = None, *, timeout: float | None = 1.0) -> Any:
+    def lookup(self, url: str, interface: object = None, *, timeout: Duration | None = 1.0) -> Any:
         """Return the service with that URL: a proxy, or the text of a `url=` service.
 
         Nobody is asked, so the provider may be dead: a process that was killed is known for three heartbeats more.
@@ -251,15 +270,15 @@ class Registry:
         return self.start()._finder.find(ServiceURL.parse(url), url, timeout)
 
     @overload
-    def find(self, name: str, *, timeout: float | None = 1.0) -> Any: ...
+    def find(self, name: str, *, timeout: Duration | None = 1.0) -> Any: ...
 
     @overload
-    def find(self, name: str, interface: Callable[..., T], *, timeout: float | None = 1.0) -> T: ...
+    def find(self, name: str, interface: Callable[..., T], *, timeout: Duration | None = 1.0) -> T: ...
 
     @overload  # a time by position, as in 0.1.0
-    def find(self, name: str, interface: float) -> Any: ...
+    def find(self, name: str, interface: Duration) -> Any: ...
 
-    def find(self, name: str, interface: object = None, *, timeout: float | None = 1.0) -> Any:
+    def find(self, name: str, interface: object = None, *, timeout: Duration | None = 1.0) -> Any:
         """Return the service of that name of any app, as `lookup` does. If there are several, you get each in turn."""
         if interface is not None and not callable(interface):
             timeout = _unnamed("timeout", interface)
@@ -283,18 +302,18 @@ class Registry:
         return self._view.watch(template)
 
     @overload
-    def borrow(self, url: str, *, ttl: float = TTL, timeout: float | None = 0.0) -> Loan[Any]: ...
+    def borrow(self, url: str, *, ttl: Duration = TTL, timeout: Duration | None = 0.0) -> Loan[Any]: ...
 
     @overload
     def borrow(
-        self, url: str, interface: Callable[..., T], *, ttl: float = TTL, timeout: float | None = 0.0
+        self, url: str, interface: Callable[..., T], *, ttl: Duration = TTL, timeout: Duration | None = 0.0
     ) -> Loan[T]: ...
 
     @overload  # a time by position, as in 0.1.0
-    def borrow(self, url: str, interface: float, *old: float | None, timeout: float | None = 0.0) -> Loan[Any]: ...
+    def borrow(self, url: str, interface: Duration, *old: Duration | None, timeout: Duration | None = 0.0) -> Loan[Any]: ...
 
     def borrow(
-        self, url: str, interface: object = None, *old: float | None, ttl: float = TTL, timeout: float | None = 0.0
+        self, url: str, interface: object = None, *old: Duration | None, ttl: Duration = TTL, timeout: Duration | None = 0.0
     ) -> Loan[Any]:
         """Return a context manager. In its block nobody else can use the service.
 
@@ -318,15 +337,24 @@ class Registry:
         if old:
             timeout = _unnamed("timeout", *old)
         wanted = ServiceURL.parse(url) if "://" in url else (None, _checked(url))
-        return Loan(url, ttl, lambda: self.start()._finder.borrow(wanted, url, ttl, timeout))
+        length = to_seconds(ttl, "ttl", infinite=True, error=BadTime)
+        wait = to_seconds(timeout, "timeout", infinite=True, error=BadTime)
+        return Loan(url, length, lambda: self.start()._finder.borrow(wanted, url, length, wait))
 
-    def serve_forever(self) -> None:
-        """Block until SIGTERM, SIGINT or `close`, then close. Call this on the main thread: others get no signals."""
+    def serve_forever(self, *, grace: Duration = 10.0) -> None:
+        """Block until SIGTERM, SIGINT or `close`, then close. Call this on the main thread: others get no signals.
+
+        On a signal, the registry withdraws its services and waits up to `grace` seconds for running calls to finish.
+        A second signal, or `close`, stops it immediately.
+        """
+        grace = to_seconds(grace, "grace", infinite=True, error=BadTime)
         try:
             with SignalQueue(signal.SIGTERM, signal.SIGINT) as self._signals:
                 self.start()
                 if not self._closed.is_set():
                     self._signals.get()
+                if not self._closed.is_set():
+                    self._drain(self._signals, grace)
         finally:
             self.close()
 
@@ -351,6 +379,20 @@ class Registry:
 
     def __repr__(self) -> str:
         return f"<Registry of {self.app} on {self._transport.where}, offering {len(self._offering.offers)}>"
+
+    def _drain(self, signals: SignalQueue, grace: float) -> None:
+        """Withdraw all services and wait for running calls, which can still look up and call other services."""
+        self._closed.set()
+        self._offering.close()
+        server, started = self._server, uptime()
+        while (waited := uptime() - started) < grace:
+            if not server.calls_in_flight and (waited >= WITHDRAWAL_DELAY_SECONDS or not server.connected):
+                return
+            with contextlib.suppress(queue.Empty):
+                signals.get(DRAIN_POLL_SECONDS)
+                break
+        if aborted := server.calls_in_flight:
+            log.warning("aborting %d running calls after %.1f s (grace=%g)", aborted, uptime() - started, grace)
 
     def _refuse_if_closed(self) -> None:
         if self._closed.is_set():
@@ -406,7 +448,7 @@ def _unnamed(name: str, given: object) -> Any:
     Raises:
         TypeError: it is not a time.
     """
-    if given is not None and not isinstance(given, int | float):
+    if given is not None and not isinstance(given, int | float | timedelta):
         raise TypeError(f"{given!r} is no interface; if it is a time, name it: {name}={given!r}")
     warnings.warn(f"name the {name}: {name}={given!r}", DeprecationWarning, stacklevel=3)
     return given

@@ -16,7 +16,7 @@ import logging
 import random
 import threading
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import count
 from typing import Literal, NamedTuple
 
@@ -25,6 +25,7 @@ from discovery.registry.offer import Offer, Service
 from discovery.tuples.entry import seconds_or_forever
 from discovery.tuples.stream import BoundedStream
 from discovery.tuples.template import Fields, Template
+from election.durations import Duration
 
 log = logging.getLogger("discovery")
 PENDING = 10_000
@@ -87,9 +88,15 @@ class _Providers:
 
     def __init__(self) -> None:
         self._found: dict[Wanted, tuple[Offer, ...]] = {}
+        self._turns: dict[Wanted, Iterator[int]] = {}
 
     def get(self, wanted: Wanted) -> tuple[Offer, ...]:
         return self._found.get(wanted, ())
+
+    def next_turn(self, wanted: Wanted) -> int:
+        """Advance the round-robin counter of one name."""
+        turns = self._turns.get(wanted)
+        return next(turns) if turns else 0
 
     def replace(self, old: Offer | None, new: Offer | None) -> None:
         """Remove `old` and add `new`. The lock of the view is held."""
@@ -99,9 +106,12 @@ class _Providers:
                 if offer is new:
                     kept += (offer,)
                 if kept:
+                    if wanted not in self._turns:  # a random start spreads processes that look up only once
+                        self._turns[wanted] = count(random.randrange(1 << 16))
                     self._found[wanted] = kept
                 else:
                     self._found.pop(wanted, None)
+                    self._turns.pop(wanted, None)
 
 
 class ServiceView:
@@ -116,7 +126,6 @@ class ServiceView:
         self._news: deque[tuple[list[Watch], ServiceChange]] = deque()  # changes that watches do not have yet
         self._telling = False  # whether a thread passes them on now
         self._closed = False
-        self._picks = count(random.randrange(1 << 16))  # at random, for processes that look up only once
         self._lock = threading.Lock()
         self._freed = threading.Condition(self._lock)
 
@@ -163,7 +172,7 @@ class ServiceView:
         self._tell()
         return offer
 
-    def pick(self, wanted: Wanted, timeout: float | None) -> Service:
+    def pick(self, wanted: Wanted, timeout: Duration | None) -> Service:
         """Return a service that is not on loan; if there are several, each in turn. Wait up to `timeout` seconds.
 
         Raises:
@@ -178,7 +187,7 @@ class ServiceView:
                 found = self._free.get(wanted)
             if not found:
                 raise RequestCanceled("the registry was closed") if self._closed else RequestExpired(f"no {wanted}")
-        return found[next(self._picks) % len(found)].service
+        return found[self._free.next_turn(wanted) % len(found)].service
 
     def get(self, name: str) -> Offer | None:
         """Return the offer with that name of its announcement; None if it is not known."""

@@ -42,6 +42,9 @@ class Stream(Later, abc.ABC):
     They are fetched and not pushed, so a slow caller delays nobody, and only the stream has to limit what waits.
     """
 
+    delays_shutdown = True
+    """Whether a graceful shutdown waits for this stream to finish."""
+
     left = False
     """Whether the caller closed the connection; the system also does that for a process that dies. The server sets this
     before its last `cancel`. If it is False then, the network may have failed, and the caller may live."""

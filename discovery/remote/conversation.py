@@ -59,7 +59,10 @@ class Conversation:
                 self._connection.accept_tls(context, HANDSHAKE)
             self._connection.send(Kind.GREETING)
             while True:
-                self._answer(self._connection.receive().body)
+                request = self._connection.receive().body
+                self._connection.in_call = True
+                self._answer(request)
+                self._connection.in_call = False
         except (BadMessage, CannotTravel, ssl.SSLError) as exc:
             self._warn("hung up", "hung up on %s: %s", self._peer, exc)
         except OSError as exc:
@@ -119,6 +122,7 @@ class Conversation:
         self._connection.send(kind, body)
 
     def _answer_in_batches(self, stream: Stream) -> None:
+        self._connection.in_call = stream.delays_shutdown
         try:
             self._connection.send(Kind.STREAM)
             kind = Kind.BATCH

@@ -136,6 +136,19 @@ class ObjectTable:
             for object_id in [known for known, served in self._objects.items() if _key(served) == _key(target)]:
                 self._remove(object_id)
 
+    def remove_address(self, address: Address) -> None:
+        """Undo one `add`. An object that was added several times stays served under its other ids."""
+        with self._lock:
+            if (target := self._objects.get(address.object_id)) is None:
+                return
+            self._remove(address.object_id)
+            ids = [known for known, served in self._objects.items() if _key(served) == _key(target)]
+            added = [known for known in ids if known not in self._lent and (known, self.port) in _objects]
+            if added:
+                _places.setdefault(_key(target), (self, added[-1]))
+            else:
+                self.remove(target)
+
     def remove_alias(self, address: Address) -> None:
         """Refuse an address from now on."""
         with self._lock:

@@ -122,6 +122,17 @@ class Server:
         found = own_hosts(self._only, self.toward)
         return [host for host in found if (":" in host) == (self.host == "::")] or found if self.host else found
 
+    @property
+    def connected(self) -> bool:
+        """Whether any client has a connection open."""
+        return bool(self._connections)
+
+    @property
+    def calls_in_flight(self) -> int:
+        """The number of calls that are being received, executed or answered."""
+        with self._lock:
+            return sum(connection.in_call or connection.protocol.partial for connection in self._connections)
+
     def start(self) -> "Server":
         """Begin to listen. A second call does nothing.
 
@@ -189,6 +200,10 @@ class Server:
     def unserve(self, target: Any) -> None:
         """Stop serving an object: calls to its address are refused from now on. Do nothing if it is not served."""
         self._table.remove(target)
+
+    def unserve_address(self, address: Address) -> None:
+        """Undo one `serve`. The object remains available under the addresses from other calls to `serve`."""
+        self._table.remove_address(address)
 
     def lend_alone(self, target: Any, address: Address | None, error: Exception) -> Address:
         """Return a new address for an object, which nobody can guess. Until `take_back`, calls to `address` raise

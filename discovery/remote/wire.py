@@ -50,6 +50,7 @@ class MessageSocket:
         self.sock = sock
         self.protocol = Protocol(role, limit)
         self.peer_closed = self._aborted = False  # which side has closed the connection
+        self.in_call = False  # on a server: a call has arrived, and its response is not completely sent
         self._forked = fork_detector()
         self.since = uptime()  # when the other side's turn began, plus the time that the last message may take
         self._timeout = sock.gettimeout()
