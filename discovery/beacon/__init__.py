@@ -32,6 +32,7 @@ from discovery.beacon.remedy import explain
 from discovery.errors import BadAnnouncement, BadTime, MulticastUnavailable
 from discovery.interfaces import interfaces as known_interfaces
 from discovery.interfaces import shown
+from election.durations import Duration, total_seconds
 from election.forks import fork_detector
 
 __all__ = [
@@ -91,8 +92,8 @@ class Beacon:
         BadTime: the period is out of range.
     """
 
-    def __init__(self, interfaces: Sequence[str] | None = None, period: float = PERIOD) -> None:
-        self.interfaces, self.period = chosen_interfaces(interfaces), checked_period(period)
+    def __init__(self, interfaces: Sequence[str] | None = None, period: Duration = PERIOD) -> None:
+        self.interfaces, self.period = chosen_interfaces(interfaces), checked_period(total_seconds(period))
         self._engine: Engine | None = None
         self._forked = fork_detector()
 

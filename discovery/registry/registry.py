@@ -46,7 +46,7 @@ from discovery.signals import SignalQueue
 from discovery.tuples.entry import Expiry
 from discovery.tuples.template import Fields
 from election.clock import uptime
-from election.durations import Duration, to_seconds
+from election.durations import Duration, to_seconds, total_seconds
 from election.forks import call_in_children
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ class Registry:
     ) -> None:
         secret = signing_secret(secret)
         self._given = {name: value for name, value in locals().items() if name != "self"}  # for a forked child
-        heartbeat = to_seconds(heartbeat, "heartbeat", error=BadTime)
+        heartbeat = total_seconds(heartbeat)
         interfaces = chosen_interfaces(interfaces)
         if store is not None and ring is not None:
             raise TypeError("services are announced in a store or in a ring, not in both")
@@ -310,10 +310,17 @@ class Registry:
     ) -> Loan[T]: ...
 
     @overload  # a time by position, as in 0.1.0
-    def borrow(self, url: str, interface: Duration, *old: Duration | None, timeout: Duration | None = 0.0) -> Loan[Any]: ...
+    def borrow(
+        self, url: str, interface: Duration, *old: Duration | None, timeout: Duration | None = 0.0
+    ) -> Loan[Any]: ...
 
     def borrow(
-        self, url: str, interface: object = None, *old: Duration | None, ttl: Duration = TTL, timeout: Duration | None = 0.0
+        self,
+        url: str,
+        interface: object = None,
+        *old: Duration | None,
+        ttl: Duration = TTL,
+        timeout: Duration | None = 0.0,
     ) -> Loan[Any]:
         """Return a context manager. In its block nobody else can use the service.
 
@@ -337,8 +344,7 @@ class Registry:
         if old:
             timeout = _unnamed("timeout", *old)
         wanted = ServiceURL.parse(url) if "://" in url else (None, _checked(url))
-        length = to_seconds(ttl, "ttl", infinite=True, error=BadTime)
-        wait = to_seconds(timeout, "timeout", infinite=True, error=BadTime)
+        length, wait = total_seconds(ttl), total_seconds(timeout)
         return Loan(url, length, lambda: self.start()._finder.borrow(wanted, url, length, wait))
 
     def serve_forever(self, *, grace: Duration = 10.0) -> None:

@@ -36,7 +36,7 @@ def check_endpoint(url: str, service: str) -> None:
         raise BadURL(f"{setting} is empty: is an environment variable unset?")
     reject_unexpanded(authority, setting)
     host, colon, port = authority.rpartition(":") if ":" in authority else (authority, "", "")
-    is_network_address = scheme in _SCHEMES_WITH_HOST or (colon and (scheme or not rest))
+    is_network_address = scheme in _SCHEMES_WITH_HOST or (colon and (port.isdigit() or port == "None"))
     if is_network_address and (host in ("", "None") or (colon and port in ("", "None"))):
         raise BadURL(f"{setting} has no host or no port in {authority!r}: is an environment variable unset?")
     for variable in _VARIABLE.findall(_PERCENT_ENCODED.sub("", rest)):

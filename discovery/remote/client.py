@@ -18,6 +18,7 @@ from discovery.remote.protocol import MAX_MESSAGE, Kind
 from discovery.remote.proxy import Proxy, address_of
 from discovery.remote.security import TLS
 from discovery.remote.wire import MessageSocket
+from election.durations import Duration, total_seconds
 
 __all__ = ["PATIENCE", "Call", "Client", "Lender", "RemoteStream"]
 
@@ -52,16 +53,16 @@ class Client:
         self,
         *,
         tls: TLS | None = None,
-        timeout: float | None = None,
-        connect_timeout: float = 5.0,
+        timeout: Duration | None = None,
+        connect_timeout: Duration = 5.0,
         max_message: int = MAX_MESSAGE,
         server: Callable[[], Lender] | None = None,
         lost: Callable[[Address], object] = lambda address: None,
     ) -> None:
         context = tls.for_client() if tls else None
-        self.timeout, self._server, self._lost = timeout, server, lost
+        self.timeout, self._server, self._lost = total_seconds(timeout), server, lost
         self._pool = ConnectionPool(
-            context=context, connect_timeout=connect_timeout, max_message=max_message, lost=lost
+            context=context, connect_timeout=total_seconds(connect_timeout), max_message=max_message, lost=lost
         )
         self._codec = Codec(self.refer, self.resolve)
         self._calling = threading.local()  # its `connection` is that for which this thread writes arguments
@@ -80,7 +81,7 @@ class Client:
         method: str,
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
-        within: float | None = None,
+        within: Duration | None = None,
     ) -> Any:
         """Call a method, and return or raise what it does.
 
@@ -102,7 +103,7 @@ class Client:
         return answer
 
     def stream(
-        self, address: Address, method: str, args: Sequence[Any] = (), within: float | None = None
+        self, address: Address, method: str, args: Sequence[Any] = (), within: Duration | None = None
     ) -> "RemoteStream":
         """Call a method that answers with a stream, and return the stream."""
         call = Call(self, address, method, args, within=within)
@@ -158,7 +159,7 @@ class Client:
             address = objects.address_of(value, near) or lent
         return str(address)
 
-    def lend(self, target: Any, keep: float = 0.0) -> Address:
+    def lend(self, target: Any, keep: Duration = 0.0) -> Address:
         """Serve an object for as long as it is used, see `Server.lend`.
 
         Raises:
@@ -166,7 +167,7 @@ class Client:
         """
         if self._server is None:
             raise CannotTravel(f"{target!r} goes by reference, but this client has no server to lend it from")
-        return self._server().lend(target, keep)
+        return self._server().lend(target, total_seconds(keep))
 
     def resolve(self, text: str) -> Any:
         """Return the object with an address that arrived: the object itself if this process serves it, or a proxy."""
@@ -190,10 +191,10 @@ class Call:
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
         *,
-        within: float | None = None,
+        within: Duration | None = None,
     ) -> None:
         self._client, self._address = client, address
-        self._within = within or client.timeout
+        self._within = total_seconds(within) if within else client.timeout
         self.held = self._cancelled = self._sent = self._done = False
         self._value: Any = None
         self._lock = threading.Lock()  # so that `cancel` never aborts a connection that is in use for another call
@@ -292,7 +293,7 @@ class RemoteStream:
         self._asked = self._closed = False
         self._arrived = list[Any]()  # the rest of the last batch of which `next` has returned a value, in reverse order
 
-    def next_batch(self, timeout: float | None = None) -> Any:
+    def next_batch(self, timeout: Duration | None = None) -> Any:
         """Return the next batch, or None at the end.
 
         Raises:
@@ -306,7 +307,7 @@ class RemoteStream:
             if not self._asked:
                 self._connection.send(Kind.NEXT)
                 self._asked = True
-            kind, body = self._connection.receive(timeout)
+            kind, body = self._connection.receive(total_seconds(timeout))
             batch = self._client._codec.loads(body)
             if kind is Kind.BATCH and type(batch) is not list:
                 raise BadMessage("a batch that is no list")

@@ -10,6 +10,7 @@ from uuid import UUID
 
 from discovery.errors import BadTime, NoSuchMethod
 from discovery.remote.address import Address
+from election.durations import Duration, total_seconds
 
 __all__ = ["TRUTH", "Caller", "Proxy", "RemoteMethod", "address_of", "within"]
 
@@ -137,7 +138,7 @@ def address_of(proxy: Proxy) -> Address:
 P = TypeVar("P", bound=Proxy)
 
 
-def within(proxy: P, seconds: float) -> P:
+def within(proxy: P, seconds: Duration) -> P:
     """Return a proxy for the same object whose calls raise `CallTimeout` if they take longer than `seconds`.
 
     Such a call may or may not have been executed.
@@ -150,8 +151,9 @@ def within(proxy: P, seconds: float) -> P:
     return limited
 
 
-def checked_timeout(seconds: float) -> float:
+def checked_timeout(seconds: Duration) -> float:
     """Return the seconds that a call may take. Raise `BadTime` if they are not more than 0."""
+    seconds = total_seconds(seconds)
     if not seconds > 0:
         raise BadTime(f"a call takes more than 0 seconds, so it cannot be done within {seconds!r}")
     return seconds

@@ -23,6 +23,7 @@ from discovery.remote.protocol import MAX_MESSAGE, ConversationState, Role
 from discovery.remote.security import TLS, Access, client_tls
 from discovery.remote.wire import MessageSocket
 from election.clock import uptime
+from election.durations import Duration, total_seconds
 from election.forks import call_in_children
 
 __all__ = ["Server"]
@@ -72,14 +73,15 @@ class Server:
         access: Access | None = None,
         tls: TLS | None = None,
         client: Client | None = None,
-        keep: float = 600.0,
+        keep: Duration = 600.0,
         max_connections: int = 2000,
-        silence: float = 120.0,
+        silence: Duration = 120.0,
         max_message: int = MAX_MESSAGE,
         clock: Callable[[], float] = uptime,
     ) -> None:
         if advertise and any(sign in advertise for sign in ":/ ") and not is_address(advertise):
             raise BadAddress(f"advertise is a host alone, and its port is that of port=; got {advertise!r}")
+        keep, silence = total_seconds(keep), total_seconds(silence)
         self._ports = range(port, port + 1)
         if not (host or port or advertise) and (named := os.environ.get("POLITICS_ADVERTISE")):
             advertise, self._ports = published(named)
@@ -187,7 +189,7 @@ class Server:
         self._loops.notice()
         return str(self._table.add(target, name))
 
-    def lend(self, target: Any, keep: float = 0.0) -> Address:
+    def lend(self, target: Any, keep: Duration = 0.0) -> Address:
         """Serve an object for as long as it is used, and return its address.
 
         Args:
@@ -195,7 +197,7 @@ class Server:
             keep: seconds for which to serve it at least, if nobody uses it; by default the `keep` of the server.
         """
         self.start()
-        return self._table.lend(target, keep)
+        return self._table.lend(target, total_seconds(keep))
 
     def unserve(self, target: Any) -> None:
         """Stop serving an object: calls to its address are refused from now on. Do nothing if it is not served."""

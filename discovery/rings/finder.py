@@ -16,6 +16,7 @@ from discovery.remote.defaults import default_client
 from discovery.rings.server import OBJECT_ID, PORT
 from discovery.rings.space import RemoteSpace
 from election.clock import uptime
+from election.durations import Duration, total_seconds
 
 __all__ = ["BROADCAST", "RingFinger", "Stop"]
 
@@ -70,7 +71,7 @@ class _Primary:
             return finger._primary
 
         def primary(
-            hosts: Sequence[str] = (BROADCAST, "localhost"), port: int = PORT, timeout: float = 5
+            hosts: Sequence[str] = (BROADCAST, "localhost"), port: int = PORT, timeout: Duration = 5
         ) -> RemoteSpace:
             """Return the first ring that answers. Raise `RingNotFound` if none does within `timeout` seconds."""
             return owner(hosts, port).lookup_ring_any(timeout)
@@ -111,7 +112,7 @@ class RingFinger:
         for host in self.hosts:
             self._address(host)  # so that a bad one raises here
 
-    def lookup_ring_any(self, timeout: float = 5, *, stop: "Stop | None" = None) -> RemoteSpace:
+    def lookup_ring_any(self, timeout: Duration = 5, *, stop: "Stop | None" = None) -> RemoteSpace:
         """Return the ring that answers first. From now on it is `primary`.
 
         Args:
@@ -122,6 +123,7 @@ class RingFinger:
             RingNotFound: no ring answers within `timeout` seconds. The message says which hosts were asked, and what
                 they answered.
         """
+        timeout = total_seconds(timeout)
         reasons: list[str] = []
         with contextlib.closing(self._search(timeout, reasons, stop)) as found:
             for ring in found:
@@ -131,7 +133,7 @@ class RingFinger:
         because = f" ({'; '.join(reasons)})" if reasons else ""
         raise RingNotFound(f"no ring at {looked} within {timeout:g} s{because}")
 
-    def rings(self, timeout: float = 2) -> Iterator[RemoteSpace]:
+    def rings(self, timeout: Duration = 2) -> Iterator[RemoteSpace]:
         """Yield the rings that answer within `timeout` seconds, each once.
 
         If only named hosts are asked, this ends as soon as all have answered.
@@ -139,7 +141,7 @@ class RingFinger:
         On the local network one second is too short, because the answers may take that long.
         """
         seen = set()
-        for ring in self._search(timeout, []):
+        for ring in self._search(total_seconds(timeout), []):
             if ring.identity not in seen:
                 seen.add(ring.identity)
                 yield ring

@@ -22,6 +22,7 @@ from discovery.rings.finder import RingFinger, Stop
 from discovery.rings.space import RemoteEntry, RemoteEvents, RemoteSpace
 from discovery.tuples.entry import SimpleRenewer
 from election.clock import uptime
+from election.durations import Duration, total_seconds
 from election.retries import keep_trying
 
 __all__ = ["ANY_SERVICE", "Registration", "ServiceTuple", "find", "services"]
@@ -63,15 +64,15 @@ class Registration:
         description: str = "",
         *,
         finger: RingFinger | None = None,
-        period: float = 5.0,
-        retry: float = 5.0,
+        period: Duration = 5.0,
+        retry: Duration = 5.0,
     ) -> None:
         if not isinstance(name, str):
             raise TypeError(f"write Registration(service, name): {name!r} is no name")
         name = name or (service if isinstance(service, type) else type(service)).__name__
         self.tuple: ServiceTuple = ("name", name, service, description or f"{socket.gethostname()}_{os.getpid()}")
         self._finger = finger or RingFinger()
-        self._period, self._retry = period, retry
+        self._period, self._retry = total_seconds(period), total_seconds(retry)
         self._registered, self._stopped = threading.Event(), Stop()
         self._entered: tuple[RemoteSpace, RemoteEntry, RemoteEvents] | None = None
         self._told: Address | None = None  # where the service is, as the ring was told
@@ -84,9 +85,9 @@ class Registration:
         self._thread.start()
         return self
 
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Wait up to `timeout` seconds until the service is registered. Return whether it is."""
-        return self._registered.wait(timeout)
+        return self._registered.wait(total_seconds(timeout))
 
     def close(self) -> None:
         """Remove the service from the ring, and stop."""
@@ -171,7 +172,7 @@ class Registration:
             log.warning("%s is in no ring, and will be as soon as one is found: %s", self.tuple[1], error)
 
 
-def find(name: str, *, finger: RingFinger | None = None, timeout: float | None = 5) -> Any:
+def find(name: str, *, finger: RingFinger | None = None, timeout: Duration | None = 5) -> Any:
     """Return the object that is registered under a name. If there are several, it is the oldest one.
 
     Only the ring that answers first is searched.
@@ -188,7 +189,7 @@ def find(name: str, *, finger: RingFinger | None = None, timeout: float | None =
     return ring.read(("name", name, None, None), timeout)[2]
 
 
-def services(finger: RingFinger | None = None, timeout: float = 2) -> dict[str, list[ServiceTuple]]:
+def services(finger: RingFinger | None = None, timeout: Duration = 2) -> dict[str, list[ServiceTuple]]:
     """Return all services of the rings that are found within `timeout` seconds, by the host on which each runs.
 
     Raises:

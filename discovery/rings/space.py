@@ -1,6 +1,7 @@
 """`RemoteSpace`: a tuple space in another process, with the methods of a local one."""
 
 from collections.abc import Callable, Iterable, Iterator
+from datetime import timedelta
 from types import TracebackType
 from typing import Any
 
@@ -13,6 +14,7 @@ from discovery.rings.endpoint import plain
 from discovery.tuples.entry import Expiry, answer
 from discovery.tuples.requests import TupleEvent, TupleEventKind
 from discovery.tuples.template import PLAIN, Fields, Stored, freeze
+from election.durations import Duration, total_seconds
 
 __all__ = ["RemoteBatch", "RemoteEntry", "RemoteEvents", "RemoteRequest", "RemoteSpace"]
 
@@ -42,17 +44,17 @@ class RemoteSpace:
         renewer = self._lent(expires)
         return RemoteEntry(self, self._call("write", plain(freeze(fields)), renewer), fields)
 
-    def write_all(self, tuples: Iterable[Fields], expires: float | None = None) -> "list[RemoteEntry]":
+    def write_all(self, tuples: Iterable[Fields], expires: Duration | None = None) -> "list[RemoteEntry]":
         """Write many tuples in one message, in their order. If one is no tuple, none is written."""
         many = [plain(freeze(fields)) for fields in tuples]
-        numbers = self._call("write_all", many, expires)
+        numbers = self._call("write_all", many, total_seconds(expires))
         return [RemoteEntry(self, number, fields) for number, fields in zip(numbers, many, strict=True)]
 
-    def read(self, template: Fields, timeout: float | None = None) -> Any:
+    def read(self, template: Fields, timeout: Duration | None = None) -> Any:
         """Return the oldest tuple that matches, as `TupleSpace.read`."""
         return self.reading(template, timeout).result()
 
-    def take(self, template: Fields, timeout: float | None = None) -> Any:
+    def take(self, template: Fields, timeout: Duration | None = None) -> Any:
         """Remove and return a tuple, as `TupleSpace.take`. The class says what happens if the connection breaks."""
         with self.taking(template, timeout) as taken:
             return taken
@@ -69,7 +71,7 @@ class RemoteSpace:
         with self.taking_all(template, limit) as taken:
             return list(taken)
 
-    def move(self, port: Callable[[Any], object], template: Fields, timeout: float | None = None) -> Any:
+    def move(self, port: Callable[[Any], object], template: Fields, timeout: Duration | None = None) -> Any:
         """Call `port(tuple)`, and remove the tuple when that has returned, as `TupleSpace.move`.
 
         If this process dies in `port`, the tuple is back in the space. So `port` gets each tuple at least once.
@@ -112,20 +114,21 @@ class RemoteSpace:
         return found
 
     def notify(
-        self, kind: TupleEventKind | None, template: Fields, expires: float | None = None, *, limit: int = 1000
+        self, kind: TupleEventKind | None, template: Fields, expires: Duration | None = None, *, limit: int = 1000
     ) -> "RemoteEvents":
         """Return a stream of events, as `TupleSpace.notify`.
 
         Events wait at the server until you fetch them. If there are more than `limit`, at most 10,000, it drops the
         oldest, and the next event says how many.
         """
-        return RemoteEvents(self._client.stream(self.address, "notify", [kind, _sendable(template), expires, limit]))
+        arguments = [kind, _sendable(template), total_seconds(expires), limit]
+        return RemoteEvents(self._client.stream(self.address, "notify", arguments))
 
-    def reading(self, template: Fields, timeout: float | None = None) -> "RemoteRequest":
+    def reading(self, template: Fields, timeout: Duration | None = None) -> "RemoteRequest":
         """Send a `read`, and return it as a request that can be cancelled."""
         return self._request("reading", template, timeout)
 
-    def taking(self, template: Fields, timeout: float | None = None) -> "RemoteRequest":
+    def taking(self, template: Fields, timeout: Duration | None = None) -> "RemoteRequest":
         """Send a `take`, and return it as a request. The server holds the tuple until you confirm or cancel that."""
         return self._request("taking", template, timeout)
 
@@ -155,13 +158,14 @@ class RemoteSpace:
     def _call(self, method: str, *args: Any) -> Any:
         return self._client.call(self.address, method, args)
 
-    def _request(self, method: str, template: Fields, timeout: float | None) -> "RemoteRequest":
+    def _request(self, method: str, template: Fields, timeout: Duration | None) -> "RemoteRequest":
+        timeout = total_seconds(timeout)
         within = None if timeout is None or type(timeout) not in (int, float) else timeout + PATIENCE
         return RemoteRequest(Call(self._client, self.address, method, [_sendable(template), timeout], within=within))
 
     def _lent(self, expires: Expiry) -> Any:
-        if expires is None or isinstance(expires, int | float):
-            return expires
+        if expires is None or isinstance(expires, int | float | timedelta):
+            return total_seconds(expires)
         if not hasattr(type(expires), "renew"):
             return expires  # a proxy, which the server can ask, or a mistake, which the server reports
         return _Lent(expires, self._client)
@@ -269,7 +273,7 @@ class RemoteEvents:
         self._events: list[TupleEvent] = []
         self.closed = False
 
-    def get(self, timeout: float | None = None) -> TupleEvent:
+    def get(self, timeout: Duration | None = None) -> TupleEvent:
         """Return the next event.
 
         Raises:
@@ -280,6 +284,7 @@ class RemoteEvents:
         if self.closed:
             raise RequestCanceled("the stream is closed")
         if not self._events:
+            timeout = total_seconds(timeout)
             try:
                 batch = self._stream.next_batch(timeout)
             except TimeoutError:

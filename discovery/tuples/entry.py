@@ -15,6 +15,7 @@ from typing import Any, Literal, Protocol
 from discovery.errors import BadTime
 from discovery.tuples.state import Item
 from discovery.tuples.template import Stored
+from election.durations import Duration, total_seconds
 
 
 class Renewer(Protocol):
@@ -26,19 +27,19 @@ class Renewer(Protocol):
     """
 
     @property
-    def renew(self) -> Callable[..., float | Literal[False] | None]:
+    def renew(self) -> Callable[..., Duration | Literal[False] | None]:
         """The function that is called, with the tuple or without arguments."""
         ...
 
 
-Expiry = float | Renewer | None
+Expiry = Duration | Renewer | None
 """How long a tuple lives: a number of seconds, as long as a renewer says, or for ever (None)."""
 
 
 class SimpleRenewer:
     """Keeps a tuple alive as long as the process that wrote it answers. It is asked every `seconds` seconds."""
 
-    def __init__(self, seconds: float = 180) -> None:
+    def __init__(self, seconds: Duration = 180) -> None:
         self.seconds = seconds_or_forever(seconds)
 
     def renew(self) -> float:
@@ -97,8 +98,9 @@ def seconds_or_forever(value: Any) -> float:
     """
     if value is None:
         return inf
+    value = total_seconds(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)) or isnan(value) or value < 0:
-        raise BadTime(f"expected a number of seconds, 0 or more, or None for ever; got {value!r}")
+        raise BadTime(f"expected a number of seconds or a timedelta, 0 or more, or None for ever; got {value!r}")
     return float(value)
 
 

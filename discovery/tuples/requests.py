@@ -16,6 +16,7 @@ from discovery.errors import RequestCanceled
 from discovery.tuples.state import Batch, EventListener, RequestState, TupleEvent, TupleEventKind, Waiter
 from discovery.tuples.stream import BoundedStream
 from discovery.tuples.template import Template, thaw
+from election.durations import Duration, total_seconds
 
 __all__ = ["BatchRequest", "EventStream", "Holding", "Request", "RequestState", "TupleEvent", "TupleEventKind"]
 
@@ -89,12 +90,12 @@ class Request(Waiter, Holding):
         self.callbacks: tuple[Callable[[Request], object], ...] = ()
         self._space = space
 
-    def wait(self, seconds: float | None = None) -> bool:
+    def wait(self, seconds: Duration | None = None) -> bool:
         """Wait up to `seconds` of real time. Return whether the request is answered, with a tuple or with an error.
 
         If it is not, it goes on waiting in the space.
         """
-        return self.answered is None or self._space._wait(self.answered, seconds)
+        return self.answered is None or self._space._wait(self.answered, total_seconds(seconds))
 
     def result(self) -> Any:
         """Wait for the tuple and return it. Raises `RequestExpired`, `RequestCanceled` or `BadTemplate`."""

@@ -19,6 +19,7 @@ from discovery.tuples.requests import BatchRequest, EventStream, Request
 from discovery.tuples.state import Batch, Item, SpaceState, TupleEventKind
 from discovery.tuples.template import Fields, Template, freeze, thaw
 from election.clock import uptime
+from election.durations import Duration
 
 log = logging.getLogger("discovery")
 _IDLE = 10.0  # seconds without work after which the background thread ends
@@ -71,7 +72,7 @@ class TupleSpace:
             self._state.write(entry, seconds, renewer, now)
         return entry
 
-    def write_all(self, tuples: Iterable[Fields], expires: float | None = None) -> list[Entry]:
+    def write_all(self, tuples: Iterable[Fields], expires: Duration | None = None) -> list[Entry]:
         """Write many tuples at once, in their order. If one is no tuple, or `expires` no time, none is written."""
         entries = [Entry(self, freeze(fields)) for fields in tuples]
         seconds = seconds_or_forever(expires)
@@ -81,7 +82,7 @@ class TupleSpace:
                 self._state.write(entry, seconds, None, now)
         return entries
 
-    def read(self, template: Fields, timeout: float | None = None) -> Any:
+    def read(self, template: Fields, timeout: Duration | None = None) -> Any:
         """Return the oldest tuple that matches. Wait for one up to `timeout` seconds; None: for ever.
 
         Raises:
@@ -92,7 +93,7 @@ class TupleSpace:
         """
         return self._answer(Request(self, Template(template), takes=False), timeout)
 
-    def take(self, template: Fields, timeout: float | None = None) -> Any:
+    def take(self, template: Fields, timeout: Duration | None = None) -> Any:
         """Return a tuple as `read` does, and remove it: no other take gets it. Ctrl-C while it waits takes nothing."""
         return self._answer(Request(self, Template(template), takes=True), timeout)
 
@@ -108,7 +109,7 @@ class TupleSpace:
             raise
         return taken
 
-    def move(self, port: Callable[[Any], object], template: Fields, timeout: float | None = None) -> Any:
+    def move(self, port: Callable[[Any], object], template: Fields, timeout: Duration | None = None) -> Any:
         """Take a tuple that cannot get lost: call `port(tuple)`, and remove the tuple only when that has returned.
 
         If `port` raises, the tuple stays in its place, and this raises the same.
@@ -134,7 +135,7 @@ class TupleSpace:
         return [thaw(item.stored) for item in page], (page[-1].number if page else after) if more else None
 
     def notify(
-        self, kind: TupleEventKind | None, template: Fields, expires: float | None = None, *, limit: int = 1000
+        self, kind: TupleEventKind | None, template: Fields, expires: Duration | None = None, *, limit: int = 1000
     ) -> EventStream:
         """Return a stream of the events of tuples that match, from now on.
 
@@ -155,11 +156,11 @@ class TupleSpace:
             self._state.listen(stream, seconds, now)
         return stream
 
-    def reading(self, template: Fields, timeout: float | None = None) -> Request:
+    def reading(self, template: Fields, timeout: Duration | None = None) -> Request:
         """Begin a `read` and return it as a request, at once. You can wait for it, cancel it, or be called back."""
         return self._request(template, timeout, takes=False)
 
-    def taking(self, template: Fields, timeout: float | None = None) -> Request:
+    def taking(self, template: Fields, timeout: Duration | None = None) -> Request:
         """Begin a `take` and return it as a request. It holds the tuple until you confirm or cancel the request."""
         return self._request(template, timeout, takes=True)
 
@@ -217,7 +218,7 @@ class TupleSpace:
             now = self._settled()
             return self._state.withdraw(entry, now)
 
-    def _request(self, template: Fields, timeout: float | None, *, takes: bool) -> Request:
+    def _request(self, template: Fields, timeout: Duration | None, *, takes: bool) -> Request:
         request = Request(self, Template(template), takes)
         self._ask_for(request, seconds_or_forever(timeout))
         return request
@@ -229,7 +230,7 @@ class TupleSpace:
             if request.state == "waiting":
                 request.answered = threading.Event()
 
-    def _answer(self, request: Request, timeout: float | None, port: Callable[[Any], object] | None = None) -> Any:
+    def _answer(self, request: Request, timeout: Duration | None, port: Callable[[Any], object] | None = None) -> Any:
         """Ask, and return the answer. Wherever Ctrl-C interrupts this, no request remains that would take a tuple."""
         seconds = seconds_or_forever(timeout)
         try:

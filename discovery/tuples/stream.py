@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any, Generic, Protocol, Self, TypeVar
 
 from discovery.errors import RequestCanceled, RequestExpired
+from election.durations import Duration, total_seconds
 
 
 class StreamItem(Protocol):
@@ -38,13 +39,14 @@ class BoundedStream(Generic[E]):
         self._missed = 0
         self._ready = threading.Condition()
 
-    def get(self, timeout: float | None = None) -> E:
+    def get(self, timeout: Duration | None = None) -> E:
         """Return the next event. Wait for it up to `timeout` seconds of real time; None: for ever.
 
         Raises:
             RequestExpired: no event came in time.
             RequestCanceled: the stream has ended, and you have fetched all events.
         """
+        timeout = total_seconds(timeout)
         with self._ready:
             if not self._ready.wait_for(lambda: self._events or self.closed, timeout):
                 raise RequestExpired(f"nothing came in {timeout} s from {self!r}")

@@ -184,7 +184,7 @@ def test_objects_and_any_url_can_be_registered(make: MakeRegistry, app: str) -> 
 
 
 def test_a_name_is_unique_unless_it_is_shared(make: MakeRegistry, app: str) -> None:
-    """A second process with the same app and service is refused, and may join when it asks to."""
+    """A second process with the same app and service is refused, and may join only if both share the name."""
     one, two = make(app), make(app)
     url = one.register("Greeter", Greeter())
     with pytest.raises(ServiceTaken, match=url):
@@ -192,6 +192,12 @@ def test_a_name_is_unique_unless_it_is_shared(make: MakeRegistry, app: str) -> N
     until(lambda: two.services((app, None, None, None)))
     with pytest.raises(ServiceTaken, match=url):
         two.register("Greeter", Greeter())
+    for latecomer in (two, make(app)):
+        with pytest.raises(ServiceTaken, match=url):
+            latecomer.register("Greeter", Greeter(), shared=True)
+    one.unregister("Greeter")
+    until(lambda: not two.services((app, None, None, None)))
+    one.register("Greeter", Greeter(), shared=True)
     assert two.register("Greeter", Greeter(), shared=True) == url
     third = make()
     until(lambda: len(third.services((app, None, None, None))) == 2)

@@ -218,7 +218,10 @@ def test_a_url_is_lent_among_those_who_ask(owner: Registry, other: Registry) -> 
 def test_of_several_providers_a_free_one_is_lent(owner: Registry, other: Registry, url: str) -> None:
     """And lookups find the one that is left."""
     with Registry(owner.app, interfaces=LOOPBACK) as second:
-        second.register("Counter", Counter(), shared=True)
+        owner.unregister("Counter")
+        for provider in (owner, second):
+            provider.register("Counter", Counter(), shared=True)
+        until(lambda: all(not offer.unique for offer in other._view.offers((owner.app, None, None, None))))
         until(lambda: len(other.services((owner.app, None, None, None))) == 2)
         with other.borrow(url) as one, other.borrow(url) as two:
             assert [one.count(), two.count()] == [1, 1]
