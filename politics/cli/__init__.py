@@ -71,8 +71,6 @@ Environment:
   POLITICS_ADVERTISE   the address at which others reach this machine
   POLITICS_HEARTBEAT   the interval between a worker's announcements
 
-A DURATION is 90, 90s, 5m, 12h or 1d. A bare number means seconds.
-
 Start with: politics demo
 """
 

@@ -133,6 +133,9 @@ def write_options(params: list[Any], formatter: Any) -> None:
         rows = [(label(param), explanation(param)) for param in params if is_argument(param) is wanted]
         if rows:
             write_list(title, rows, formatter)
+    if any(param.metavar == "DURATION" for param in params):
+        formatter.write_paragraph()
+        formatter.write_text("A DURATION is 90, 90s, 5m, 12h or 1d. A bare number means seconds.")
 
 
 def write_list(title: str, rows: list[tuple[str, str]], formatter: Any) -> None:

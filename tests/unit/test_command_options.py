@@ -15,6 +15,7 @@ def test_every_duration_option_has_the_same_syntax():
     assert [option.opts for _, option in options if option.metavar in ("SECONDS", "TIME")] == []
     durations = [(name, option.opts[0]) for name, option in options if option.metavar == "DURATION"]
     assert {("lock", "--wait"), ("run", "--lease-ttl"), ("work", "--grace"), ("borrow", "--ttl")} <= set(durations)
+    assert "90s" in politics("resign", "--help").out
     for name, flag in durations:
         for text in ("86400", "86400s", "1440m", "24h", "1d"):
             parsed = cli.load(name).make_context(name, [flag, text], resilient_parsing=True).params
