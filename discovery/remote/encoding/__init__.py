@@ -30,7 +30,8 @@ from discovery.patterns import MAX_PATTERN, ForeignPattern
 from discovery.remote.encoding.budget import MAX_DEPTH, MAX_DIGITS, MAX_INT, MAX_LISTS, lists, spread, too_deep
 from discovery.remote.encoding.errors import pack_error, unpack_error
 from discovery.remote.encoding.foreign import IP, ROWS, apart, together
-from discovery.remote.encoding.records import fields_of, made_of
+from discovery.remote.encoding.records import fields_of
+from discovery.remote.encoding.state import rebuild, state_of
 from discovery.remote.encoding.values import (
     Unknown,
     by_value,
@@ -48,6 +49,7 @@ Refer = Callable[[Any], str | None]
 Resolve = Callable[[str], Any]
 T = TypeVar("T")
 
+_STATE = "__state__"  # the key of a record's state among its decoded fields, see `_pack_record`
 _FLAT = {str, float, bool, type(None)}  # JSON has these types
 _TYPES: dict[str, type] = {
     kind.__name__: kind
@@ -139,7 +141,7 @@ def _pack(value: Any, refer: Refer, depth: int) -> Any:
     if kind is int:
         return value if -(2**63) <= value < 2**63 else {"i": _hex(value)}
     if depth > MAX_DEPTH:
-        raise CannotTravel(f"nested more than {MAX_DEPTH} deep, or in itself: {kind.__name__}")
+        raise CannotTravel(f"nested more than {MAX_DEPTH} deep, or in itself: {kind.__name__}") from RecursionError()
     depth += 1
     if kind is tuple:
         return {"t": [item if type(item) in _FLAT else _pack(item, refer, depth) for item in value]}
@@ -149,6 +151,9 @@ def _pack(value: Any, refer: Refer, depth: int) -> Any:
         return {"d": [_pack(item, refer, depth) for pair in value.items() for item in pair]}
     if found := apart(value):
         return {"o": _pack([*found], refer, depth)}
+    if kind is Unknown:
+        state = {name: _pack(held, refer, depth + 2) for name, held in value._state.items()}
+        return _pack_record(value.class_name, _pack(value.fields, refer, depth + 1), state)
     if kind in _PACK:
         tag, pack = _PACK[kind]
         return {tag: _pack(pack(value), refer, depth)}
@@ -168,11 +173,32 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
     if isinstance(value, BaseException):
         return {"e": pack_error(value, lambda made_of: _pack(made_of, refer, depth))}
     if goes_by_value(value):
-        return {"o": [class_name(type(value)), _pack(fields_of(value), refer, depth)]}
+        fields, state = _pack(fields_of(value), refer, depth), {}
+        if not isinstance(value, enum.Enum):
+            state = state_of(value, lambda held: _pack(held, refer, depth + 1), lambda cls: class_name(cls) in known)
+        return _pack_record(class_name(type(value)), fields, state)
     raise CannotTravel(
         f"{describe(value)} cannot be sent: only plain data and dataclasses travel by value{_advice(value)}; "
         "serve it, or mark its class by_reference, to send a reference to it"
     )
+
+
+def _pack_record(name: str, fields: dict[str, list[Any]], state: dict[str, Any]) -> Any:
+    """Combine the packed fields and state of an instance.
+
+    Older releases pass every field to the constructor, so the state cannot be another field. It is sent as a duplicate
+    of the first key instead: they keep the last value of a key, and so ignore it.
+    """
+    items = fields["d"]
+    if state:
+        items = [items[0] if items else _STATE, {"d": [part for pair in state.items() for part in pair]}, *items]
+    return {"o": [name, {"d": items}]}
+
+
+def _unpack_dict(body: list[Any]) -> dict[Any, Any]:
+    if len(body) > 2 and type(body[0]) is str and type(body[1]) is dict and body[0] == body[2]:
+        body[0] = _STATE
+    return dict(zip(spread(body[::2]), body[1::2], strict=True)) if body else {}
 
 
 def _advice(value: Any) -> str:
@@ -182,6 +208,10 @@ def _advice(value: Any) -> str:
         return f": {plain}decorate {type(value).__qualname__} with by_value on both sides"
     if type(value).__name__ == "DataFrame":
         return ": send its rows, as a list of dictionaries"
+    if hasattr(type(value), "tolist"):  # list() of a matrix or tensor is a list of arrays
+        return ": send its .tolist()"
+    if hasattr(type(value), "toarray"):
+        return ": send its .toarray().tolist()"
     if hasattr(type(value), "pk") or hasattr(type(value), "__mapper__"):  # an object of Django or SQLAlchemy
         return ": send its key, and read it where you use it"
     if callable(getattr(type(value), "keys", None)):
@@ -200,10 +230,13 @@ def _advice(value: Any) -> str:
 
 def _unpack_object(body: list[Any]) -> Any:
     name, fields = parts(body, str, dict)
+    state = fields.pop(_STATE, {})
+    if type(state) is not dict or any(type(key) is not str for key in state):
+        raise BadMessage("the state of an instance must be a dict with str keys")
     if name in known:
-        return made_of(known[name], fields)
+        return rebuild(known[name], fields, state)
     value = together(name, fields)
-    return Unknown(name, fields) if value is None else value
+    return Unknown(name, fields, _state=state) if value is None else value
 
 
 def _offset_only(moment: Any) -> str:
@@ -290,13 +323,12 @@ _PACK: dict[type, tuple[str, Callable[[Any], Any]]] = {
     datetime.timedelta: ("timedelta", lambda v: [v.days, v.seconds, v.microseconds]),
     decimal.Decimal: ("decimal", _pack_decimal),
     uuid.UUID: ("uuid", str),
-    Unknown: ("o", lambda v: [v.class_name, v.fields]),
 }
 # For each tag the exact class of its body, and the function that gets the body. The class is exact so that nothing from
 # a message is ever called: a proxy in the place of a text would be called by whatever reads the text.
 _UNPACK: dict[str, tuple[type, Callable[[Any], Any]]] = {
     "t": (list, tuple),
-    "d": (list, lambda body: dict(zip(spread(body[::2]), body[1::2], strict=True)) if body else {}),
+    "d": (list, _unpack_dict),
     "i": (str, _unpack_int),
     "b": (str, _bytes),
     "a": (str, lambda body: bytearray(_bytes(body))),

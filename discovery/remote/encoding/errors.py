@@ -9,6 +9,7 @@ from typing import Any
 
 from discovery import errors
 from discovery.errors import CannotTravel, RemoteError
+from discovery.remote.encoding.state import attributes_of, set_attribute
 from discovery.remote.encoding.values import class_name, known, text_of
 
 __all__ = ["pack_error", "unpack_error"]
@@ -25,15 +26,23 @@ def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:
     """Return the name of the class, the message, the arguments with the attributes, and the traceback.
 
     An argument that cannot be sent is replaced by its `repr`, and such an attribute is left out. So `except` finds an
-    error by its class, whatever it holds.
+    error by its class, whatever it holds. The traceback names the attributes that were left out.
     """
-    name, attributes = class_name(type(error)), list[Any]()
-    for attribute, value in vars(error).items():
-        if attribute in _ATTRIBUTES or (name in known and not attribute.startswith("_")):
-            with contextlib.suppress(CannotTravel):
+    name, attributes, trace = class_name(type(error)), list[Any](), _trace(error)
+    notes = {"__notes__": error.__notes__} if hasattr(error, "__notes__") else {}
+    for attribute, value in (attributes_of(error) | notes).items():
+        if attribute in _ATTRIBUTES or _has_custom_attributes(name):
+            try:
                 attributes += [attribute, pack(value)]
+            except CannotTravel:
+                trace += f"The attribute {attribute!r} ({type(value).__name__}) could not be sent.\n" if trace else ""
     args = OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args  # with the name of the file
-    return [name, str(error), [[_packed(value, pack) for value in args], {"d": attributes}], _trace(error)]
+    return [name, str(error), [[_packed(value, pack) for value in args], {"d": attributes}], trace]
+
+
+def _has_custom_attributes(name: str) -> bool:
+    """Return whether applications may add attributes to this class: their own errors, and Python's."""
+    return name in known or name.startswith("builtins.")
 
 
 def _packed(value: Any, pack: Callable[[Any], Any]) -> Any:
@@ -80,11 +89,23 @@ def _rebuilt(name: str, made_of: Any) -> Exception | None:
         # The `__init__` of a program's class may want other arguments than those in `args`.
         next(each for each in kind.__mro__ if each.__module__ == "builtins").__init__(error, *args)  # type: ignore[misc]
         for attribute, value in attributes.items():
-            if isinstance(value, _ATTRIBUTES.get(attribute, ())) if name in _ERRORS else not attribute.startswith("_"):
-                vars(error)[attribute] = value
+            _restore(error, name, attribute, value)
         if isinstance(error, UnicodeDecodeError | UnicodeEncodeError | UnicodeTranslateError):
             # If one with a wrong position were printed, Python would read beyond the end of its text.
             return error if 0 <= error.start <= error.end <= len(error.object) else None
     except Exception:  # noqa: BLE001 - a stranger's arguments
         return None
     return error
+
+
+def _restore(error: Exception, name: str, attribute: str, value: Any) -> None:
+    """Set a received attribute, unless it could change how the error is handled or printed."""
+    if not _has_custom_attributes(name):
+        if isinstance(value, _ATTRIBUTES.get(attribute, ())):
+            vars(error)[attribute] = value
+    elif attribute == "__notes__":
+        if type(value) is list and all(type(note) is str for note in value):
+            error.__notes__ = value
+    elif attribute != "print_file_and_line":  # Python would print the error as a SyntaxError
+        with contextlib.suppress(ValueError):
+            set_attribute(error, text_of(attribute), value)

@@ -2,9 +2,10 @@
 
 import dataclasses
 import enum
+import functools
 from typing import Any
 
-__all__ = ["fields_of", "has_fields", "is_named_tuple", "made_of"]
+__all__ = ["arguments_of", "fields_of", "has_fields", "is_named_tuple", "made_of"]
 
 
 def has_fields(cls: type) -> bool:
@@ -17,16 +18,28 @@ def is_named_tuple(cls: type) -> bool:
     return issubclass(cls, tuple) and hasattr(cls, "_fields")
 
 
+@functools.lru_cache(maxsize=1000)
+def arguments_of(cls: Any) -> dict[str, str]:
+    """Map each constructor argument of a class to the attribute that stores it."""
+    if dataclasses.is_dataclass(cls):
+        return {each.name: each.name for each in dataclasses.fields(cls) if each.init}
+    if hasattr(cls, "__attrs_attrs__"):
+        return {each.alias: each.name for each in cls.__attrs_attrs__ if each.init}
+    return {
+        name: name for name in (cls.model_fields if hasattr(cls, "model_construct") else getattr(cls, "_fields", ()))
+    }
+
+
 def fields_of(value: Any) -> dict[str, Any]:
     """Return the arguments with which `made_of` makes an equal instance of the class of a value."""
-    kind = type(value)
+    kind: type = type(value)
     if isinstance(value, enum.Enum):
         return {"value": value.value}
-    if dataclasses.is_dataclass(kind):
-        return {each.name: getattr(value, each.name) for each in dataclasses.fields(kind) if each.init}
-    if hasattr(kind, "__attrs_attrs__"):
-        return {each.alias: getattr(value, each.name) for each in kind.__attrs_attrs__ if each.init}
-    return dict(zip(kind._fields, value, strict=True)) if is_named_tuple(kind) else dict(value)
+    if hasattr(kind, "model_construct"):
+        return {name: held for name, held in vars(value).items() if name in arguments_of(kind)} | (
+            value.model_extra or {}
+        )
+    return {argument: getattr(value, name) for argument, name in arguments_of(kind).items()}
 
 
 def made_of(cls: type, fields: dict[str, Any]) -> Any:

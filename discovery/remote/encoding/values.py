@@ -36,6 +36,7 @@ class Unknown:
 
     class_name: str
     fields: dict[str, Any]
+    _state: dict[str, Any] = dataclasses.field(default_factory=dict, compare=False, kw_only=True)
 
     def __repr__(self) -> str:
         return f"<Unknown {self.class_name} {', '.join(f'{k}={v!r}' for k, v in self.fields.items())}>"
@@ -64,7 +65,10 @@ def by_value(cls: type[T]) -> type[T]: ...
 @overload
 def by_value(*, name: str) -> Callable[[type[T]], type[T]]: ...
 def by_value(cls: type[T] | None = None, *, name: str = "") -> type[T] | Callable[[type[T]], type[T]]:
-    """Name a dataclass, so that its instances arrive in this process as instances. They are made by its constructor.
+    """Name a dataclass, so that its instances arrive in this process as instances.
+
+    An instance arrives with all of its attributes, or the sender gets `CannotTravel`. The receiver calls the
+    constructor and then restores the sender's values. The validators of a pydantic model do not run again.
 
     You can send any dataclass, model of pydantic, and instance of a class of attrs. A process that has not named the
     class gets an `Unknown`. A named tuple and the members of an `Enum` travel if both sides have named the class.
@@ -137,7 +141,7 @@ def inside(value: Any) -> Collection[Any]:
     if kind is dict:
         return [*value.keys(), *value.values()]
     if kind is Unknown:
-        return [value.fields]
+        return [value.fields, value._state]
     if isinstance(value, Exception):
         return [value.args, *vars(value).values()]
     if known.get(class_name(kind)) is kind:

@@ -1,0 +1,94 @@
+"""Rebuilds pydantic objects without running their validators a second time.
+
+A validator may convert its input, e.g. decode Base64 or hash a password, so its output is not valid input. The receiver
+therefore checks only declared types and constraints. pydantic is optional, and is loaded if one of its classes exists.
+"""
+
+import contextlib
+import functools
+import sys
+from typing import Annotated, Any
+
+__all__ = ["can_skip_validators", "has_validators", "is_model", "restore_bookkeeping", "without_validators"]
+
+
+def is_model(cls: type) -> bool:
+    """Return whether `cls` is a pydantic model."""
+    return hasattr(cls, "model_construct")
+
+
+def has_validators(cls: type) -> bool:
+    """Return whether `cls` is a pydantic model or a pydantic dataclass."""
+    return hasattr(cls, "__pydantic_validator__")
+
+
+def can_skip_validators(cls: Any, fields: dict[str, Any], state: dict[str, Any]) -> bool:
+    """Return whether the sender's class has the same fields as ours. Otherwise pydantic must decide what to do."""
+    if not has_validators(cls):
+        return False
+    declared = _declared(cls).keys()
+    allows_extra = is_model(cls) and cls.model_config.get("extra") == "allow"
+    return declared <= {*fields, *state} and (allows_extra or fields.keys() <= declared)
+
+
+def without_validators(cls: Any, fields: dict[str, Any], arguments: dict[str, Any]) -> Any:
+    """Check the types of `fields`, and return an instance for the caller to fill in. Hooks see only `arguments`.
+
+    Raises:
+        ValueError: a field does not have its declared type, or violates a constraint.
+    """
+    for name, adapter in _type_checks(cls).items():
+        if name in fields and not _is_default(fields[name], _declared(cls)[name].default):
+            wrapped = (fields[name],)
+            if adapter.validate_python(wrapped) != wrapped:
+                raise ValueError(f"{cls.__name__}.{name} does not have its declared type")
+    return cls.model_construct(**arguments) if is_model(cls) else object.__new__(cls)
+
+
+def restore_bookkeeping(model: Any, fields: dict[str, Any], fields_set: Any) -> None:
+    """Restore a model's extra fields, and its `model_fields_set` if the sender provided that."""
+    declared = _declared(type(model))
+    if model.__pydantic_extra__ is not None:
+        extra = {name: value for name, value in fields.items() if name not in declared}
+        object.__setattr__(model, "__pydantic_extra__", extra)
+    if type(fields_set) is list and all(type(name) is str for name in fields_set):
+        object.__setattr__(model, "__pydantic_fields_set__", set(fields_set))
+
+
+def _declared(cls: Any) -> dict[str, Any]:
+    return cls.model_fields if is_model(cls) else cls.__pydantic_fields__  # type: ignore[no-any-return]
+
+
+def _is_default(value: Any, default: Any) -> bool:
+    """pydantic does not validate defaults, so `count: int = None` is common."""
+    return type(value) is type(default) and value == default
+
+
+@functools.lru_cache(maxsize=1000)
+def _type_checks(cls: Any) -> dict[str, Any]:
+    """Return a `TypeAdapter` for each field whose type does not convert values.
+
+    Each adapter takes a 1-tuple, because an adapter for a bare model does not accept a config.
+    """
+    decorators = cls.__pydantic_decorators__
+    kinds = ("field_validators", "model_validators", "validators", "root_validators")
+    constraints_hold = not any(getattr(decorators, kind) for kind in kinds)  # they apply to a validator's input
+    config = cls.model_config if is_model(cls) else getattr(cls, "__pydantic_config__", None) or {}
+    config = {**config, "defer_build": False}
+    pydantic, adapters = sys.modules["pydantic"], {}
+    for name, field in _declared(cls).items():
+        hint: Any = Annotated[(field.annotation, *field.metadata)] if field.metadata else field.annotation
+        bare: Any = field.annotation
+        with contextlib.suppress(pydantic.PydanticUserError):  # a type such as Self is only valid within its model
+            adapter = pydantic.TypeAdapter(tuple[hint], config=config)
+            if not _converts(adapter.core_schema):
+                adapters[name] = adapter if constraints_hold else pydantic.TypeAdapter(tuple[bare], config=config)
+    return adapters
+
+
+def _converts(schema: Any) -> bool:
+    """Return whether a pydantic core schema calls a function or parses JSON."""
+    if isinstance(schema, dict):
+        kind = schema.get("type")
+        return (isinstance(kind, str) and kind.startswith(("function-", "json"))) or _converts(list(schema.values()))
+    return isinstance(schema, list | tuple) and any(map(_converts, schema))

@@ -1,0 +1,209 @@
+"""The state of a record beyond its constructor arguments: `init=False` fields, private attributes, slots, and the
+fields that a pydantic model considers set.
+
+The sender calls `state_of`. The receiver calls `rebuild`, which runs the constructor and then restores the sender's
+values, because a constructor may convert its arguments or generate new ones.
+"""
+
+import contextlib
+import copy
+import functools
+import inspect
+import re
+from collections.abc import Callable
+from types import MemberDescriptorType
+from typing import Any
+
+from discovery.errors import CannotTravel
+from discovery.remote.encoding import models
+from discovery.remote.encoding.records import arguments_of, fields_of, has_fields, is_named_tuple, made_of
+
+__all__ = ["attributes_of", "rebuild", "set_attribute", "state_of"]
+
+FIELDS_SET = "__fields_set__"
+"""State key: `model_fields_set` of a pydantic model."""
+VALIDATED = "__validated__"
+"""State key: the state of a pydantic object is complete, so its validators need not run again."""
+
+_LIBRARY_INTERNALS = {"_attrs_cached_hash", "_sa_instance_state"}  # only valid in the process that created them
+_MAX_COMPARISON_DEPTH = 8
+_SCALARS = {str, int, float, bool, bytes, type(None)}
+
+
+def attributes_of(value: Any) -> dict[str, Any]:
+    """Return the instance attributes of `value`, wherever its class stores them."""
+    cls: type = type(value)
+    found = dict(getattr(value, "__dict__", ()))
+    for name, slot in _slots(cls).items():
+        with contextlib.suppress(AttributeError):  # unset
+            found[name] = slot.__get__(value)
+    found |= getattr(value, "__pydantic_private__", None) or {}
+    return {name: held for name, held in found.items() if name[:2] != "__" and name not in _LIBRARY_INTERNALS}
+
+
+def set_attribute(instance: Any, name: str, value: Any) -> None:
+    """Store an attribute without running the class's code. Raise `ValueError` if it would hide a method."""
+    cls: type = type(instance)
+    if name in (getattr(cls, "__private_attributes__", None) or ()):
+        instance.__pydantic_private__[name] = value
+    elif name in _slots(cls) and name[:2] != "__":
+        _slots(cls)[name].__set__(instance, value)
+    elif name[:2] == "__" or (callable(getattr(cls, name, None)) and name not in _declared(cls)):
+        raise ValueError(f"{name!r:.50} is not a data attribute of {cls.__name__}")
+    else:
+        vars(instance)[name] = value
+
+
+def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[type], bool]) -> dict[str, Any]:
+    """Return the state that `fields_of` omits, with each value encoded by `pack`.
+
+    An attribute that cannot be sent is omitted if the receiver gets it anyway: it is a cached property, or the
+    constructor creates an equivalent one, such as a lock. To find out, this calls the constructor.
+
+    Args:
+        value: a dataclass, attrs instance, pydantic model or named tuple.
+        pack: encodes a value, or raises `CannotTravel`.
+        is_registered: whether the receiver can be expected to know a class.
+
+    Raises:
+        CannotTravel: an attribute would be lost.
+    """
+    cls: type = type(value)
+    arguments = arguments_of(cls).values()
+    attributes = {name: held for name, held in attributes_of(value).items() if name not in arguments}
+    if not attributes and not models.has_validators(cls):
+        return {}
+    state, complete = {}, True
+    fresh = functools.cache(lambda: _constructed_attributes(value))
+
+    def is_recreated(name: str, held: Any) -> bool:
+        return name in fresh() and _equivalent(held, fresh()[name])
+
+    for name, held in attributes.items():
+        kind = type(held)
+        arrives_as_stand_in = kind is re.Pattern or (has_fields(kind) and not is_registered(kind))
+        if (arrives_as_stand_in or held is value) and is_recreated(name, held):
+            complete = False
+            continue
+        try:
+            state[name] = pack(held)
+        except CannotTravel as error:
+            if isinstance(error.__cause__, RecursionError):
+                raise
+            if isinstance(getattr(cls, name, None), functools.cached_property):
+                continue
+            if not is_recreated(name, held):
+                raise CannotTravel(f"{cls.__name__}.{name} would be lost: {error}") from None
+            complete = False
+    if models.is_model(cls):
+        state[FIELDS_SET] = sorted(value.model_fields_set)
+    if complete and models.has_validators(cls):
+        state[VALIDATED] = True
+    return state
+
+
+def _equal_after_conversion(constructed: Any, received: Any) -> bool:
+    return type(constructed) is not type(received) and (constructed == received) is True
+
+
+def rebuild(
+    cls: type,
+    fields: dict[str, Any],
+    state: dict[str, Any],
+    unchanged: Callable[[Any, Any], bool] = _equal_after_conversion,
+) -> Any:
+    """Return an instance with the sender's fields and state. Older releases send no state.
+
+    Args:
+        cls: the class of the instance.
+        fields: the result of `fields_of`.
+        state: the decoded result of `state_of`.
+        unchanged: whether the constructor's value equals the received one. If so it is kept, since the constructor
+            may have restored a type that serialization lost.
+    """
+    if not has_fields(cls) and not is_named_tuple(cls):
+        return made_of(cls, fields)
+    state = dict(state)
+    fields_set, validated = state.pop(FIELDS_SET, None), state.pop(VALIDATED, False)
+    if validated and models.can_skip_validators(cls, fields, state):
+        instance = models.without_validators(cls, fields, _isolated(fields))
+    else:
+        instance = made_of(cls, _isolated(fields))
+    if is_named_tuple(cls):
+        instance = tuple.__new__(cls, [fields.get(name, held) for name, held in instance._asdict().items()])
+    else:
+        arguments = arguments_of(cls)
+        state |= {arguments[key]: held for key, held in fields.items() if key in arguments}
+    constructed = attributes_of(instance)
+    for name, held in state.items():
+        if name in constructed and (constructed[name] is held or unchanged(constructed[name], held)):
+            continue
+        if name in fields and name not in _slots(cls) and inspect.isdatadescriptor(getattr(cls, name, None)):
+            continue  # the descriptor decides where the field is stored, and that attribute is part of the state
+        set_attribute(instance, name, held)
+    if models.is_model(cls):
+        models.restore_bookkeeping(instance, fields, fields_set)
+    return instance
+
+
+@functools.lru_cache(maxsize=1000)
+def _slots(cls: type) -> dict[str, MemberDescriptorType]:
+    members = (vars(base).items() for base in reversed(cls.__mro__) if "__slots__" in vars(base))
+    return {name: slot for items in members for name, slot in items if isinstance(slot, MemberDescriptorType)}
+
+
+def _declared(cls: type) -> set[str]:
+    return {*getattr(cls, "__dataclass_fields__", ()), *arguments_of(cls).values()}
+
+
+def _isolated(value: Any, copy_records: bool = True) -> Any:
+    """Copy arguments, so that a constructor that modifies them in place does not change the originals.
+
+    Only the first level of nested records is copied, which keeps decoding linear.
+    """
+    kind = type(value)
+    if kind in _SCALARS:
+        return value
+    if kind is dict:
+        return {key: _isolated(held, copy_records) for key, held in value.items()}
+    if kind is list or kind is tuple:
+        return kind([_isolated(held, copy_records) for held in value])
+    if kind is set or kind is bytearray:
+        return value.copy()
+    if not (copy_records and has_fields(kind)):
+        return value
+    duplicate = copy.copy(value)
+    for name, held in attributes_of(value).items():
+        if (isolated := _isolated(held, copy_records=False)) is not held:
+            set_attribute(duplicate, name, isolated)
+    return duplicate
+
+
+def _constructed_attributes(value: Any) -> dict[str, Any]:
+    """Return the attributes that the receiver's constructor would create; none if it rejects the arguments."""
+    try:
+        return attributes_of(made_of(type(value), _isolated(fields_of(value))))
+    except Exception:  # noqa: BLE001 - the caller reports the attribute that cannot be sent
+        return {}
+
+
+def _equivalent(ours: Any, theirs: Any, depth: int = 0) -> bool:
+    """Compare by content, also for classes without `__eq__`. OS resources such as locks only need the same type."""
+    kind: Any = type(ours)
+    if ours is theirs or depth > _MAX_COMPARISON_DEPTH:
+        return True
+    if kind is not type(theirs):
+        return False
+    if kind is dict:
+        return _equivalent(list(ours.items()), list(theirs.items()), depth)
+    if kind is list or kind is tuple:
+        return len(ours) == len(theirs) and all(
+            _equivalent(*pair, depth + 1) for pair in zip(ours, theirs, strict=True)
+        )
+    if kind.__eq__ is not object.__eq__ and not has_fields(kind) and not inspect.isroutine(ours):
+        with contextlib.suppress(ValueError):  # arrays compare element by element
+            return bool(ours == theirs)
+    try:
+        return _equivalent(ours.__reduce_ex__(4)[1:3], theirs.__reduce_ex__(4)[1:3], depth)
+    except TypeError:  # not copyable, so it has no state that could be sent
+        return True
