@@ -27,6 +27,17 @@ class Fields:
 
     name: str
     values: dict[str, Any]
+    state: dict[str, Any] = dataclasses.field(default_factory=dict)
+    """Attributes that the constructor does not take. Stored as a third element, which older workers ignore."""
+
+
+def _pack_fields(value: Fields) -> list[Any]:
+    parts = [value.values, value.state] if value.state else [value.values]
+    return [value.name, *({name: _packed(each) for name, each in part.items()} for part in parts)]
+
+
+def _unpack_fields(parts: list[Any]) -> Fields:
+    return Fields(parts[0], *({name: _made(each) for name, each in part.items()} for part in parts[1:3]))
 
 
 def _moment(value: dt.datetime) -> str:
@@ -56,11 +67,7 @@ _TYPES: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[
     "decimal": (Decimal, str, Decimal),
     "uuid": (UUID, str, UUID),
     "bytes": ((bytes, bytearray, memoryview), lambda value: b64encode(value).decode(), b64decode),
-    "object": (
-        Fields,
-        lambda value: [value.name, {name: _packed(each) for name, each in value.values.items()}],
-        lambda parts: Fields(parts[0], {name: _made(each) for name, each in parts[1].items()}),
-    ),
+    "object": (Fields, _pack_fields, _unpack_fields),
     "dict": ((), dict, lambda items: {key: _made(value) for key, value in items.items()}),
 }
 """For each key its types, and the functions that make the JSON of a value, and a value of the JSON."""

@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures.process import BrokenProcessPool
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -177,6 +177,31 @@ def test_arguments_are_what_calls_have(jobs: Jobs) -> None:
     sent = seen[0].parcels[1].sent
     assert sent
     assert (str(sent.tzinfo), sent.utcoffset()) == ("Europe/Berlin", timedelta(hours=1))
+
+
+@dataclass
+class Cart:
+    euros: int
+    items: tuple[str, ...]
+    paid: bool = field(init=False, default=False)
+
+    def __post_init__(self) -> None:
+        self.euros += 5
+        self.items = tuple(self.items)
+
+    def merge(self, other: "Cart") -> list[str]:
+        return [repr(self), repr(other)]
+
+
+def test_dataclasses_keep_their_state(jobs: Jobs) -> None:
+    jobs.task(Cart)
+    cart: Any = Cart(10, ("apples",))
+    cart.paid = True
+    with JobWorker(jobs):
+        assert jobs.later(cart.merge, cart).result(DEADLINE) == [repr(cart)] * 2
+    cart.coupons = {"SAVE5"}
+    with pytest.raises(BadJob, match="coupons"):
+        jobs.later(cart.merge, cart)
 
 
 def test_an_object_whose_class_no_parameter_names_is_refused(jobs: Jobs) -> None:

@@ -18,14 +18,14 @@ from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
 from politics.jobs.errors import BadJob, ObjectGone
-from politics.jobs.tasks.objects import apart, classes_of, together
+from politics.jobs.tasks.objects import apart, classes_of, extra_state, restored, together
 from politics.jobs.values import dumps
 from politics.worker.mistakes import refuse_what_a_call_does_not_run, signature
 
 OURS = {"priority", "run_at", "key", "once", "on"}
 """The options of `later`, which are not passed to the task. So no task can have a parameter of these names."""
 
-EMPTY: dict[str, Any] = {"args": [], "kwargs": {}, "object": None}
+EMPTY: dict[str, Any] = {"args": [], "kwargs": {}, "object": None, "state": {}}
 """What a call has in the place of each key that is missing."""
 
 
@@ -82,7 +82,10 @@ class Known:
             _refuse_wrong_arguments(self.name, self.work, args, kwargs)
         data |= {name: value for name, value in (("args", args), ("kwargs", kwargs)) if value}
         try:
-            return {name: apart(value, self._classes(data.get("method"))) for name, value in data.items()}
+            classes = self._classes(data.get("method"))
+            if "method" in data and not self.find and (state := extra_state(work.__self__, classes)):
+                data["state"] = state
+            return {name: value if name == "state" else apart(value, classes) for name, value in data.items()}
         except RecursionError as error:
             raise BadJob(f"the arguments of {self.name} are nested too deep") from error
 
@@ -105,12 +108,12 @@ class Known:
             ObjectGone: the object is not there.
         """
         classes, work = self._classes(data.get("method")), self.work
-        args, kwargs, about = (together(data.get(name, empty), classes) for name, empty in EMPTY.items())
+        args, kwargs, about, state = (together(data.get(name, empty), classes) for name, empty in EMPTY.items())
         if not isinstance(args, list) or not isinstance(kwargs, dict):
             raise BadJob(f"{self.name} cannot be called with args={args!r} and kwargs={kwargs!r}")
         if isinstance(work, type):
             work = self._method(data.get("method"))
-            args = [self._object(about), *args]
+            args = [self._object(about, state, classes), *args]
         _refuse_wrong_arguments(self.name, work, args, kwargs)
         return functools.partial(work, *args, **kwargs)
 
@@ -120,15 +123,16 @@ class Known:
             raise BadJob(f"{self.name} has no public method {name!r} that could be called later")
         return found
 
-    def _object(self, about: Any) -> Any:
+    def _object(self, about: Any, state: Any, classes: Mapping[str, type]) -> Any:
         if self.find:
             if (found := self.find(about)) is None:
                 raise ObjectGone(f"there is no {self.name} {about!r} any more")
             return found
-        if not isinstance(about, dict):
+        if not isinstance(about, dict) or not isinstance(state, dict):
             raise BadJob(f"no {self.name} can be made of {about!r}")
         _refuse_wrong_arguments(self.name, self.work, (), about)
-        return self.work(**about)
+        assert isinstance(self.work, type)
+        return restored(self.work, about, state, classes)
 
 
 def same_task(data: Any) -> str:

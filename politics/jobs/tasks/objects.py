@@ -1,6 +1,6 @@
 """Dataclasses and enums as arguments of tasks.
 
-A job has their fields alone. The worker makes an object of them only if the task names its class as the type of a
+A job has their attributes alone. The worker makes an object of them only if the task names its class as the type of a
 parameter, or of a field of such a class: `def bill(order: Order)`. So nothing else can be made, whoever writes the job.
 """
 
@@ -13,8 +13,10 @@ import functools
 from collections.abc import Callable, Mapping
 from typing import Any, get_args, get_type_hints
 
+from discovery.errors import CannotTravel
+from discovery.remote.encoding.state import rebuild, state_of
 from politics.jobs.errors import BadJob
-from politics.jobs.values import Fields
+from politics.jobs.values import Fields, dumps
 
 
 @functools.lru_cache(maxsize=1000)
@@ -56,7 +58,35 @@ def apart(value: Any, classes: Mapping[str, type]) -> Any:
     name = type(value).__name__
     if classes.get(name) is not type(value):
         raise BadJob(f"no {name} can travel, unless it is the type of a parameter: def task(name: {name})")
-    return Fields(name, apart(parts, classes))
+    return Fields(name, apart(parts, classes), {} if isinstance(value, enum.Enum) else extra_state(value, classes))
+
+
+def extra_state(instance: Any, classes: Mapping[str, type]) -> dict[str, Any]:
+    """Return the attributes of a dataclass that its constructor does not take. Raise `BadJob` if one would be lost."""
+
+    def pack(value: Any) -> Any:
+        try:
+            dumps(packed := apart(value, classes))
+        except (BadJob, TypeError, ValueError) as error:
+            raise CannotTravel(str(error)) from None
+        return packed
+
+    try:
+        return state_of(instance, pack, lambda cls: cls in classes.values())
+    except CannotTravel as error:
+        raise BadJob(str(error)) from None
+
+
+def restored(cls: type, fields: dict[str, Any], state: dict[str, Any], classes: Mapping[str, type]) -> Any:
+    """Return an instance with the attributes it had when the job was enqueued."""
+
+    def unchanged(constructed: Any, stored: Any) -> bool:
+        try:
+            return dumps(apart(constructed, classes)) == dumps(apart(stored, classes))
+        except (BadJob, TypeError, ValueError):
+            return False
+
+    return rebuild(cls, fields, state, unchanged)
 
 
 def together(value: Any, classes: Mapping[str, type]) -> Any:
@@ -64,7 +94,7 @@ def together(value: Any, classes: Mapping[str, type]) -> Any:
     if isinstance(value, Fields):
         if not (made := classes.get(value.name)):
             raise BadJob(f"no parameter of this task has the type {value.name}: upgrade the worker")
-        return made(**together(value.values, classes))
+        return restored(made, together(value.values, classes), together(value.state, classes), classes)
     if isinstance(value, dict):
         return {key: together(item, classes) for key, item in value.items()}
     return [together(item, classes) for item in value] if isinstance(value, list) else value
