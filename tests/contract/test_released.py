@@ -14,7 +14,7 @@ from tests.postgresql_server import PostgreSQLServer
 from tests.released import RELEASED, run_released
 from tests.waiting import DEADLINE
 
-FIRST, LAST = RELEASED
+FIRST, *LATER = RELEASED
 
 LEAD = """
 import json, os, sys
@@ -33,8 +33,8 @@ os._exit(0)
 
 @pytest.mark.parametrize(
     ("commit", "stores"),
-    [(FIRST, "sqlite"), (FIRST, "memcached"), (LAST, "sharded")]
-    + [pytest.param(LAST, *each.values, marks=each.marks) for each in released_kinds()],
+    [(FIRST, "sqlite"), (FIRST, "memcached"), *((commit, "sharded") for commit in LATER)]
+    + [pytest.param(commit, *each.values, marks=each.marks) for commit in LATER for each in released_kinds()],
     indirect=["stores"],
 )
 def test_a_lease_of_a_released_version(stores: Stores, tmp_path: Path, commit: str) -> None:

@@ -43,7 +43,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return server.url_of(name)
 
 
-@pytest.mark.parametrize("commit", ["dfcd785", "d3fde7e", RELEASED[-1]])
+@pytest.mark.parametrize("commit", ["dfcd785", "d3fde7e", *RELEASED[1:]])
 def test_tables_of_an_earlier_version(url: str, tmp_path: Path, commit: str) -> None:
     """Whoever opens them at the same time can put jobs, and finds those that are there and the tables that were not."""
     run_released(commit, PUT, url, folder=tmp_path)
@@ -76,7 +76,7 @@ def test_values_that_an_earlier_worker_does_not_know(url: str, tmp_path: Path) -
     """It refuses the job, and does not do it with other data. A newer worker does it when somebody retries it."""
     with Queue(url) as queue:
         job = queue.put(day := date(2030, 1, 2))
-        assert b"None" in run_released(RELEASED[-1], CLAIM, url, folder=tmp_path)
+        assert b"None" in run_released("f83f0f4", CLAIM, url, folder=tmp_path)
         assert queue.status(job).state == "dead"
         assert JobAdmin(queue._database).retry(job)
         assert drained(queue) == [day]

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.processes import ROOT
 
-RELEASED = ("0b556fe", "f83f0f4")
+RELEASED = ("0b556fe", "f83f0f4", "5d01fb4")
 """The commits that count as released, the oldest first."""
 
 

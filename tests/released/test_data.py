@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import itertools
 import queue
 import shutil
 import sqlite3
@@ -46,15 +47,15 @@ TTL = 10.0
 both = pytest.mark.parametrize("place", RELEASED, indirect=True)
 
 
-@pytest.fixture
+@pytest.fixture(params=RELEASED[1:])
 def place(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder with the files of a released version, by default of the last one.
+    """A folder with the files of a released version, by default of each one after the first.
 
     They are copies, and a copy of a store is another store, as a restored backup is. So this one gets the age and the
     name of what it was made of.
     """
     folder = tmp_path / "data"
-    shutil.copytree(DATA / getattr(request, "param", RELEASED[-1]), folder)
+    shutil.copytree(DATA / request.param, folder)
     monkeypatch.setattr("election.stores.sqlite._birth_of", lambda _path: BORN)
     stat = (folder / "leases.db").stat()
     with contextlib.closing(sqlite3.connect(folder / "leases.db", isolation_level=None)) as db:
@@ -136,7 +137,7 @@ def test_a_command_that_has_run_is_not_run_again(store: str, monkeypatch: pytest
 
 @pytest.mark.parametrize(
     ("place", "name"),
-    [(RELEASED[0], "backup"), *((RELEASED[1], name) for name in ("lock", "once", "price list", "permits/0"))],
+    [(RELEASED[0], "backup"), *itertools.product(RELEASED[1:], ("lock", "once", "price list", "permits/0"))],
     indirect=["place"],
 )
 def test_a_lock_can_be_had(store: str, name: str) -> None:

@@ -26,6 +26,7 @@ PAGES = "unit/test_documentation"
 RUN = {
     "0b556fe": [PAGES, *(f"integration/test_{about}examples" for about in ("", "book_", "rinda_", "ring_"))],
     "f83f0f4": [PAGES, *(f"integration/test_{about}examples" for about in ("", "recipe_", "book_"))],
+    "5d01fb4": [PAGES],
 }
 """Those of a version's tests that run its programs."""
 
@@ -63,6 +64,7 @@ TODAY = {
         # There are more commands.
         "in cli.COMMANDS}": 'in cli.COMMANDS if f"politics {name}" in (ROOT / "docs/cli.md").read_text()}',
     },
+    "5d01fb4": {},
 }
 """What is written in a version's tests, and what they have to expect today."""
 

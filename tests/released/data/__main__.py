@@ -1,4 +1,4 @@
-"""Write the files again: for each released version, run its program `write.py` with the released packages.
+"""Regenerate the samples of the given releases (default: all) by running their `write.py` on the released packages.
 
 This is hardly ever needed: what is here is what users have. A format that a later release writes gets a folder of its
 own. The programs need the libraries of their time, such as Pyro5 and pymemcache.
@@ -14,13 +14,18 @@ from pathlib import Path
 from tests.released import RELEASED, unpack
 
 DATA = Path(__file__).parent
+INHERITED = {"5d01fb4": ["f83f0f4"]}
+"""Earlier releases whose `write.py` runs first, because a release still writes their formats."""
 
 if __name__ == "__main__":
-    for commit in RELEASED:
+    for commit in sys.argv[1:] or RELEASED:
         with tempfile.TemporaryDirectory() as place:
-            packages, folder = unpack(commit, Path(place, "packages")), Path(place, "data")
-            shutil.copytree(DATA / commit, folder, ignore=shutil.ignore_patterns("*.db*", "*.fence"))
+            packages = unpack(commit, Path(place, "packages"), "politics", "election", "discovery", "tests")
+            folder = Path(place, "data")
+            folder.mkdir()
             env = os.environ | {"PYTHONPATH": str(packages), "POLITICS_INTERFACES": "127.0.0.1"}
-            subprocess.run([sys.executable, "write.py"], cwd=folder, env=env, check=True)
+            for release in (*INHERITED.get(commit, ()), commit):
+                shutil.copy(DATA / release / "write.py", folder)
+                subprocess.run([sys.executable, "write.py"], cwd=folder, env=env, check=True)
             shutil.rmtree(folder / "__pycache__", ignore_errors=True)
             shutil.copytree(folder, DATA / commit, dirs_exist_ok=True)

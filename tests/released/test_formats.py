@@ -1,0 +1,99 @@
+"""Samples of the formats that are new in 5d01fb4 open intact. `data/5d01fb4/write.py` shows what they contain."""
+
+import contextlib
+import json
+import sqlite3
+from datetime import date
+from decimal import Decimal
+
+import pytest
+
+from discovery.board.cells import ROSTER, is_recent, pulse_of, read_roster, read_sheet, sheet_of
+from discovery.registry import offer
+from election import Candidate, LeasePolicy, look, open_register
+from politics import feed, items, rows
+from politics.group import peers
+from politics.jobs import Jobs, NoResult, Queue
+from tests.commands import politics
+from tests.mysql_server import MySQLServer
+from tests.released.test_data import TTL, place, store
+from tests.released.test_together import Idle
+from tests.waiting import DEADLINE, SOON, until
+
+__all__ = ["place", "store"]
+
+pytestmark = pytest.mark.parametrize("place", ["5d01fb4"], indirect=True)
+
+
+def check_leases(url):
+    with contextlib.closing(open_register(url)) as register:
+        assert {"held", "released"} <= set(register.names())
+        for name in ("held", "released"):
+            before = look(register, name)
+            assert before.note == {"kept": "note"}
+            with Candidate(register, name, LeasePolicy(1.0)).campaign(DEADLINE) as term:
+                assert term.fence > before.fence
+
+
+def check_jobs(url):
+    with Queue(url, "invoices") as queue, contextlib.closing(Jobs(url)) as jobs:
+        assert jobs.receipt(1).result(0) == {"sent": True}
+        with pytest.raises(NoResult, match="no such address"):
+            jobs.receipt(2).result(0)
+        assert queue.put("duplicate", key="Ann") == 3
+        with queue.claim(DEADLINE) as job:
+            assert job.data == {"due": date(2030, 1, 2), "total": Decimal("9.99")}
+
+
+def test_typed_job_data(place):
+    check_jobs(f"sqlite:///{place}/invoices.db")
+
+
+def check_announcements(url):
+    """They can be parsed, and a running worker deletes them, since their process is gone."""
+    with contextlib.closing(open_register(url)) as register:
+        ids = read_roster(register.read(ROSTER).data).revisions
+        sheets = [read_sheet(register.read(sheet_of(each)).data) for each in ids]
+        notices = {name.split()[0]: (name.split()[1], each) for sheet in sheets for name, each in sheet.notices.items()}
+        assert peers.parse(notices[peers.KIND][1]).group == "announced"
+        assert offer.parse(*notices[offer.KIND], secret=b"", now=0).service[:2] == ("shop", "Prices")
+        assert all(is_recent(register.read(pulse_of(each)).data, now=0, lifetime=1) for each in ids)
+        with Idle(group="announced", store=url):
+            until(lambda: not any(register.read_many([key(each) for each in ids for key in (sheet_of, pulse_of)])))
+
+
+def test_mysql_tables_and_announcements(place, monkeypatch):
+    monkeypatch.setenv("POLITICS_HEARTBEAT", "0.5")
+    with MySQLServer() as server:
+        for statement in (place / "mysql.sql").read_text().splitlines():
+            server.sql(statement)
+        check_leases(server.url)
+        check_jobs(server.url)
+        check_announcements(server.url)
+
+
+def test_memcached_epoch_and_name_index(place, own_memcached):
+    sample, url = json.loads((place / "memcached.json").read_text()), f"{own_memcached.url}?timeout={SOON:g}"
+    for key, item in sample.items():
+        own_memcached.ask(f"set {key} {item['flags']} 0 {len(item['data'])}\r\n{item['data']}")
+    with contextlib.closing(open_register(url)) as register:
+        assert sample["politics-identity"]["data"] in register.identity()
+        # A record from another epoch would read as vacant.
+        assert [look(register, name).state for name in ("held", "released")] == ["held", "open"]
+    check_leases(url)
+
+
+def test_dead_lettered_feed_item_can_be_retried(store):
+    (found,) = json.loads(politics("feeds", "list", "numbers", "--json", "--store", store).out)
+    assert (found["item"], found["state"], found["attempts"]) == (3, "aside", 1)
+    assert "no such customer" in found["error"]
+    assert politics("feeds", "retry", "numbers", "--store", store).status == 0
+    with feed("numbers", lambda: range(5), store=store, lease_ttl=TTL) as offered:
+        assert list(items(offered)) == [3]
+
+
+def test_feed_of_rows_resumes(store, place):
+    query = "SELECT id FROM orders WHERE id > ? ORDER BY id LIMIT ?"
+    source = rows(lambda: sqlite3.connect(place / "orders.db"), query, 2)
+    with feed("orders", source, store=store, lease_ttl=TTL) as offered:
+        assert [row[0] for batch in items(offered) for row in batch] == [5, 6, 7, 8, 9, 10]
