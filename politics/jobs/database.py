@@ -246,11 +246,13 @@ class Database:
         with self._connected() as connection:
             if isinstance(statement, Prepared):
                 driver = connection.connection.driver_connection
-                return statement.run(driver, connection.dialect, values, self._connections.execute)
+                with self._committing(connection, writes=not statement.is_select):
+                    return statement.run(driver, connection.dialect, values, self._connections.execute)
             if isinstance(statement, Change):
                 with self._transaction(connection):
                     return statement.run(connection, values)
-            with self._transaction(connection) if self.on_server else contextlib.nullcontext():
+            writes = not statement.is_select
+            with self._transaction(connection, writes=writes) if self.on_server else contextlib.nullcontext():
                 return _outcome(connection.execute(statement, values))
 
     def _repeated(self, work: Callable[[], T]) -> T:
@@ -281,12 +283,18 @@ class Database:
         self._sync()
 
     @contextlib.contextmanager
-    def _transaction(self, connection: Connection) -> Iterator[None]:
+    def _transaction(self, connection: Connection, *, writes: bool = True) -> Iterator[None]:
         # Our connections commit each statement by itself, since most changes are a single one. So we begin and commit
         # here. After an error the connection is closed, which undoes the transaction.
         self._connections.begin(connection)
         yield
-        connection.exec_driver_sql("COMMIT")
+        with self._committing(connection, writes=writes):
+            connection.exec_driver_sql("COMMIT")
+
+    def _committing(self, connection: Connection, *, writes: bool) -> AbstractContextManager[None]:
+        if writes and isinstance(self._connections, DatabaseServer):
+            return self._connections.committing(connection)
+        return contextlib.nullcontext()
 
     def _sync(self) -> None:
         if isinstance(self._connections, SQLiteFile):  # a server has written to the disk what it has committed

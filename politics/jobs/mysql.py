@@ -77,6 +77,10 @@ SETTINGS = (
 )
 
 
+class _Demoted(OSError):
+    """The server became a replica before a write. Nothing was written, and another listed server may be the primary."""
+
+
 class MySQLServer(DatabaseServer):
     """MySQL or MariaDB.
 
@@ -129,7 +133,8 @@ class MySQLServer(DatabaseServer):
             timer = threading.Timer(seconds, _end, [line])
             timer.start()
             try:
-                driver.ping(reconnect=False)
+                if _is_read_only(driver) and len(self._settings.endpoints) > 1:
+                    raise _Demoted("the server is read-only")  # so that readers follow the primary, too
             finally:
                 timer.cancel()
                 timer.join()
@@ -144,6 +149,20 @@ class MySQLServer(DatabaseServer):
         """Begin a transaction."""
         connection.exec_driver_sql("START TRANSACTION")
 
+    @contextlib.contextmanager
+    def committing(self, connection: Connection) -> Iterator[None]:
+        """Reject a write on a replica: `read_only` does not stop users with SUPER or a similar privilege.
+
+        The first check keeps the write off the replica. The second catches a demotion during the commit, after which
+        the write may be missing on the new primary.
+        """
+        driver = connection.connection.driver_connection
+        if _is_read_only(driver):
+            raise (_Demoted if len(self._settings.endpoints) > 1 else OSError)("the server is read-only")
+        yield
+        if _is_read_only(driver):
+            raise OSError("the server was demoted during this write, which may be missing on the new primary")
+
     def make_tables(self, connection: Connection) -> None:
         """Make the missing tables. MySQL commits each by itself."""
         dialect: Any = connection.dialect
@@ -157,8 +176,8 @@ class MySQLServer(DatabaseServer):
             connection.exec_driver_sql(table)
 
     def has_undone(self, error: BaseException) -> bool:
-        """Return whether there was a deadlock, or in a cluster a write on another server that was first."""
-        return bool(error.args) and error.args[0] in (1020, 1213, 3101)
+        """Return whether there was a deadlock, a conflicting write in a cluster, or a switchover before the write."""
+        return isinstance(error, _Demoted) or (bool(error.args) and error.args[0] in (1020, 1213, 3101))
 
     def changes(self, stop: threading.Event) -> Iterator[None]:
         """Yield now and then, since MySQL cannot tell of changes."""

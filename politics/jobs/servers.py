@@ -94,6 +94,10 @@ class DatabaseServer(abc.ABC):
     def begin(self, connection: Connection) -> None:
         """Begin a transaction, which may take longer than a single statement."""
 
+    def committing(self, connection: Connection) -> contextlib.AbstractContextManager[None]:
+        """Guard the statement that commits a write, on a server whose replicas may accept writes."""
+        return contextlib.nullcontext()
+
     @abc.abstractmethod
     def make_tables(self, connection: Connection) -> None:
         """Make the missing tables. Others may do the same at this moment."""

@@ -201,3 +201,39 @@ def test_a_server_that_can_only_be_read(mysql: MySQLServer, queue: Queue) -> Non
             mysql.sql("SET GLOBAL read_only = 0")
         user.put(3)
     assert drained(queue) == [1, 3]
+
+
+def test_privileged_user_follows_a_switchover(mysql, queue):
+    """`read_only` does not stop root, so the queue has to check it."""
+    queue.put("before")
+    with MySQLServer() as promoted:
+        with Queue(promoted.url, queue.name) as replicated:
+            replicated.put("before")
+        with Queue(mysql.url.replace("/politics", f",127.0.0.1:{promoted.port}/politics"), queue.name) as both:
+            both.size()
+            mysql.sql("SET GLOBAL read_only = 1")
+            try:
+                both.put("after")
+                with pytest.raises(StoreUnavailable, match="replica"):
+                    queue.put("rejected")
+                assert queue.size() == 1
+            finally:
+                mysql.sql("SET GLOBAL read_only = 0")
+            assert drained(both) == ["before", "after"]
+
+
+def test_put_is_not_confirmed_if_the_server_is_demoted_meanwhile(mysql, queue, monkeypatch):
+    queue.put("before")
+    server = queue._database._connections
+    execute = server.execute
+
+    def demote_and_execute(*args):
+        mysql.sql("SET GLOBAL read_only = 1")
+        return execute(*args)
+
+    monkeypatch.setattr(server, "execute", demote_and_execute)
+    try:
+        with pytest.raises(StoreUnavailable, match="demoted"):
+            queue.put("in doubt")
+    finally:
+        mysql.sql("SET GLOBAL read_only = 0")
