@@ -222,7 +222,7 @@ class LeaseRenewer:
     def _renew(self, batch: list[LeaseTerm]) -> dict[LeaseTerm, float]:
         """Renew these terms. Return when each is due again, but leave out those for which the store failed."""
         due: dict[LeaseTerm, float] = {}
-        stores: dict[Register, list[Renewal]] = {}
+        stores: dict[int, list[Renewal]] = {}
         for term in batch:
             try:
                 renewal = term.begin_renewal()
@@ -230,13 +230,13 @@ class LeaseRenewer:
                 log.exception("%s: cannot renew, %.1f s of leadership left", term.name, term.remaining())
                 renewal = None
             if renewal:
-                stores.setdefault(term.register, []).append(renewal)
+                stores.setdefault(id(term.register), []).append(renewal)
             else:
                 due[term] = term.retry_at(self._clock.now())
-        for register, renewals in stores.items():
+        for renewals in stores.values():
             refused: list[LeaseTerm] = []
             sent = self._clock.now()
-            answers = _swap(register, renewals)
+            answers = _swap(renewals[0].term.register, renewals)
             self._trip = self._clock.now() - sent
             for renewal, version in zip(renewals, answers, strict=True):
                 term = renewal.term
@@ -337,16 +337,16 @@ class LeaseRenewer:
 
         A real thread calls this. It takes no lock: a greenlet that stands still may hold that.
         """
-        stores: dict[Register, Register | None] = {}
+        stores: dict[int, Register | None] = {}
         while self._thread is thread and not self.forked() and not process_ends():
             real.sleep(STANDBY)
             for term in list(self._watches):
                 if term.left or not term.valid or self._clock.now() < term.retry_at(term.renew_at):
                     continue
                 try:
-                    if term.register not in stores:
-                        stores[term.register] = _another(term.register)
-                    if (store := stores[term.register]) and term.renew_aside(store):
+                    if id(term.register) not in stores:
+                        stores[id(term.register)] = _another(term.register)
+                    if (store := stores[id(term.register)]) and term.renew_aside(store):
                         self._say_who_renews(term)
                 except ElectionError:  # the greenlets report a store that does not answer
                     log.debug("%s: cannot be renewed in a real thread, either", term.name, exc_info=True)
@@ -451,15 +451,19 @@ def _another(register: Register) -> Register | None:
 
 
 # A renewer refers to its register only through its terms. So both can be garbage-collected when nobody leads any more.
-_renewers: weakref.WeakKeyDictionary[Register, LeaseRenewer] = weakref.WeakKeyDictionary()
+# Registers are keyed by `id` throughout: a custom one may be unhashable, or equal to another (a dataclass, say).
+_renewers: dict[int, LeaseRenewer] = {}
 
 
 def renew_in_background(register: Register, term: LeaseTerm) -> None:
     """Have `term` renewed by this process's thread for `register`."""
-    renewer = _renewers.setdefault(register, LeaseRenewer(SystemClock()))
+    new = LeaseRenewer(SystemClock())
+    renewer = _renewers.setdefault(id(register), new)
+    if renewer is new:
+        weakref.finalize(register, _renewers.pop, id(register), None).atexit = False
     if renewer.forked():
         # A forked child has no thread of its parent, and must not renew the terms of its parent.
-        renewer = _renewers[register] = LeaseRenewer(SystemClock())
+        renewer = _renewers[id(register)] = new
     renewer.add(term)
     warn_of_threads()
     renewer.start()

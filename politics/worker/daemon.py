@@ -9,18 +9,21 @@ import queue
 import random
 import signal
 import socket
+import threading
 from collections.abc import Callable, Sequence
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar
 
 from election.clock import Clock, SystemClock
 from politics.settings import service_manager
+from politics.worker.children import child_pids
 from politics.worker.frames import is_imported_by_us
+from politics.worker.ignored import snapshot, warn_ignored
 from politics.worker.run import OUTLASTED as OUTLASTED
-from politics.worker.run import Run, end
+from politics.worker.run import Run, end, end_for_exit
 
 log = logging.getLogger("politics")
 
-OWN = {"_run", "_clock", "_chance", "_candidate"}
+OWN = {"_run", "_clock", "_chance", "_candidate", "_settings_in_use"}
 """The attributes of a `Daemon` that stay in its process."""
 
 ONE_REQUEST = 1.0
@@ -66,6 +69,35 @@ class Daemon:
     _run: Run | None = None
     _clock: Clock = SystemClock()
     _chance: Callable[[], float] = random.random  # not `_rng`, which classes of programs may have for something else
+    _read_by_constructor: ClassVar[tuple[str, ...]] = ()
+    """Settings that have no effect if they are assigned after `__init__`."""
+    _read_at_start: ClassVar[tuple[str, ...]] = ()
+    """Settings that have no effect if they are assigned while the worker runs."""
+    _settings_in_use: dict[str, object] | None = None
+
+    if not TYPE_CHECKING:  # type checkers would accept any attribute name
+
+        def __setattr__(self, name, value):  # noqa: ANN001, ANN204
+            super().__setattr__(name, value)
+            if name in (self._settings_in_use or ()):
+                self._warn_of_late_settings()
+
+    def _record_settings(self) -> None:
+        """Remember the settings in use. Call this at the end of `__init__` and before each start."""
+        self._warn_of_late_settings()
+        if self._settings_in_use is None:
+            self._settings_in_use = snapshot(self, self._read_by_constructor)
+        self._settings_in_use = self._settings_in_use | snapshot(self, self._read_at_start)
+
+    def _warn_of_late_settings(self) -> None:
+        """Warn, once for each setting, about assignments that came too late."""
+        in_use = self._settings_in_use or {}
+        for name, value in snapshot(self, tuple(in_use)).items():
+            fixed = name in self._read_by_constructor
+            if value != in_use.get(name, value) and (fixed or self.running):
+                in_use.pop(name, None)
+                too_late = f"after __init__. Pass {name}= to the constructor" if fixed else "while the worker runs"
+                warn_ignored(self, name, f"it was assigned {too_late}")
 
     def _begin(self, work: None, finished: Callable[[], None], aloud: bool = False) -> Run:
         raise NotImplementedError
@@ -106,17 +138,18 @@ class Daemon:
         return {name: value for name, value in vars(self).items() if name not in OWN}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update(state)
+        vars(self).update(state, _settings_in_use=None)
         # A `Scheduler` has none. A worker has none if its class forgot `super().__init__()`, which `start` reports, or
         # if its own `__getstate__` leaves the store out, because the other process only calls methods of the program.
         if "_register" in state:
             self._make_own()
+        self._record_settings()
 
     def __copy__(self) -> Self:
         """Return a copy. While this one runs, the copy belongs to its run: work may call itself with other settings."""
         copied = object.__new__(type(self))
         if self.running:
-            vars(copied).update(vars(self))
+            vars(copied).update(vars(self), _settings_in_use={})
         else:
             copied.__setstate__(self.__getstate__())
         return copied
@@ -149,6 +182,8 @@ def process(begins: Sequence[Begin]) -> None:
         text = "a worker starts while a command of politics imports its file, and the command waits for it: write %s"
         log.warning(text, '`if __name__ == "__main__":` before process()')
     manager, runs = ServiceManager(*service_manager()), list[Run]()
+    # If this call blocks the main thread, every child process that starts from now on belongs to a job.
+    earlier_children = child_pids() if threading.current_thread() is threading.main_thread() else None
     with SignalQueue(signal.SIGTERM, signal.SIGINT) as signals:
         try:
             for start in begins:
@@ -173,7 +208,7 @@ def process(begins: Sequence[Begin]) -> None:
                     break
                 running -= not more
         finally:
-            outlasted = end(runs, "asked to stop", grace=0.1)
+            outlasted = end_for_exit(runs, "asked to stop", grace=0.1, earlier_children=earlier_children)
     for run in runs:
         if run.failure:
             raise run.failure

@@ -3,18 +3,19 @@
 import contextlib
 import difflib
 import inspect
-import itertools
 import logging
 import sys
-import warnings
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
+from datetime import timedelta
 from operator import attrgetter
-from types import CodeType
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from election import BadPolicy
+from election.durations import to_seconds
 from election.greenlets import runs_event_loop
+from politics.worker.ignored import log_warning, warn_ignored, warn_of_shadowed_settings
+from politics.worker.subclasses import is_application_attribute
 from politics.worker.ticks import check_seconds
 
 log = logging.getLogger("politics")
@@ -24,6 +25,7 @@ METHODS = ("perform", "eligible", "on_elected", "on_lost", "on_event")
 _NOT_THEIRS = {"politics", "asyncio", "concurrent", "importlib", "_frozen_importlib", "_frozen_importlib_external"}
 """Packages whose frames are left out at the beginning of a program's traceback."""
 E = TypeVar("E", bound=BaseException)
+T = TypeVar("T")
 
 _GENERATORS = (
     (inspect.isasyncgenfunction, "an async generator"),
@@ -54,6 +56,7 @@ def refuse_misspellings(
         BadPolicy: the message names both attributes.
     """
     settings = [name for part in base.__mro__ for name in inspect.get_annotations(part) if name[0] != "_"]
+    warn_of_shadowed_settings(kind, base, settings)
     set_so_far: set[str] = set()
     for part in kind.__mro__[: kind.__mro__.index(base)]:
         set_so_far |= vars(part).keys()
@@ -67,29 +70,29 @@ def refuse_misspellings(
                 text += "If it is something of your own, begin its name with an underscore"
                 if not is_own(meant, value):
                     raise BadPolicy(text)
-                warnings.warn(text, stacklevel=3)
+                log_warning(text)
 
 
-def signature(function: Callable[..., object]) -> inspect.Signature:
+def signature(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
     """Return the signature of a function. Annotations are not evaluated: only type checkers may import their names."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
-        return inspect.signature(function, annotation_format=Format.STRING)
-    return inspect.signature(function)
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
-def extends(kind: type, method: str) -> bool:
-    """Return whether a class extends a method of ours. One that never calls its parent's has only the same name."""
-    function = getattr(kind, method)
-    try:
-        signature(function).bind(None)
-    except (TypeError, ValueError):  # some functions in C do not say what they take
-        return False
-    code = getattr(inspect.unwrap(function), "__code__", None)
-    if not code or not any(method in each.co_names for each in (code, *filter(inspect.iscode, code.co_consts))):
-        return False
-    return "__class__" in code.co_freevars or any(each.__name__ in code.co_names for each in kind.__mro__[1:-1])
+def check_call(function: Callable[..., object], *arguments: str) -> None:
+    """Raise `TypeError` if `function` cannot accept these positional arguments.
+
+    A decorator may supply further arguments, so a wrapped function is only checked for accepting too few, and only if
+    its wrapper takes `*args`.
+    """
+    with contextlib.suppress(ValueError):  # some C functions have no signature
+        outer = signature(function, follow_wrapped=False)
+        outer.bind(*arguments)
+        if any(each.kind is each.VAR_POSITIONAL for each in outer.parameters.values()):
+            signature(function).bind_partial(*arguments)
 
 
 def is_async(function: object) -> bool:
@@ -125,8 +128,7 @@ def refuse_other_arguments(owner: str, work: Callable[..., object], *arguments: 
         BadPolicy: the message says how the work is called.
     """
     try:
-        with contextlib.suppress(ValueError):  # some functions in C do not say what they take
-            signature(work).bind(*arguments)
+        check_call(work, *arguments)
     except TypeError as exc:
         raise BadPolicy(f"{owner} calls its work as perform({', '.join(arguments)}): {exc}") from exc
 
@@ -149,53 +151,42 @@ def check_policies(on_failover: str, on_error: str, what: str) -> None:
         raise BadPolicy(f"on_error='retry' runs a {what} again, and on_failover='skip' forbids that: change one")
 
 
-def check_limit(seconds: object) -> float | None:
-    """Return a `time_limit`, which may be None.
+def as_seconds(value: T | timedelta, setting: str) -> T | float:
+    """Convert a `timedelta` to seconds. Other values pass through to the caller's own range check."""
+    return to_seconds(value, setting) if isinstance(value, timedelta) else value
 
-    Raises:
-        BadPolicy: it is no positive number of seconds, a year at most.
-    """
-    if seconds is None:
-        return None
-    check_seconds("time_limit", seconds)
+
+def check_duration(setting: str, value: object) -> float:
+    """Return a duration in seconds. Raises `BadPolicy` unless it is positive and at most a year."""
+    seconds = as_seconds(value, setting)
+    check_seconds(setting, seconds)
     assert isinstance(seconds, int | float)
     return seconds
 
 
-def time_limit_of(worker: object, given: Container[str]) -> float | None:
-    """Return the setting `time_limit` of a worker. Programs may be older, and have a `time_limit` of their own.
+def check_limit(seconds: object) -> float | None:
+    """Return a `time_limit` in seconds, or None. Raises `BadPolicy` like `check_duration`."""
+    return None if seconds is None else check_duration("time_limit", seconds)
 
-    Whoever means the setting gives a number, and has no use for it. So if a method of the class reads or sets such an
-    attribute, it is the program's. Then there is a warning, and no limit.
+
+def time_limit_of(worker: object, given: Container[str]) -> float | None:
+    """Return a worker's `time_limit` in seconds; None, with a warning, if the attribute belongs to the application.
 
     Args:
         worker: a worker.
-        given: the names of the settings that are keyword arguments. Those are always meant.
+        given: the settings that were passed as keyword arguments. Those are always used.
 
     Raises:
-        BadPolicy: it cannot work.
+        BadPolicy: the limit is invalid.
     """
-    kind, value = type(worker), getattr(worker, "time_limit", None)
+    value = getattr(worker, "time_limit", None)
     if value is None or "time_limit" in given:
         return check_limit(value)
-    if isinstance(value, int | float) and not isinstance(value, bool):
-        parts = [vars(part).values() for part in kind.__mro__ if not part.__module__.startswith("politics.")]
-        if not any("time_limit" in code.co_names for each in itertools.chain(*parts) for code in _codes(each)):
-            return check_limit(value)
-    text = f"{kind.__name__}.time_limit has the name of a setting, and is taken for something else: call yours "
-    warnings.warn(f"{text}_time_limit, for example, or pass time_limit= to the constructor", stacklevel=4)
-    return None
-
-
-def _codes(function: object) -> Iterator[CodeType]:
-    """Yield the code of a function, and of those that are defined in it, but not that of a class, which sets names."""
-    function = getattr(function, "fget", None) or getattr(function, "__func__", function)
-    codes = [getattr(function, "__code__", None)]
-    for code in codes:
-        if isinstance(code, CodeType):
-            if "__qualname__" not in code.co_names:
-                yield code
-            codes += filter(inspect.iscode, code.co_consts)
+    if is_application_attribute(worker, "time_limit", predates_schedules=False):
+        reason = "it is not a duration, or the class's own methods use it. Pass time_limit= to the constructor"
+        warn_ignored(worker, "time_limit", reason)
+        return None
+    return check_limit(value)
 
 
 def never_ran(result: object) -> str:

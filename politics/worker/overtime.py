@@ -114,6 +114,7 @@ class WorkWatch:
         self.at, self._step = next(self._steps)
         """When to do something about the work."""
         self._stopped, self._thread = False, threading.get_ident()
+        self.native_thread = threading.get_native_id()
         self._grace, self._patience = grace, math.inf
         self._first, self._given_up = threading.Lock(), threading.Event()
 
@@ -194,6 +195,10 @@ class Overseer:
     def where(self, lead: Stoppable) -> str:
         """Return the `whereabouts` of the work that runs under this; "" if there is none."""
         return next((watch.where() for watch in tuple(self._watches) if watch.lead is lead), "")
+
+    def threads(self, lead: Stoppable | None = None) -> set[int]:
+        """Return the native ids of the threads whose work has not returned: all of them, or those under `lead`."""
+        return {watch.native_thread for watch in tuple(self._watches) if lead is None or watch.lead is lead}
 
     def close(self) -> None:
         """End the thread."""

@@ -23,6 +23,7 @@ import contextlib
 import functools
 import logging
 import math
+import os
 import sys
 import threading
 import weakref
@@ -36,8 +37,9 @@ from election.forks import fork_detector, warn_of_threads
 from election.greenlets import join_thread
 from election.logs import enable_loggers
 from election.machine import new_thread
+from politics.worker.children import child_pids, kill_at_exit
 from politics.worker.frames import is_called_by_script
-from politics.worker.overtime import Overseer
+from politics.worker.overtime import Overseer, Stoppable
 from politics.worker.work import add_remedy, has_succeeded, main_thread_ended, tend_connections
 
 log = logging.getLogger("politics")
@@ -79,6 +81,8 @@ class Run:
     """What the log calls the work."""
     rehearsed = False
     """Whether a test with `politics.testing` decides when its threads run."""
+    manages_children = False
+    """Whether `give_up` terminates the run's child processes itself."""
 
     def __init__(self, group: str, grace: float, clock: Clock) -> None:
         self.group, self.grace = group, grace
@@ -152,6 +156,21 @@ class Run:
             self._give_up(lead)
         return bool(held)
 
+    @property
+    def unfinished(self) -> bool:
+        """Whether a job is still running, including one whose lease was released."""
+        return not self._forked() and (bool(self._overseer.threads()) or (self.alive and self._works()))
+
+    def job_children(self) -> set[int]:
+        """Return the child processes that the threads of this run have started."""
+        threads = [self.thread, *tuple(self._threads), *([self.loop.thread] if self.loop else [])]
+        return _children_of_threads(thread.native_id for thread in threads if thread.is_alive())
+
+    def _kill_children(self, lead: Stoppable) -> None:
+        """Kill the children of the job under `lead` before its lease is released, if the process then exits."""
+        if self.awaited:
+            kill_at_exit(self.group, _children_of_threads(self._overseer.threads(lead)))
+
     def _give_up(self, lead: LeaseTerm) -> None:
         where = self._overseer.where(lead)
         log.warning("%s: %s did not stop in time: its lease is given up%s", lead.name, self.work, where)
@@ -162,6 +181,7 @@ class Run:
 
     def _abandon(self, lead: LeaseTerm) -> None:
         """Hand over the lease of work that runs on although its time limit is over, and wait for that work no more."""
+        self._kill_children(lead)
         self._resign(lead)
         self._held.discard(lead)
 
@@ -207,6 +227,8 @@ class Run:
         while self._works():
             remaining = until - self._clock.now() if self.failure else math.inf
             if remaining <= 0:
+                for lead in tuple(self._held):
+                    self._kill_children(lead)
                 self.give_up()
                 return
             self._clock.wait(self._wake, remaining)
@@ -290,6 +312,11 @@ _begun: weakref.WeakKeyDictionary[Run, None] = weakref.WeakKeyDictionary()
 _here = threading.local()
 
 
+def _children_of_threads(threads: Iterable[int | None]) -> set[int]:
+    """Under gevent a job runs on the main thread, whose children may be the application's, so those are left out."""
+    return {pid for thread in threads if thread and thread != os.getpid() for pid in child_pids(thread=thread)}
+
+
 def _all_begun() -> list[Run]:
     return [run for key in _begun.keyrefs() if (run := key())]  # other threads begin runs, which would end an iteration
 
@@ -306,7 +333,7 @@ def _end_at_exit() -> None:
         runs = _all_begun()
         for run in runs:
             run.warn_at_exit()
-        end(runs, "the interpreter exits")
+        end_for_exit(runs, "the interpreter exits")
 
     atexit.register(end_all)
 
@@ -321,16 +348,42 @@ def end(runs: Iterable[Run], reason: str, grace: float | None = None) -> bool:
         reason: said in the log.
         grace: seconds to wait at most; None: for each run its worker's `grace`.
     """
+    return _give_up_all(_stop_and_wait(runs, reason, grace))
+
+
+def end_for_exit(
+    runs: list[Run], reason: str, grace: float | None = None, earlier_children: set[int] | None = None
+) -> bool:
+    """Like `end`, when the process is about to exit: the child processes of unfinished jobs are killed with it.
+
+    Args:
+        runs, reason, grace: see `end`.
+        earlier_children: all children except these belong to the jobs. None: only those of the runs' threads do.
+    """
+    waited_for = _stop_and_wait(runs, reason, grace)
+    for run in runs:
+        if run.unfinished and not run.manages_children:
+            kill_at_exit(run.group, run.job_children() if earlier_children is None else child_pids() - earlier_children)
+    return _give_up_all(waited_for)
+
+
+def _stop_and_wait(runs: Iterable[Run], reason: str, grace: float | None) -> list[Run]:
+    """Ask the runs to stop and wait out their grace periods. Return the runs that were waited for."""
     alive = [run for run in runs if run.alive]
     for run in alive:
         run.ask_to_stop(reason)
     now = SystemClock().now
-    asked, outlasted = now(), False
+    asked, waited_for = now(), list[Run]()
     for run in alive:
-        if not run.is_inside():
-            if run.hangs:
-                continue
+        if not run.is_inside() and not run.hangs:
             join_thread(run.thread, max(0.0, asked + (run.grace if grace is None else grace) - now()))
-            outlasted |= run.alive and run.give_up()
-            _begun.pop(run, None)  # the exit of the interpreter does not wait for it a second time
+            waited_for.append(run)
+    return waited_for
+
+
+def _give_up_all(runs: Iterable[Run]) -> bool:
+    outlasted = False
+    for run in runs:
+        outlasted |= run.alive and run.give_up()
+        _begun.pop(run, None)  # the exit of the interpreter does not wait for it a second time
     return outlasted

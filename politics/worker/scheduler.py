@@ -29,21 +29,27 @@ from typing import Any, TypeVar
 
 from election import BadPolicy, Event, LeasePolicy, Register
 from election.clock import Clock, SystemClock
+from election.durations import Duration
 from election.events import OnEvent
 from election.record import check_name
 from politics.settings import choose_store, open_store
 from politics.worker.daemon import Daemon, begun_once, process
 from politics.worker.dispatcher import Dispatcher, ScheduledJob
+from politics.worker.ignored import warn_of_class_settings
 from politics.worker.mistakes import (
+    as_seconds,
+    check_call,
+    check_duration,
     check_limit,
     check_policies,
-    is_async,
+    never_ran,
     refuse_event_loop,
     refuse_what_a_call_does_not_run,
-    signature,
 )
 from politics.worker.schedule import Cron, Every, Schedule
-from politics.worker.ticks import check_seconds, make_rules
+from politics.worker.term import Term
+from politics.worker.ticks import make_rules
+from politics.worker.work import awaiting_result
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -66,7 +72,7 @@ class Scheduler(Daemon):
     Each tick of a job is run by one process: the first that is free. If that process dies, another one runs the tick
     again, with `term.takeover`. The job `bill` has the lease `shop/bill`, which is held while the job runs.
 
-    Constructing does no I/O.
+    Constructing does no I/O. Every duration is a number of seconds or a `timedelta`.
 
     Args:
         name: what the names of all leases begin with; the same in all processes. Printable.
@@ -85,6 +91,8 @@ class Scheduler(Daemon):
     """
 
     _run: Dispatcher | None = None
+    _read_by_constructor = ("group", "servers", "store", "lease_ttl")
+    _read_at_start = ("threads", "grace")
 
     def __init__(
         self,
@@ -92,18 +100,20 @@ class Scheduler(Daemon):
         *,
         servers: Sequence[str] | None = None,
         store: str | Register | None = None,
-        lease_ttl: float = 10.0,
+        lease_ttl: Duration = 10.0,
         threads: int = 10,
-        grace: float = 10.0,
+        grace: Duration = 10.0,
         on_event: OnEvent | None = None,
     ) -> None:
         self.group = check_name(name)
         """The scheduler's name."""
         if isinstance(threads, bool) or not isinstance(threads, int) or not 1 <= threads <= MOST_THREADS:
             raise BadPolicy(f"threads must be a whole number from 1 to {MOST_THREADS}, not {threads!r}")
-        check_seconds("grace", grace)
-        self.threads, self.grace = threads, grace
-        self.policy = LeasePolicy(ttl=lease_ttl)
+        settings = {"servers": servers, "store": store, "lease_ttl": lease_ttl, "threads": threads, "grace": grace}
+        warn_of_class_settings(self, settings)
+        self.threads = threads
+        self.grace: Duration = check_duration("grace", grace)
+        self.policy = LeasePolicy(ttl=as_seconds(lease_ttl, "lease_ttl"))
         self._store: str | Register | None = store
         self._servers = servers
         if servers is not None or store is not None:
@@ -113,6 +123,7 @@ class Scheduler(Daemon):
             self.on_event = on_event  # type: ignore[assignment, method-assign]
         self._clock: Clock = SystemClock()
         self._chance: Callable[[], float] = random.random
+        self._record_settings()
 
     def cron(
         self,
@@ -120,12 +131,12 @@ class Scheduler(Daemon):
         *,
         timezone: str = "UTC",
         catch_up: str = "latest",
-        deadline: float | None = None,
-        jitter: float = 0.0,
+        deadline: Duration | None = None,
+        jitter: Duration = 0.0,
         on_failover: str = "rerun",
         on_error: str = "done",
         name: str | None = None,
-        time_limit: float | None = None,
+        time_limit: Duration | None = None,
     ) -> Callable[[F], F]:
         """Return a decorator that makes a function a job, which is run at each tick of a cron expression.
 
@@ -157,15 +168,15 @@ class Scheduler(Daemon):
 
     def every(
         self,
-        seconds: float,
+        seconds: Duration,
         *,
         catch_up: str = "latest",
-        deadline: float | None = None,
-        jitter: float = 0.0,
+        deadline: Duration | None = None,
+        jitter: Duration = 0.0,
         on_failover: str = "rerun",
         on_error: str = "done",
         name: str | None = None,
-        time_limit: float | None = None,
+        time_limit: Duration | None = None,
     ) -> Callable[[F], F]:
         """Return a decorator that makes a function a job, which is run every so many `seconds`.
 
@@ -178,7 +189,7 @@ class Scheduler(Daemon):
         if callable(seconds):
             raise BadPolicy(_needs_an_argument("every", seconds, "60"))
         options = {"catch_up": catch_up, "deadline": deadline, "jitter": jitter}
-        return self._add(Every(seconds), options, on_failover, on_error, name, time_limit)
+        return self._add(Every(as_seconds(seconds, "the interval")), options, on_failover, on_error, name, time_limit)
 
     def _add(
         self,
@@ -187,12 +198,13 @@ class Scheduler(Daemon):
         on_failover: str,
         on_error: str,
         name: str | None,
-        time_limit: float | None,
+        time_limit: Duration | None,
     ) -> Callable[[F], F]:
         if self.running:
             raise RuntimeError(f"the scheduler {self.group!r} runs already: add all jobs before")
         check_policies(on_failover, on_error, "tick")
         limit = check_limit(time_limit)
+        options = {option: as_seconds(value, option) for option, value in options.items()}
         options["rerun"] = on_failover == "rerun"
         make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # so that a mistake is reported here
 
@@ -219,7 +231,7 @@ class Scheduler(Daemon):
         *,
         servers: Sequence[str] | None = None,
         store: str | Register | None = None,
-        lease_ttl: float | None = None,
+        lease_ttl: Duration | None = None,
     ) -> None:
         """Replace settings that were given when the scheduler was made, before it runs. None leaves one as it is.
 
@@ -233,7 +245,7 @@ class Scheduler(Daemon):
             open_store(choose_store(store, servers))
             self._servers, self._store = servers, store
         if lease_ttl is not None:
-            self.policy = LeasePolicy(ttl=lease_ttl)
+            self.policy = LeasePolicy(ttl=as_seconds(lease_ttl, "lease_ttl"))
 
     def on_event(self, event: Event) -> object:
         """Something happened, to be counted or shown. Called in several threads; return at once, or renewals wait.
@@ -271,6 +283,7 @@ class Scheduler(Daemon):
             raise RuntimeError(f"the scheduler {self.group!r} runs already")
         if not self._jobs:
             raise BadPolicy(f"the scheduler {self.group!r} has no jobs: write @jobs.cron(...) above a function")
+        self._record_settings()
         store = choose_store(self._store, self._servers)
         register = open_store(store)
 
@@ -285,7 +298,7 @@ class Scheduler(Daemon):
             register,
             self.policy,
             threads=self.threads,
-            grace=self.grace,
+            grace=check_duration("grace", self.grace),
             clock=self._clock,
             on_event=lambda event: self.on_event(event),
             rng=self._chance,
@@ -321,17 +334,18 @@ def _callable(owner: str, job: str, work: Callable[..., Any]) -> Callable[..., o
     if not callable(work):
         raise BadPolicy(f"the work of the job {job!r} must be a function, not {work!r}")
     try:
-        signature(work).bind("term")
+        check_call(work, "term")
     except TypeError as exc:
         raise BadPolicy(f"the function of the job {job!r} must take one argument, the term: {exc}") from exc
-    except ValueError:
-        pass  # some functions in C do not say what they take
-    if is_async(work):
-        from politics.worker.awaiting import awaited  # here, since only async work needs asyncio
+    label = f"the job {job!r}"
+    refuse_what_a_call_does_not_run(f"the scheduler {owner!r}", [(label, work)], work=label)
+    call = awaiting_result(work)
 
-        return awaited(work)
-    refuse_what_a_call_does_not_run(f"the scheduler {owner!r}", [(f"the job {job!r}", work)])
-    return work
+    def run(term: Term) -> None:
+        if mistake := never_ran(call(term)):
+            raise TypeError(mistake)  # fails this job only, whereas `WorkNeverRan` would stop the scheduler
+
+    return run
 
 
 def _needs_an_argument(method: str, work: Any, example: str) -> str:

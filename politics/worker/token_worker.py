@@ -3,14 +3,14 @@
 import functools
 import inspect
 import logging
-import re
-import warnings
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from operator import attrgetter
-from typing import Any, Generic, TypedDict, TypeVar, Unpack
+from typing import Any, ClassVar, Generic, TypedDict, TypeVar, Unpack
 
 from election import BadPolicy, Candidate, Event, LeasePolicy, Register
+from election.durations import Duration
 from election.events import OnEvent
 from election.stores import address_of
 from politics.group.member import Member, check_member, names_options, set_options
@@ -19,11 +19,12 @@ from politics.worker.agenda import Agenda, SlotAgenda, TickAgenda
 from politics.worker.campaign import TokenRun
 from politics.worker.daemon import Daemon, begun_once, process
 from politics.worker.duty import Work
+from politics.worker.ignored import log_warning, snapshot, warn_ignored
 from politics.worker.mistakes import (
     METHODS,
+    as_seconds,
+    check_duration,
     check_policies,
-    extends,
-    is_async,
     refuse_event_loop,
     refuse_misspellings,
     refuse_other_arguments,
@@ -32,13 +33,19 @@ from politics.worker.mistakes import (
     warn_of_older_code,
 )
 from politics.worker.schedule import Cron
+from politics.worker.subclasses import SCHEDULE_OPTIONS, extends, is_application_attribute, may_be_application_name
 from politics.worker.term import Term
-from politics.worker.ticks import Rules, check_seconds, make_rules
+from politics.worker.ticks import Rules, make_rules
+from politics.worker.work import awaiting_result
 
 log = logging.getLogger("politics")
 
-OF_SCHEDULE = ("timezone", "catch_up", "deadline", "jitter")
-"""Settings that have no meaning without a schedule."""
+IGNORED_BECAUSE = {
+    "schedule": "it is not a cron expression in a string, so the worker runs every iteration_length seconds",
+    "on_error": "it is neither 'done' nor 'retry'",
+    **dict.fromkeys(SCHEDULE_OPTIONS, "it only applies to a worker with a schedule"),
+}
+"""Settings whose names a subclass may use for something else, with the reason that the warning then gives."""
 
 W = TypeVar("W", bound=Callable[..., object])
 _perform = attrgetter("perform")  # untyped, since each kind of worker calls it with other arguments
@@ -52,20 +59,20 @@ class WorkerOptions(TypedDict, total=False):
     """
 
     group: str | None
-    iteration_length: float | None
+    iteration_length: Duration | None
     schedule: str | None
     timezone: str | None
     catch_up: str | None
-    deadline: float | None
-    jitter: float | None
+    deadline: Duration | None
+    jitter: Duration | None
     servers: Sequence[str] | None
     store: str | Register | None
-    lease_ttl: float | None
+    lease_ttl: Duration | None
     sticky: bool | None
     on_failover: str | None
     on_error: str | None
-    time_limit: float | None
-    grace: float | None
+    time_limit: Duration | None
+    grace: Duration | None
     on_event: OnEvent | None
     announce: bool | None
 
@@ -90,39 +97,62 @@ class GroupWorker(Member, Daemon, Generic[W]):
     See `TokenWorker` for the settings. `W` is the type of the work.
     """
 
-    iteration_length: float = 60.0
+    iteration_length: Duration = 60.0
     schedule: str | None = None
     timezone: str = "UTC"
     catch_up: str = "latest"
-    deadline: float | None = None
-    jitter: float = 0.0
+    deadline: Duration | None = None
+    jitter: Duration = 0.0
     sticky: bool = False
     on_failover: str = "rerun"
     on_error: str = "done"
-    time_limit: float | None = None
+    time_limit: Duration | None = None
     _run: TokenRun | None = None
+    _predates_schedules = False
+    _read_by_constructor = ("group", "servers", "store", "lease_ttl", "time_limit", "schedule", *SCHEDULE_OPTIONS)
+    _read_at_start: ClassVar[tuple[str, ...]] = (
+        "iteration_length", "sticky", "on_failover", "on_error", "grace", "announce"
+    )  # fmt: skip
 
     @names_options
     def __init__(self, **options: Unpack[WorkerOptions]) -> None:
         given = set_options(self, options, WorkerOptions)
-        refuse_misspellings(self._library_class(), type(self), is_own=self._may_be_own)
+        is_own = functools.partial(may_be_application_name, self, predates_schedules=self._predates_schedules)
+        refuse_misspellings(self._library_class(), type(self), is_own=is_own)
         for what in ("iteration_length", "grace"):
-            check_seconds(what, getattr(self, what))
+            check_duration(what, getattr(self, what))
+        self._check_switches()
+        younger = self._younger_settings(given)
+        check_policies(self.on_failover, younger.pop("on_error"), "slot")
+        self._most_seconds = time_limit_of(self, given)
+        check_member(self)
+        self.policy = LeasePolicy(ttl=as_seconds(self.lease_ttl, "lease_ttl"))
+        self._tick_rules = self._read_schedule(**younger)
+        self._register = open_store(choose_store(self.store, self.servers))
+        self._make_own()
+        self._record_settings()
+
+    def _check_switches(self) -> None:
         for what in ("sticky", "announce"):
             switch = getattr(self, what)
             if isinstance(switch, str) and switch.lower() in ("0", "no", "off", "false"):  # a text counts as true
                 raise BadPolicy(f"{what} must be True or False, not {switch!r}")
             if not isinstance(switch, bool):
-                warnings.warn(f"write {what}={bool(switch)}, not {switch!r}", DeprecationWarning, stacklevel=2)
+                log_warning(f"{type(self).__name__}.{what} is {switch!r}, which counts as {bool(switch)}: use a bool")
                 setattr(self, what, bool(switch))
-        younger = self._younger_settings(given)
-        check_policies(self.on_failover, younger.pop("on_error"), "slot")
-        self._most_seconds = time_limit_of(self, given)
-        check_member(self)
-        self.policy = LeasePolicy(ttl=self.lease_ttl)
-        self._tick_rules = self._read_schedule(**younger)
-        self._register = open_store(choose_store(self.store, self.servers))
-        self._make_own()
+
+    def _check_reassigned_settings(self) -> None:
+        """Warn about invalid settings that were assigned between `__init__` and the start."""
+        in_use, now = self._settings_in_use or {}, snapshot(self, self._read_at_start)
+        changed = {name for name, value in now.items() if value != in_use.get(name, value)}
+        try:
+            self._check_switches()
+            if changed & {"on_failover", "on_error"}:
+                check_policies(self.on_failover, self.on_error, "slot")
+        except BadPolicy as exc:
+            log_warning(f"{type(self).__name__} was given an invalid setting after __init__: {exc}")
+        if "iteration_length" in changed and self._tick_rules:
+            warn_ignored(self, "iteration_length", "the worker has a schedule")
 
     def _make_own(self) -> None:
         self._candidate = Candidate(
@@ -203,6 +233,8 @@ class GroupWorker(Member, Daemon, Generic[W]):
             raise BadPolicy(f"{name} has no work: override perform({arguments}) or pass process(work)")
 
         warn_of_older_code(self)
+        self._check_reassigned_settings()
+        self._record_settings()
 
         def close() -> None:
             if self._register is not self.store:  # a register of the caller's may have other users
@@ -228,15 +260,8 @@ class GroupWorker(Member, Daemon, Generic[W]):
         if self._tick_rules:
             rules, keeper = replace(self._tick_rules, rerun=rerun), self._register.shard(self.group)
             return TickAgenda(rules, self.policy, self._clock, keeper.remembers, address_of(keeper))
-        return SlotAgenda(self.iteration_length, self.policy, self._clock, rerun=rerun, sticky=self.sticky)
-
-    def _may_be_own(self, meant: str, value: object) -> bool:
-        """Return whether an attribute that is spelled almost like `meant` may be one of the program's own."""
-        return False
-
-    def _is_own(self, setting: str, value: object) -> bool:
-        """Return whether an attribute with the name of a setting is one of the program's own, by its value."""
-        return False
+        length = check_duration("iteration_length", self.iteration_length)
+        return SlotAgenda(length, self.policy, self._clock, rerun=rerun, sticky=self.sticky)
 
     def _younger_settings(self, given: Container[str]) -> dict[str, Any]:
         """Return the settings that version 0.1.0 did not have.
@@ -248,39 +273,45 @@ class GroupWorker(Member, Daemon, Generic[W]):
             given: the names of the settings that are keyword arguments. Those are always meant.
         """
         found = {}
-        for setting in ("on_error", "schedule", *OF_SCHEDULE):
+        for setting in IGNORED_BECAUSE:
             value, default = getattr(self, setting), getattr(GroupWorker, setting)
             # The program's own value may be an array, which gives an array when it is compared.
             same = value is default or (isinstance(value, str | float | int) and value == default)
-            if not same and setting not in given and self._is_own(setting, value):
-                text = f"{type(self).__name__}.{setting} has the name of a setting, and is taken for something else: "
-                warnings.warn(f"{text}call yours _{setting}, for example", DeprecationWarning, stacklevel=3)
+            guessed = not same and setting not in given
+            if guessed and is_application_attribute(self, setting, predates_schedules=self._predates_schedules):
+                warn_ignored(self, setting, IGNORED_BECAUSE[setting])
                 value = default
             found[setting] = value
         return found
 
-    def _read_schedule(self, schedule: str | None, **of_schedule: Any) -> Rules | None:
-        """Return the rules of the schedule, or None if there is none. The options are the settings in `OF_SCHEDULE`.
+    def _read_schedule(self, schedule: object, **of_schedule: Any) -> Rules | None:
+        """Return the rules of the schedule, or None if there is none. The options are `SCHEDULE_OPTIONS`.
 
         Raises:
             BadPolicy: a setting of the schedule cannot work.
         """
+        of_schedule = {name: as_seconds(value, name) for name, value in of_schedule.items()}
         if schedule is None:
             for name, value in of_schedule.items():
                 if value != getattr(GroupWorker, name):
                     raise BadPolicy(f"{name}={value!r} is for a schedule, and {type(self).__name__} has none")
             return None
+        if not isinstance(schedule, str):
+            advice = "use iteration_length for an interval" if isinstance(schedule, timedelta | int | float) else ""
+            advice = advice or "write one string such as '0 3 * * *', and check for a stray comma"
+            raise BadPolicy(f"schedule {schedule!r} is not a cron expression: {advice}")
         if "iteration_length" in vars(self) or self.iteration_length != GroupWorker.iteration_length:
             raise BadPolicy(
                 f"{type(self).__name__} has both schedule={schedule!r} and "
                 f"iteration_length={self.iteration_length!r}: choose one"
             )
         cron, rerun = Cron(schedule, of_schedule.pop("timezone")), self.on_failover == "rerun"
-        return make_rules(self.group, cron, **of_schedule, lease_ttl=self.lease_ttl, rerun=rerun)
+        return make_rules(self.group, cron, **of_schedule, lease_ttl=self.policy.ttl, rerun=rerun)
 
     def __repr__(self) -> str:
         scheduled = isinstance(self.schedule, str)
-        what = f"schedule={self.schedule!r}" if scheduled else f"iteration_length={self.iteration_length:g}"
+        length = as_seconds(self.iteration_length, "iteration_length")
+        what = f"schedule={self.schedule!r}" if scheduled else f"iteration_length={length:g}"
         return f"<{type(self).__name__} group={self.group!r} {what}>"
 
 
@@ -289,6 +320,7 @@ class TokenWorker(GroupWorker[Work]):
 
     Subclass it and override `perform`, or pass the work to `process`. Set class attributes, or pass keyword arguments,
     which override them. Constructing does no I/O. `multiprocessing` can take one that has not started.
+    Every duration is a number of seconds or a `timedelta`.
 
     Args:
         group: the name that all copies share; required, here or on the class. Printable, at most 80 bytes.
@@ -322,6 +354,8 @@ class TokenWorker(GroupWorker[Work]):
         BadPolicy, BadStoreURL: a value that cannot work; the message names it.
     """
 
+    _predates_schedules = True
+
     def perform(self, term: Term) -> object:
         """Do the work of one slot or tick; called on the leader, once for each. It may be `async def`, no generator.
 
@@ -331,38 +365,10 @@ class TokenWorker(GroupWorker[Work]):
         else: it is logged, `on_error` says what the slot counts as, and the worker lives on.
         """
 
-    def _may_be_own(self, meant: str, value: object) -> bool:
-        """Return whether an attribute that is spelled almost like `meant` may be one of the program's own.
-
-        Version 0.1.0 refused no attribute, so its workers may have any. But a value that looks like a store or a
-        schedule is refused. If it were ignored, two might lead, or the work would run at other times. No released
-        version knew `time_limit`.
-        """
-        if meant == "time_limit":
-            return True
-        if isinstance(self.schedule, str):  # then the class was written for a later version
-            return False
-        if meant == "schedule":
-            return not isinstance(value, str) or (value[:1] != "@" and len(value.split()) < 5)
-        if meant not in ("servers", "store") or self.servers is not None or self.store is not None:
-            return True
-        if isinstance(value, str):
-            return "://" not in value
-        hosts = value if isinstance(value, list | tuple) else []
-        return not hosts or not all(isinstance(host, str) and re.search(r"[.:]\d", host) for host in hosts)
-
-    def _is_own(self, setting: str, value: object) -> bool:
-        """Version 0.1.0 had none of these settings, so its workers may use the names."""
-        return not isinstance(self.schedule if setting in OF_SCHEDULE else value, str)
-
     def _make_run(self, work: Work, aloud: bool) -> TokenRun:
         refuse_other_arguments(type(self).__name__, work, "term")
-        if is_async(work):
-            from politics.worker.awaiting import awaited  # here, since only async work needs asyncio
-
-            work = awaited(work)
         agenda = self._make_agenda(rerun=self.on_failover == "rerun")
-        return TokenRun(self, work, agenda, aloud=aloud, **self._means())
+        return TokenRun(self, awaiting_result(work), agenda, aloud=aloud, **self._means())
 
 
 def process_all(workers: Sequence[Daemon]) -> None:
