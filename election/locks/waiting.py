@@ -107,10 +107,12 @@ class Acquisition:
         # In random order, so that processes which begin at the same moment do not all try the same lease first.
         shuffled = random.sample(leases, len(leases))
         self._candidates = [kind(register, each, policy, renew_with=self._begin) for each in shuffled]
-        self._shards: dict[Register, list[LockCandidate]] = {}
+        shards: dict[int, tuple[Register, list[LockCandidate]]] = {}  # by `id`: a custom register may be unhashable
         for candidate in self._candidates:
             candidate.view = seen.get(candidate.name, candidate.view)
-            self._shards.setdefault(register.shard(candidate.name), []).append(candidate)
+            shard = register.shard(candidate.name)
+            shards.setdefault(id(shard), (shard, []))[1].append(candidate)
+        self._shards = list(shards.values())
         self._first: dict[str, View] = {}
         """The first view of each lease in this acquisition."""
         self._watches: dict[str, Hints | None] = {}
@@ -186,7 +188,7 @@ class Acquisition:
         if self._clock.now() < end:
             if not (self._turn and self._turn.valid) and self._candidates[0].waits_for_sharers():
                 if not self._for_turn:
-                    register, name = next(iter(self._shards)), turn_of(self._name)
+                    register, name = self._shards[0][0], turn_of(self._name)
                     self._for_turn = Candidate(register, name, self._policy, renew_with=self._begin)
                 self._turn = self._for_turn.attempt()
         elif all(seems_held(self._first[each.name], each.view, wall_ms()) for each in self._candidates):
@@ -200,7 +202,7 @@ class Acquisition:
             StoreUnavailable: a server did not answer, and no other one keeps a lease that is free.
         """
         trouble: StoreUnavailable | None = None
-        for register, candidates in self._shards.items():
+        for register, candidates in self._shards:
             try:
                 for candidate in self._changed(register, candidates):
                     if term := candidate.attempt(self._plan):
@@ -223,7 +225,7 @@ class Acquisition:
     def _next_look(self) -> float:
         """Return in how many seconds to look again. From the first pause on, hints may end the pause earlier."""
         if not self._watches:
-            for register, candidates in self._shards.items():
+            for register, candidates in self._shards:
                 for each in candidates:
                     self._watches[each.name] = register.watch(each.name, self._waiting.wake)
             return self._policy.poll  # something may have changed before the hints began

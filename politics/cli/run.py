@@ -18,7 +18,8 @@ from politics.cli.importing import import_place
 from politics.cli.logs import LogLevel, configure
 from politics.sharding.balance import lease_of
 from politics.worker import process_all
-from politics.worker.mistakes import extends, without_our_frames
+from politics.worker.mistakes import without_our_frames
+from politics.worker.subclasses import extends
 from politics.worker.token_worker import ON_COMMAND_LINE, GroupWorker, WorkerOptions
 
 log = logging.getLogger("politics")

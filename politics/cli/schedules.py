@@ -18,6 +18,7 @@ import typer
 from discovery.signals import SignalQueue
 from election import Register, look
 from election.clock import SystemClock, wall_ms
+from election.durations import to_seconds
 from election.record import Record
 from politics.cli import common
 from politics.cli.common import (
@@ -150,7 +151,8 @@ def _schedules_of(target: str, timezone: str | None) -> list[Rules]:
         raise typer.BadParameter(f"{target} has no schedule: it works on its shards all the time")
     if (rules := worker._tick_rules) is None:
         raise typer.BadParameter(
-            f"{target} has no schedule: it works every {worker.iteration_length:g} s, from when its first leader began"
+            f"{target} has no schedule: it works every {to_seconds(worker.iteration_length, 'iteration_length'):g} s, "
+            "from when its first leader began"
         )
     return [rules]
 

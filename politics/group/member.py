@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
 from election import BadPolicy, Candidate, Register
+from election.durations import Duration
 from politics.group.peers import Peer, PeerChange
 from politics.settings import heartbeat
 
@@ -20,8 +21,8 @@ class Member:
     group: str = ""
     servers: Sequence[str] | None = None
     store: str | Register | None = None
-    lease_ttl: float = 10.0
-    grace: float = 10.0
+    lease_ttl: Duration = 10.0
+    grace: Duration = 10.0
     announce: bool = True
     _run: Any = None
     _register: Register

@@ -21,6 +21,7 @@ from typing import Protocol
 
 from election import Event, LeadershipLost, LeasePolicy, LeaseTerm, Register, ask_to_resign
 from election.clock import Clock
+from election.durations import Duration, to_seconds
 from election.events import EventKind, OnEvent, tell
 from election.record import State
 from election.retries import LogThrottle, backoff
@@ -67,7 +68,7 @@ class ShardMember(Protocol):
     group: str
     shards: int
     weight: float
-    grace: float
+    grace: Duration
     policy: LeasePolicy
 
     def on_assigned(self, shard: int, term: Term) -> object: ...
@@ -91,6 +92,10 @@ class ShardWatch(LeaseWatch):
         """Whether we hand it over because somebody asked for it."""
         self.try_at = 0.0
         """When to try again to take it, on the clock."""
+        self.hook_failures = 0
+        """How many times in a row `on_assigned` has raised for this shard."""
+        self.offered = False
+        """Whether the shard was released because of that, and no other member has kept it since."""
         self.end_by = math.inf
         """When its work must have returned, since it was asked to stop."""
 
@@ -174,7 +179,7 @@ class ShardPool(LeasePool[ShardWatch]):
             register,
             policy,
             every=policy.poll,
-            grace=worker.grace,
+            grace=to_seconds(worker.grace, "grace"),
             clock=clock,
             on_event=on_event,
             rng=rng,
@@ -229,6 +234,8 @@ class ShardPool(LeasePool[ShardWatch]):
             return False
         watch.end_by = min(watch.end_by, now + self.grace)
         if now >= watch.end_by:
+            if lead.reason == TIME_OVER:
+                self._kill_children(lead)
             self._give_up(lead)
             self._held.discard(lead)  # the end of the run does not wait for this work a second time
             watch.outlast()
@@ -280,6 +287,8 @@ class ShardPool(LeasePool[ShardWatch]):
         """Look at the lease of a shard, and own the shard if it is free and wanted."""
         now = self._clock.now()
         lead = self._attempt(watch, functools.partial(watch.plan, wanted=wanted, now=now, owner=self._owner))
+        if not lead and now >= watch.pause_until and watch.owner(now):
+            watch.offered = False
         if lead:
             self._take(watch, lead)
         elif wanted and not watch.owner(now):  # somebody is just taking it, or nobody can know yet whether it is free
@@ -316,9 +325,10 @@ class ShardPool(LeasePool[ShardWatch]):
         term = Term(lead, _assignment(shard, watch.takeover))
         try:
             with self._holding(lead):
-                self._call(self._worker.on_assigned, shard, term)
+                error = self._call(self._worker.on_assigned, shard, term)
                 try:
-                    self._work_while_ours(shard, term)
+                    if not self._leaves_to_others(watch, term, error):
+                        self._work_while_ours(shard, term)
                     if lead.reason == TIME_OVER:  # others may be able to do it
                         watch.pause_until = self._clock.now() + 2 * UNWANTED_POLLS * self._policy.poll
                 finally:
@@ -326,6 +336,22 @@ class ShardPool(LeasePool[ShardWatch]):
                     watch.asked = lead.reason == ASKED
         finally:
             self._ended.append(watch.end)
+
+    def _leaves_to_others(self, watch: ShardWatch, term: Term, error: str) -> bool:
+        """Report an `error` of `on_assigned`, and return whether to release the shard without running its job.
+
+        If no other member kept the shard the last time, the job runs here anyway: the hook may fail everywhere.
+        """
+        if not error:
+            watch.hook_failures, watch.offered = 0, False
+            return False
+        tell(self._on_event, Event(EventKind.SLOT_FAILED, watch.name, term.fence, seconds=0.0, reason=error))
+        if watch.offered:
+            return False
+        watch.hook_failures, watch.offered = watch.hook_failures + 1, True
+        extra = backoff(watch.hook_failures, self._rng(), first=FIRST_PAUSE, longest=LONGEST_PAUSE)
+        watch.pause_until = self._clock.now() + 2 * UNWANTED_POLLS * self._policy.poll + extra
+        return True
 
     def _work_while_ours(self, shard: int, term: Term) -> None:
         """Run the work, again after a pause if it fails, and return when the shard is not ours any more.
@@ -358,13 +384,16 @@ class ShardPool(LeasePool[ShardWatch]):
                 log.exception(text, self.group, shard, then, extra=tell(self._on_event, event))
                 term.lost.wait(pause)
 
-    def _call(self, hook: Callable[..., object], *arguments: object) -> None:
-        """Call a subclass's hook; log what it raises."""
+    def _call(self, hook: Callable[..., object], *arguments: object) -> str:
+        """Call a subclass's hook. Log and return the error that it raises, or an empty string."""
         tend_connections()
         try:
             hook(*arguments)
-        except Exception:
-            log.exception("%s: %s failed for shard %s", self.group, getattr(hook, "__name__", hook), arguments[0])
+        except Exception as exc:
+            name = getattr(hook, "__name__", hook)
+            log.exception("%s: %s failed for shard %s", self.group, name, arguments[0])
+            return f"{name} raised {type(exc).__name__}"
+        return ""
 
 
 def _assignment(shard: int, takeover: bool) -> Assignment:

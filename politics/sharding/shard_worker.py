@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypedDict, Unpack
 
 from election import BadPolicy, Candidate, Event, LeasePolicy, Register
+from election.durations import Duration
 from election.events import OnEvent
 from election.record import check_name
 from politics.group.member import Member, check_member, names_options, set_options
@@ -12,8 +13,10 @@ from politics.settings import choose_store, open_store
 from politics.sharding.balance import lease_of
 from politics.sharding.pool import ShardPool, ShardWork
 from politics.worker.daemon import Daemon, begun_once, process
+from politics.worker.ignored import warn_ignored
 from politics.worker.mistakes import (
-    is_async,
+    as_seconds,
+    check_duration,
     refuse_event_loop,
     refuse_misspellings,
     refuse_other_arguments,
@@ -21,10 +24,12 @@ from politics.worker.mistakes import (
     time_limit_of,
     warn_of_older_code,
 )
+from politics.worker.subclasses import may_be_application_name
 from politics.worker.term import Term
-from politics.worker.ticks import check_seconds
+from politics.worker.work import awaiting_result, preload_asyncio
 
 METHODS = ("perform", "on_assigned", "on_revoked", "on_event")
+TOKEN_WORKER_ONLY = ("schedule", "iteration_length", "sticky", "on_failover", "on_error", "eligible")
 MOST_SHARDS = 1024
 MOST_WEIGHT = 1000
 
@@ -37,9 +42,9 @@ class ShardOptions(TypedDict, total=False):
     weight: float | None
     servers: Sequence[str] | None
     store: str | Register | None
-    lease_ttl: float | None
-    time_limit: float | None
-    grace: float | None
+    lease_ttl: Duration | None
+    time_limit: Duration | None
+    grace: Duration | None
     on_event: OnEvent | None
     announce: bool | None
 
@@ -48,7 +53,7 @@ class ShardWorker(Member, Daemon):
     """A daemon of which many copies run, and each owns a fair part of the shards 0, 1, 2 … of the work.
 
     Subclass it and override `perform`. Set class attributes, or pass keyword arguments, which override them.
-    Constructing does no I/O.
+    Constructing does no I/O. Every duration is a number of seconds or a `timedelta`.
 
     A shard has one owner at most. When a copy joins or leaves, only the shards move that have to. A copy that dies is
     replaced after `lease_ttl`.
@@ -74,22 +79,25 @@ class ShardWorker(Member, Daemon):
 
     shards: int = 0
     weight: float = 1.0
-    time_limit: float | None = None
+    time_limit: Duration | None = None
     _run: ShardPool | None = None
+    _read_by_constructor = ("servers", "store", "lease_ttl", "time_limit")
+    _read_at_start = ("group", "shards", "weight", "grace", "announce")
 
     @names_options
     def __init__(self, **options: Unpack[ShardOptions]) -> None:
-        # Programs may be older than this setting.
-        refuse_misspellings(ShardWorker, type(self), METHODS, is_own=lambda setting, _value: setting == "time_limit")
+        is_own = functools.partial(may_be_application_name, self, predates_schedules=False)
+        refuse_misspellings(ShardWorker, type(self), METHODS, is_own=is_own)
         self._most_seconds = time_limit_of(self, set_options(self, options, ShardOptions))
         self._check()
-        self.policy = _policy(self.lease_ttl)
+        self.policy = _policy(as_seconds(self.lease_ttl, "lease_ttl"))
         self._register = open_store(choose_store(self.store, self.servers))
+        self._record_settings()
 
     def _check(self) -> None:
         if not isinstance(self.announce, bool):  # a text such as "no" would count as true
             raise BadPolicy(f"announce must be True or False, not {self.announce!r}")
-        check_seconds("grace", self.grace)
+        check_duration("grace", self.grace)
         check_member(self)
         if self.shards == 0:
             raise BadPolicy(f"{type(self).__name__} needs shards: say how many there are, on the class or with shards=")
@@ -172,6 +180,9 @@ class ShardWorker(Member, Daemon):
             raise BadPolicy(f"{name} has no work: override perform(shard, term)")
         refuse_other_arguments(name, self.perform, "shard", "term")
         warn_of_older_code(self)
+        for setting in sorted(set(TOKEN_WORKER_ONLY).intersection(dir(self))):
+            warn_ignored(self, setting, "a ShardWorker has no such setting")
+        self._record_settings()
         # This candidate never campaigns. Its id names us in the records and on the network.
         us = Candidate(self._register, self.group, self.policy)
         announcer = self._make_announcer(us) if self.announce else None
@@ -212,8 +223,5 @@ def _policy(ttl: float) -> LeasePolicy:
 
 def _runnable(perform: Callable[[int, Term], Any]) -> ShardWork:
     """Return a function that does the work in the thread that calls it."""
-    if not is_async(perform):
-        return perform
-    from politics.worker.awaiting import awaited  # here, since only async work needs asyncio
-
-    return lambda shard, term: awaited(functools.partial(perform, shard), stays=True)(term)
+    preload_asyncio(perform)
+    return lambda shard, term: awaiting_result(functools.partial(perform, shard), stays=True)(term)

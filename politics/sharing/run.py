@@ -229,6 +229,7 @@ class SharedRun(TokenRun):
     def _outlast_bucket(self, term: Term, seconds: float, where: str) -> None:
         """Tell the leader that a bucket has failed although its work runs on. This worker ends: it can do no other."""
         assert isinstance(term._lead, ItemTerm)
+        self._kill_children(term._lead)
         done = self._performer.give_up(term, seconds, where)
         self._consumer.end(term._lead, Ending.DONE if done else Ending.FAILED)
         self._consumer.ask_to_stop(TIME_OVER)

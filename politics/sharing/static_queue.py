@@ -8,9 +8,10 @@ from election.stores import address_of
 from politics.sharing.progress import WINDOW
 from politics.sharing.run import SharedRun
 from politics.worker.campaign import TokenRun
-from politics.worker.mistakes import is_async, refuse_other_arguments
+from politics.worker.mistakes import refuse_other_arguments
 from politics.worker.term import Term
 from politics.worker.token_worker import GroupWorker, WorkerOptions
+from politics.worker.work import awaiting_result, preload_asyncio
 
 BucketWork = Callable[[int, Term], object]
 
@@ -33,6 +34,7 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
 
     buckets: int = 0
     leader_works: bool = True
+    _read_at_start = (*GroupWorker._read_at_start, "buckets")
 
     def __init__(
         self, *, buckets: int | None = None, leader_works: bool | None = None, **options: Unpack[WorkerOptions]
@@ -58,11 +60,8 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
 
     def _make_run(self, work: BucketWork, aloud: bool) -> TokenRun:
         refuse_other_arguments(type(self).__name__, work, "bucket", "term")
-        call: Callable[[Term], object] = lambda term: work(term.about["bucket"], term)  # noqa: E731
-        if is_async(work):
-            from politics.worker.awaiting import awaited  # here, since only async work needs asyncio
-
-            call = awaited(call)
+        preload_asyncio(work)
+        call = awaiting_result(lambda term: work(term.about["bucket"], term))
         remembers = self._register.shard(self.group).remembers
         agenda, means = self._make_agenda(rerun=True), self._means()
         store = address_of(self._register)

@@ -10,6 +10,7 @@ from tenacity import RetryCallState, retry_if_exception_type
 
 from election import Candidate, Event, LeasePolicy, LeaseTerm, NotElected
 from election.clock import Clock
+from election.durations import Duration, to_seconds
 from election.errors import BadRecord
 from election.events import EventKind
 from election.record import Record, State
@@ -21,7 +22,7 @@ from politics.worker.agenda import Agenda, Assignment
 from politics.worker.duty import Duty, Work
 from politics.worker.overtime import WorkWatch
 from politics.worker.run import Run
-from politics.worker.slots import Rivals, lets_others_try, stands_back
+from politics.worker.slots import TOLERATED, Rivals, lets_others_try, stands_back
 from politics.worker.term import Term
 from politics.worker.work import tend_connections
 
@@ -39,8 +40,9 @@ class Worker(Protocol):
     """What a run asks of its `TokenWorker`: settings, and the methods that subclasses override."""
 
     group: str
-    iteration_length: float
-    grace: float
+    iteration_length: Duration
+    grace: Duration
+    on_failover: str
     on_error: str
     policy: LeasePolicy
 
@@ -177,7 +179,7 @@ class TokenRun(LeaseRun):
         aloud: bool = False,
         limit: float | None = None,
     ) -> None:
-        super().__init__(worker.group, worker.grace, clock, rng)
+        super().__init__(worker.group, to_seconds(worker.grace, "grace"), clock, rng)
         self.announcer = announcer
         self._worker, self._candidate, self._aloud = worker, candidate, aloud
         self._agenda = agenda
@@ -186,6 +188,9 @@ class TokenRun(LeaseRun):
         self._not_eligible = LogThrottle(log, clock)
         self._back = 0.0
         """Seconds for which a free lease is left to others, since our work fails."""
+        self._length = to_seconds(worker.iteration_length, "iteration_length")
+        self._offered = False
+        """Whether the lease was released because `on_elected` raised, and the hook has not succeeded since."""
         self._duty = Duty(
             worker.group,
             work,
@@ -258,9 +263,11 @@ class TokenRun(LeaseRun):
             if self._aloud:
                 self._say_aloud(told)
             self._aloud = False
-            self._call(worker.on_elected, first)
-            failures, others_try = duty.failures, False
-            while duty.serve(lead, assignment):
+            duty.hook_error = self._call(worker.on_elected, first)
+            failures, others_try, leaves = duty.failures, False, self._leaves_to_standby(assignment)
+            while not leaves and duty.serve(lead, assignment):
+                if duty.hook_error and assignment.run and self._agenda.stays:
+                    break
                 # Only after a failure in this term: if we are elected again at once, there is nothing to run yet.
                 others_try = duty.failures > failures and self._lets_others_try()
                 if others_try or lead.lost.wait(self._agenda.rest()):
@@ -281,9 +288,19 @@ class TokenRun(LeaseRun):
         self._call(worker.on_lost, first)  # only now, since it may take its time and holds no lease
         return self._pause(asked)
 
+    def _leaves_to_standby(self, assignment: Assignment) -> bool:
+        """Return whether to release the lease without running the job, because `on_elected` has raised.
+
+        This happens once. If no standby takes over, the job runs here anyway and is recorded as failed. So does a job
+        that the next leader would skip.
+        """
+        failed, offered = bool(self._duty.hook_error), self._offered
+        self._offered = failed
+        return failed and not offered and (not assignment.run or self._worker.on_failover == "rerun")
+
     def _pause(self, asked: bool) -> float:
         """Return for how many seconds others may have the lease."""
-        poll, length, pause = self._worker.policy.poll, self._worker.iteration_length, 0.0
+        poll, length, pause = self._worker.policy.poll, self._length, 0.0
         rivals, failures = self._rivals.may_be_there(heard=asked or self._hears_others()), self._duty.failures
         # Each slot is a new race: let those who have not led look first, where there are any.
         if rivals:
@@ -293,6 +310,8 @@ class TokenRun(LeaseRun):
             pause += backoff(failures, self._rng(), first=2 * poll, longest=longest)
         longest = min(self._worker.policy.ttl, length) / 2
         back = lets_others_try(failures, rivals=rivals)
+        if self._duty.hook_error:
+            back, failures = True, max(failures, TOLERATED)
         self._back = stands_back(failures, poll=poll, longest=longest) if back else 0.0
         return pause
 
@@ -321,6 +340,8 @@ class TokenRun(LeaseRun):
             self._announce(None)
 
     def _why_it_ends(self, others_try: bool) -> str:
+        if self._duty.hook_error:
+            return self._duty.hook_error
         if self._duty.again:
             return "the work failed"
         if others_try:
@@ -331,18 +352,21 @@ class TokenRun(LeaseRun):
         if self.announcer:
             self.announcer.tell(lead)
 
-    def _call(self, hook: Callable[[Term], None], term: Term) -> None:
-        """Call a subclass's hook; log what it raises, and that it hangs."""
+    def _call(self, hook: Callable[[Term], None], term: Term) -> str:
+        """Call a subclass's hook, and log if it hangs. Log and return the error that it raises, or an empty string."""
+        name = getattr(hook, "__name__", "a hook")
 
         def warn(seconds: float, where: str) -> None:
-            log.warning("%s: %s has been running for %.0f s%s", self.group, hook.__name__, seconds, where)
+            log.warning("%s: %s has been running for %.0f s%s", self.group, name, seconds, where)
 
         tend_connections()
         try:
             with WorkWatch(self._overseer, term._lead, due=HOOK_DUE, limit=None, grace=self.grace, warn=warn):
                 hook(term)
-        except Exception:
-            log.exception("%s: %s failed", self._worker.group, hook.__name__)
+        except Exception as exc:
+            log.exception("%s: %s failed", self._worker.group, name)
+            return f"{name} raised {type(exc).__name__}"
+        return ""
 
     def _may_lead(self) -> bool:
         """Return what `eligible` says; False if it raises, which is logged once a minute until it works again."""

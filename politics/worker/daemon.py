@@ -77,7 +77,7 @@ class Daemon:
 
     if not TYPE_CHECKING:  # type checkers would accept any attribute name
 
-        def __setattr__(self, name, value):  # noqa: ANN001, ANN204
+        def __setattr__(self, name, value):
             super().__setattr__(name, value)
             if name in (self._settings_in_use or ()):
                 self._warn_of_late_settings()

@@ -174,6 +174,8 @@ class Duty(Performer):
     ) -> None:
         super().__init__(group, work, clock, retry=retry, on_event=on_event)
         self._agenda, self._rng = agenda, rng
+        self.hook_error = ""
+        """How `on_elected` failed in this term, if it did. Each run of the term is then recorded as failed."""
         self._serving: tuple[LeaseTerm, Assignment] | None = None
 
     def next(self, lead: LeaseTerm) -> Assignment | None:
@@ -203,6 +205,9 @@ class Duty(Performer):
         if not assignment.run:
             return True
         self._serving = lead, assignment
+        # Recorded before the job starts, because the job may run for as long as the term lasts.
+        if self.hook_error and not self.tell(lead, self._agenda.retry(assignment, self.hook_error)):
+            return False
         done, failed = self.perform(Term(lead, assignment))
         if failed and not done:  # only for people: the record says already that this is to be run again
             self.tell(lead, self._agenda.retry(assignment, self.error))
@@ -222,7 +227,7 @@ class Duty(Performer):
         """
         assert self._serving
         lead, assignment = self._serving
-        ended = self._agenda.end(assignment, self.error)
+        ended = self._agenda.end(assignment, self.error or self.hook_error)
         if not self.tell(lead, ended):
             return False
         self._report(lead, ended.skipped)

@@ -131,14 +131,15 @@ class LeasePool(Run, Generic[W]):
         super().__init__(group, grace, clock)
         self._policy, self._every = policy, every
         self._on_event, self._rng = on_event, rng
-        kept: dict[Register, list[W]] = {}
+        kept: dict[int, tuple[Register, list[W]]] = {}  # by `id`: a custom register may be unhashable
         for watch in watches:
-            kept.setdefault(register.shard(watch.name), []).append(watch)
+            keeper = register.shard(watch.name)
+            kept.setdefault(id(keeper), (keeper, []))[1].append(watch)
         self._stores = [
             PoolStore(keeper, kept_there, clock, self._new_silence([watch.name for watch in kept_there]))
-            for keeper, kept_there in kept.items()
+            for keeper, kept_there in kept.values()
         ]
-        self._store_of = {store.register: store for store in self._stores}
+        self._store_of = {watch.name: store for store in self._stores for watch in store.watches}
         self._watches = [watch for store in self._stores for watch in store.watches]
         self._ended: collections.deque[Callable[[], None]] = collections.deque()
         """What to call on the pool's own thread: `end` or `outlast` of a watch."""
@@ -156,7 +157,7 @@ class LeasePool(Run, Generic[W]):
         )
 
     def _resign(self, lead: LeaseTerm) -> None:
-        self._store_of[lead.register].resign(lead)
+        self._store_of[lead.name].resign(lead)
 
     # What follows is called on the pool's own thread.
 

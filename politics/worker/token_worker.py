@@ -121,7 +121,8 @@ class GroupWorker(Member, Daemon, Generic[W]):
         refuse_misspellings(self._library_class(), type(self), is_own=is_own)
         for what in ("iteration_length", "grace"):
             check_duration(what, getattr(self, what))
-        self._check_switches()
+        for what in ("sticky", "announce"):
+            setattr(self, what, self._read_switch(what))
         younger = self._younger_settings(given)
         check_policies(self.on_failover, younger.pop("on_error"), "slot")
         self._most_seconds = time_limit_of(self, given)
@@ -132,21 +133,21 @@ class GroupWorker(Member, Daemon, Generic[W]):
         self._make_own()
         self._record_settings()
 
-    def _check_switches(self) -> None:
-        for what in ("sticky", "announce"):
-            switch = getattr(self, what)
-            if isinstance(switch, str) and switch.lower() in ("0", "no", "off", "false"):  # a text counts as true
-                raise BadPolicy(f"{what} must be True or False, not {switch!r}")
-            if not isinstance(switch, bool):
-                log_warning(f"{type(self).__name__}.{what} is {switch!r}, which counts as {bool(switch)}: use a bool")
-                setattr(self, what, bool(switch))
+    def _read_switch(self, what: str) -> bool:
+        switch = getattr(self, what)
+        if isinstance(switch, str) and switch.lower() in ("0", "no", "off", "false"):  # a text counts as true
+            raise BadPolicy(f"{what} must be True or False, not {switch!r}")
+        if not isinstance(switch, bool):
+            log_warning(f"{type(self).__name__}.{what} is {switch!r}, which counts as {bool(switch)}: use a bool")
+        return bool(switch)
 
     def _check_reassigned_settings(self) -> None:
         """Warn about invalid settings that were assigned between `__init__` and the start."""
         in_use, now = self._settings_in_use or {}, snapshot(self, self._read_at_start)
         changed = {name for name, value in now.items() if value != in_use.get(name, value)}
         try:
-            self._check_switches()
+            for what in changed & {"sticky", "announce"}:
+                self._read_switch(what)
             if changed & {"on_failover", "on_error"}:
                 check_policies(self.on_failover, self.on_error, "slot")
         except BadPolicy as exc:

@@ -84,9 +84,13 @@ def child_ends_here(group: str, label: str) -> Iterator[None]:
             os._exit(0)
 
 
-def awaiting_result(
-    call: Callable[[Term], object], *, work: object = None, stays: bool = False
-) -> Callable[[Term], object]:
+def preload_asyncio(work: object) -> None:
+    """Import asyncio support at start-up if `work` is async: it cannot be imported once the main thread has exited."""
+    if is_async(work):
+        importlib.import_module("politics.worker.awaiting")
+
+
+def awaiting_result(call: Callable[[Term], object], *, stays: bool = False) -> Callable[[Term], object]:
     """Wrap `call` so that an awaitable it returns runs to completion in the shared event loop.
 
     The result decides, because a lambda or a plain decorator hides that a function is async. A future is not awaited:
@@ -94,11 +98,9 @@ def awaiting_result(
 
     Args:
         call: called with the term, on a thread of a `Run`.
-        work: the application's function, if `call` only adapts its arguments.
         stays: see `politics.worker.awaiting.awaited`.
     """
-    if is_async(call if work is None else work):  # import asyncio at start-up rather than during the first run
-        importlib.import_module("politics.worker.awaiting")
+    preload_asyncio(call)
 
     def run(term: Term) -> object:
         result = call(term)

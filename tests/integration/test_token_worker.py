@@ -198,7 +198,7 @@ def test_one_that_is_not_eligible_never_leads(stage: Stage, caplog: pytest.LogCa
 
 
 def test_hooks_are_called_in_order_and_may_raise(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """Elected, work, lost; again for each term; an error in a hook is logged and changes nothing."""
+    """Elected, work, lost; again for each term; an error in a hook is logged, and the job is first left to others."""
     calls: list[str] = []
 
     class Clumsy(TokenWorker):
@@ -218,9 +218,9 @@ def test_hooks_are_called_in_order_and_may_raise(old_store: str, caplog: pytest.
 
     worker = Clumsy(store=old_store)
     worker.start()
-    until(lambda: len(calls) >= 6, "two terms")
+    until(lambda: len(calls) >= 8, "three terms")
     worker.stop()
-    assert calls[:6] == ["elected True", "work True", "lost False"] * 2
+    assert calls[:8] == ["elected True", "lost False"] + ["elected True", "work True", "lost False"] * 2
     assert caplog.text.count("on_elected failed") == caplog.text.count("on_lost failed") == calls.count("lost False")
 
 

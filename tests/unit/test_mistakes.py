@@ -4,7 +4,7 @@ import asyncio
 import functools
 import inspect
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, get_type_hints
 
@@ -17,6 +17,7 @@ from politics.sharding.shard_worker import ShardOptions
 from politics.testing import WorkerClock
 from politics.worker.mistakes import METHODS
 from politics.worker.token_worker import WorkerOptions
+from tests.logs import logs_warning
 from tests.waiting import until
 
 if TYPE_CHECKING or sys.version_info < (3, 14):  # which evaluate annotations at once
@@ -89,15 +90,12 @@ def test_only_perform_may_be_async(method: str) -> None:
         worker(**OPTIONS).process()
 
 
-@pytest.mark.parametrize(("made", "what"), [(coroutine, "coroutine"), (generator, "generator")])
-def test_work_that_returns_what_nobody_runs_ends_the_worker(
-    made: Callable[[Term], Awaitable[None] | Iterator[int]], what: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    """A lambda does not show that its result must be awaited, so this is found at the first slot: it is not done."""
+def test_work_that_returns_what_nobody_runs_ends_the_worker(caplog: pytest.LogCaptureFixture) -> None:
+    """A lambda does not show that its result is a generator, so this is found at the first slot: it is not done."""
     events: list[str] = []
     worker = TokenWorker(**OPTIONS, on_event=lambda event: events.append(str(event.kind)))
-    with pytest.raises(BadPolicy, match=f"returned a {what}"):
-        worker.process(lambda term: made(term))
+    with pytest.raises(BadPolicy, match="returned a generator"):
+        worker.process(lambda term: generator(term))
     assert "slot_started" in events
     assert "slot_done" not in events
     assert caplog.text.count("returned a") == 1
@@ -116,14 +114,13 @@ MISSPELT = [
 
 
 @pytest.mark.parametrize(("attributes", "sentence"), MISSPELT)
-def test_a_misspelt_attribute_is_named(attributes: dict[str, Any], sentence: str) -> None:
+def test_a_misspelt_attribute_is_named(attributes: dict[str, Any], sentence: str, caplog: Any) -> None:
     """Also one that a class inherits. A warning does, since it may be something of the program's own."""
     parent = type("Parent", (TokenWorker,), attributes)
     for bases in ((TokenWorker,), (parent,)):
         kind = type("Mailer", bases, attributes if bases == (TokenWorker,) else {})
-        with pytest.warns(UserWarning, match=sentence) as told:
+        with logs_warning(caplog, sentence):
             kind(**OPTIONS)
-        assert told[0].filename == __file__
 
 
 @pytest.mark.parametrize("attributes", [attributes for attributes, _ in MISSPELT], ids=lambda each: next(iter(each)))
@@ -138,23 +135,23 @@ def test_a_misspelt_attribute_is_refused_beside_a_schedule(attributes: dict[str,
     [{"server": ["10.0.0.5"]}, {"server": ("a:11211", "b:11211")}, {"stores": "memcached://a"}, {"shedule": "@daily"}],
     ids=str,
 )
-def test_a_misspelt_store_or_schedule_is_refused(attributes: dict[str, Any]) -> None:
+def test_a_misspelt_store_or_schedule_is_refused(attributes: dict[str, Any], caplog: Any) -> None:
     """Each machine would have a leader of its own, or work at other times. A store may be misspelt if one is named."""
     kind = type("Mailer", (TokenWorker,), attributes)
     with pytest.raises(BadPolicy, match="did you mean"):
         kind(group="mistaken", announce=False)
     if "shedule" not in attributes:
-        with pytest.warns(UserWarning, match="did you mean"):
+        with logs_warning(caplog, "did you mean"):
             kind(**OPTIONS)
 
 
 @pytest.mark.parametrize(
     "wrong", [{"lease_tll": 30}, {"preform": lambda self, term: None}], ids=lambda wrong: next(iter(wrong))
 )
-def test_a_misspelt_attribute_is_named_although_a_parent_has_the_right_one(wrong: dict[str, Any]) -> None:
+def test_a_misspelt_attribute_is_named_although_a_parent_has_the_right_one(wrong: dict[str, Any], caplog: Any) -> None:
     """It would be ignored, and the parent's would be used. A parent's own is fine where a child sets the right one."""
     right = {"lease_ttl": 5.0, "perform": lambda self, term: None}
-    with pytest.warns(UserWarning, match="did you mean"):
+    with logs_warning(caplog, "did you mean"):
         type("Child", (type("Parent", (TokenWorker,), right),), wrong)(**OPTIONS)
     assert type("Child", (type("Parent", (TokenWorker,), wrong),), right)(**OPTIONS).lease_ttl == 5.0
 
@@ -192,17 +189,17 @@ def test_a_stop_of_your_own_may_be_any_function() -> None:
 
 
 @pytest.mark.parametrize("switch", ["sticky", "announce"])
-def test_a_switch_may_be_a_number_or_a_text(switch: str) -> None:
+def test_a_switch_may_be_a_number_or_a_text(switch: str, caplog: Any) -> None:
     """Or a text from the environment. It counts as in an `if`, with a warning; a text that says no is refused."""
     for given, meant in ((0, False), (1, True), ("", False), ("1", True), ("yes", True)):
-        with pytest.warns(DeprecationWarning, match=f"write {switch}={meant}, not {given!r}"):
+        with logs_warning(caplog, f"{switch} .* {meant}"):
             assert getattr(TokenWorker(**OPTIONS | {switch: given}), switch) is meant
     for wrong in ("no", "0", "False"):
         with pytest.raises(BadPolicy, match=f"{switch} must be True or False"):
             TokenWorker(**OPTIONS | {switch: wrong})
 
 
-def test_annotations_may_name_what_is_imported_for_type_checkers_only(tmp_path: Path) -> None:
+def test_annotations_may_name_what_is_imported_for_type_checkers_only(tmp_path: Path, caplog: Any) -> None:
     """Nothing of ours evaluates them."""
 
     class Mailer(TokenWorker):
@@ -219,7 +216,7 @@ def test_annotations_may_name_what_is_imported_for_type_checkers_only(tmp_path: 
 
     def bill(customer: Customer) -> None: ...
 
-    with pytest.warns(UserWarning, match="did you mean lease_ttl"):
+    with logs_warning(caplog, "did you mean lease_ttl"):
         Mailer(**OPTIONS)
     Analyzer(buckets=1, group="analyzer", store="memory://analyzer", lease_ttl=0.2, announce=False).process()
     Scheduler("shop").every(60)(bill)

@@ -7,7 +7,6 @@ import queue
 import subprocess
 import sys
 import threading
-import warnings
 from collections.abc import Callable
 from typing import Any
 
@@ -24,6 +23,7 @@ from politics.sharding.shard_worker import ShardOptions
 from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.overtime import TIME_OVER, GivenUp, Overseer, Step, WorkWatch, steps, whereabouts
 from politics.worker.token_worker import WorkerOptions
+from tests.logs import logs_warning
 from tests.waiting import DEADLINE, until
 
 Told = list[tuple[EventKind, int | None]]
@@ -345,21 +345,21 @@ def make_class(base: type, **attributes: object) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize("base", [TokenWorker, ShardWorker])
-def test_a_program_may_have_a_time_limit_of_its_own(base: type) -> None:
+def test_a_program_may_have_a_time_limit_of_its_own(base: type, caplog: pytest.LogCaptureFixture) -> None:
     """It is older than the setting. If a method uses the name, or it is no number, there is a warning and no limit."""
 
     def own(self: Any) -> object:
         return self.time_limit
 
     for attributes in ({"time_limit": own}, {"time_limit": "5m"}, {"time_limit": 5, "fetch": own}):
-        with pytest.warns(UserWarning, match="Own.time_limit has the name of a setting"):
+        with logs_warning(caplog, "Own.time_limit is ignored"):
             assert make_class(base, **attributes)(store="memory://own")._most_seconds is None
-    with pytest.warns(UserWarning, match="did you mean time_limit?"):
+    with logs_warning(caplog, "did you mean time_limit?"):
         make_class(base, time_limits=[5])(store="memory://own")
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
-        assert make_class(base, time_limit=5)(store="memory://own")._most_seconds == 5
-        assert make_class(base, fetch=own)(store="memory://own", time_limit=6)._most_seconds == 6
+    caplog.clear()
+    assert make_class(base, time_limit=5)(store="memory://own")._most_seconds == 5
+    assert make_class(base, fetch=own)(store="memory://own", time_limit=6)._most_seconds == 6
+    assert not caplog.records
 
 
 @pytest.mark.parametrize("value", [0, -1, True, "5", math.nan])

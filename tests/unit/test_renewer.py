@@ -289,7 +289,7 @@ def test_nothing_is_left_behind() -> None:
     register = MemoryRegister()
     Candidate(register, "lease", LeasePolicy(0.1)).campaign().resign()
     gone = weakref.ref(register)
-    thread = _renewers[register]._thread
+    thread = _renewers[id(register)]._thread
     if thread:
         thread.join(DEADLINE)
     del register, thread
@@ -306,7 +306,7 @@ def test_start_and_exit_race() -> None:
         until(lambda: term.renew_at > first)  # noqa: B023
         assert term.valid
         term.resign()
-        renewer = _renewers[register]
+        renewer = _renewers[id(register)]
         until(lambda: not renewer._due)  # noqa: B023
 
 
@@ -334,7 +334,7 @@ def test_a_lock_that_was_released_costs_no_memory(hints: bool, monkeypatch: pyte
         for number in range(500):
             with Lock(f"customer {number}", store=store, ttl=3600) as term:
                 terms.add(term)
-        renewer = _renewers[store]
+        renewer = _renewers[id(store)]
         gc.collect()
         assert len(terms) <= 1  # the last one, which is in `term`
         assert held.valid

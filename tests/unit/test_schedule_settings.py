@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from politics import BadPolicy, TokenWorker
+from tests.logs import logs_warning
 
 OPTIONS: dict[str, Any] = {"group": "bills", "store": "memory://bills", "announce": False}
 
@@ -81,13 +82,14 @@ class Array:
     ],
     ids=str,
 )
-def test_an_attribute_that_can_be_no_setting_is_the_programs_own(given: dict[str, Any], sentence: str) -> None:
+def test_an_attribute_that_can_be_no_setting_is_the_programs_own(
+    given: dict[str, Any], sentence: str, caplog: Any
+) -> None:
     """Workers that are older than the setting go on in slots, with a warning. As an argument it is a mistake."""
     kind = type("Bills", (TokenWorker,), given)
     (name,) = given
-    with pytest.warns(DeprecationWarning, match=f"Bills.{name} has the name of a setting") as told:
+    with logs_warning(caplog, f"Bills.{name} is ignored"):
         worker = kind(**OPTIONS)
-    assert told[0].filename == __file__
     assert repr(worker) == "<Bills group='bills' iteration_length=60>"
     assert vars(kind)[name] is given[name]
     if sentence:

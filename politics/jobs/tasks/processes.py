@@ -42,6 +42,8 @@ class WorkerProcesses(Run):
         doing: takes the number of a process that has died, and returns what it was doing, for the log.
     """
 
+    manages_children = True
+
     def __init__(
         self,
         command: Sequence[str],
