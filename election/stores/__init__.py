@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from urllib.parse import SplitResult, parse_qsl, urlencode, urlsplit
-from weakref import WeakKeyDictionary
+from weakref import finalize
 
 from election.errors import BadStoreURL
 from election.forks import no_fork
@@ -58,7 +58,7 @@ WITHOUT_HOST = {"sqlite", "memory", "redis+unix"}
 WITH_EXTRA = {"postgresql", "mysql", "redis", "etcd", "zookeeper"}
 """The modules that need a library which not everybody has. An extra of the same name installs it."""
 
-_urls: WeakKeyDictionary[Register, tuple[str, int | None]] = WeakKeyDictionary()
+_urls: dict[int, tuple[str, int | None]] = {}  # by `id`: a custom register may be unhashable
 """Whence each register comes: a URL, and which of its servers this is; None for the whole store."""
 
 
@@ -109,7 +109,8 @@ def open_register(url: str) -> Register:
             raise
         raise BadStoreURL(f"{redacted(url)!r} needs a library: {installing(module)} ({exc})") from exc
     for number, part in [*enumerate(getattr(register, "servers", ())), (None, register)]:
-        _urls[part] = url, number
+        _urls[id(part)] = url, number
+        finalize(part, _urls.pop, id(part), None).atexit = False
         copyreg.pickle(type(part), _to_another_process)
     return register
 
@@ -131,7 +132,7 @@ def kind_of(register: Register) -> str:
 
 def _to_another_process(register: Register) -> tuple[Callable[..., Register], tuple[Any, ...]]:
     """Pickle or copy a register as its URL. The copy has connections of its own."""
-    url, number = _urls.get(register, ("", None))
+    url, number = _urls.get(id(register), ("", None))
     if not url or url.startswith("memory:"):  # each process would have a store of its own, and a leader of its own
         what = "memory:// is of one process" if url else f"{register!r} stays in its process"
         raise TypeError(f"{what}: name a store that others reach, such as sqlite:///leases.db, by its URL")
@@ -161,7 +162,7 @@ def fault(url: object, exc: Exception) -> object:
 
 def address_of(register: Register) -> str:
     """Return the URL of a store without its password, so that it may be shown; "" if it was not opened by a URL."""
-    return str(redacted(_urls.get(register, ("", None))[0]))
+    return str(redacted(_urls.get(id(register), ("", None))[0]))
 
 
 def public_url(register: Register) -> str:
@@ -169,7 +170,7 @@ def public_url(register: Register) -> str:
 
     Return "" if the register was not opened from a URL, or if an unescaped `@` makes the end of the password ambiguous.
     """
-    url, _ = _urls.get(register, ("", None))
+    url, _ = _urls.get(id(register), ("", None))
     parts = _split(url)
     if parts.scheme == "sqlite":
         return f"sqlite:///{vars(register)['path']}"  # absolute, because other processes have other directories

@@ -61,7 +61,7 @@ def test_failure_is_recorded_and_a_later_standby_takes_over(on_failover):
         rehearsal.clock.advance(170)
         note = json.loads(broken._register.read("job").data)["note"]
         assert (runs, note["failures"]) == (["broken"] * 3, 3)
-        assert "on_elected" in note["error"]
+        assert "OSError" in note["error"]
         make(TokenWorker, "healthy", runs, broken=False, **options).start()
         rehearsal.clock.advance(180)
     assert runs[-2:] == ["healthy"] * 2
