@@ -24,9 +24,9 @@ from politics.worker.mistakes import (
     time_limit_of,
     warn_of_older_code,
 )
+from politics.worker.results import awaiting_result, preload_asyncio
 from politics.worker.subclasses import may_be_application_name
 from politics.worker.term import Term
-from politics.worker.work import awaiting_result, preload_asyncio
 
 METHODS = ("perform", "on_assigned", "on_revoked", "on_event")
 TOKEN_WORKER_ONLY = ("schedule", "iteration_length", "sticky", "on_failover", "on_error", "eligible")

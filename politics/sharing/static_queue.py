@@ -9,9 +9,9 @@ from politics.sharing.progress import WINDOW
 from politics.sharing.run import SharedRun
 from politics.worker.campaign import TokenRun
 from politics.worker.mistakes import refuse_other_arguments
+from politics.worker.results import awaiting_result, preload_asyncio
 from politics.worker.term import Term
 from politics.worker.token_worker import GroupWorker, WorkerOptions
-from politics.worker.work import awaiting_result, preload_asyncio
 
 BucketWork = Callable[[int, Term], object]
 

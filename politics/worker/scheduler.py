@@ -46,10 +46,10 @@ from politics.worker.mistakes import (
     refuse_event_loop,
     refuse_what_a_call_does_not_run,
 )
+from politics.worker.results import awaiting_result
 from politics.worker.schedule import Cron, Every, Schedule
 from politics.worker.term import Term
 from politics.worker.ticks import make_rules
-from politics.worker.work import awaiting_result
 
 F = TypeVar("F", bound=Callable[..., object])
 

@@ -32,11 +32,11 @@ from politics.worker.mistakes import (
     time_limit_of,
     warn_of_older_code,
 )
+from politics.worker.results import awaiting_result
 from politics.worker.schedule import Cron
 from politics.worker.subclasses import SCHEDULE_OPTIONS, extends, is_application_attribute, may_be_application_name
 from politics.worker.term import Term
 from politics.worker.ticks import Rules, make_rules
-from politics.worker.work import awaiting_result
 
 log = logging.getLogger("politics")
 

@@ -1,20 +1,18 @@
 """Calls the work of a program on a thread of ours, and knows what its errors mean."""
 
 import contextlib
-import importlib
-import inspect
 import logging
 import os
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import BrokenExecutor
 from typing import TypeVar
 
 from election.errors import BadPolicy, ElectionError
 from election.forks import fork_detector
 from election.logs import enable_loggers
-from politics.worker.mistakes import is_async, never_ran
+from politics.worker.mistakes import never_ran
 from politics.worker.term import Term
 
 log = logging.getLogger("politics")
@@ -82,45 +80,6 @@ def child_ends_here(group: str, label: str) -> Iterator[None]:
     finally:
         if forked():
             os._exit(0)
-
-
-def preload_asyncio(work: object) -> None:
-    """Import asyncio support at start-up if `work` is async: it cannot be imported once the main thread has exited."""
-    if is_async(work):
-        importlib.import_module("politics.worker.awaiting")
-
-
-def awaiting_result(call: Callable[[Term], object], *, stays: bool = False) -> Callable[[Term], object]:
-    """Wrap `call` so that an awaitable it returns runs to completion in the shared event loop.
-
-    The result decides, because a lambda or a plain decorator hides that a function is async. A future is not awaited:
-    it is already running, on a loop of the application.
-
-    Args:
-        call: called with the term, on a thread of a `Run`.
-        stays: see `politics.worker.awaiting.awaited`.
-    """
-    preload_asyncio(call)
-
-    def run(term: Term) -> object:
-        result = call(term)
-        if not inspect.isawaitable(result) or hasattr(result, "add_done_callback"):
-            return result
-        while True:
-            result = _await(result, term, stays)
-            if not inspect.iscoroutine(result):  # an async wrapper may return the coroutine of the job
-                return result
-
-    return run
-
-
-def _await(result: Awaitable[object], term: Term, stays: bool) -> object:
-    from politics.worker.awaiting import awaited  # only async jobs need asyncio
-
-    async def adapt() -> object:
-        return await result
-
-    return awaited(lambda _term: result if inspect.iscoroutine(result) else adapt(), stays=stays)(term)
 
 
 def run_work(work: Callable[[], T], group: str, label: str) -> T:
