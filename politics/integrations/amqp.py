@@ -32,6 +32,7 @@ from politics.integrations.amqp_effort import Efforts, queue_of
 from politics.leading import Options, Standing
 from politics.settings import find_store
 from politics.worker.daemon import Daemon, begun_once, process
+from politics.worker.ignored import warn_of_class_settings
 from politics.worker.mistakes import refuse_event_loop, refuse_what_a_call_does_not_run
 
 __all__ = ["ElectedConsumer", "LeaseTerm", "Message", "Queue"]
@@ -89,6 +90,8 @@ class ElectedConsumer(Daemon):
         BadPolicy, BadStoreURL: a value that cannot work; the message names it.
     """
 
+    _read_by_constructor = ("store", "servers", "lease_ttl", "prefetch", "attempts", "grace")
+
     def __init__(
         self,
         broker: str,
@@ -128,6 +131,9 @@ class ElectedConsumer(Daemon):
         self._publisher = self._connect(broker)
         self._trouble = LogThrottle(log, self._clock)
         find_store(options.get("store"), options.get("servers"))
+        settings = {"group": self.group, "prefetch": prefetch, "attempts": attempts, "grace": grace}
+        warn_of_class_settings(self, {"store": None, "servers": None, "lease_ttl": self._ttl, **settings, **options})
+        self._record_settings()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} group={self.group!r} broker={self._broker.as_uri()!r}>"

@@ -519,19 +519,21 @@ def test_a_job_that_ignores_the_failure_of_another_is_given_up() -> None:
 import threading
 from politics import Scheduler
 begun = threading.Event()
-jobs = Scheduler("shop", store="memory://", grace=0.2)
+def on_event(event):
+    if event.kind == "slot_done":
+        raise SystemExit("the hook exits")
+jobs = Scheduler("shop", store="memory://", grace=0.2, on_event=on_event)
 @jobs.every(0.1)
 def deaf(term):
     begun.set()
     threading.Event().wait()
 @jobs.every(0.1)
-def wrong(term):
+def quick(term):
     begun.wait()
-    return (nothing for nothing in ())
 jobs.run()
 """
     with python(program) as process:
         status, said = process.result()
     assert status == 1
-    assert "the work returned a generator" in said
+    assert "the hook exits" in said
     assert "shop: jobs: 2; the next is shop/" in said

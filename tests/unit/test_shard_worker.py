@@ -194,7 +194,7 @@ def test_work_that_returns_is_done_and_its_shard_stays(make: Make) -> None:
 
 
 def test_work_that_fails_is_begun_again(make: Make, caplog: pytest.LogCaptureFixture) -> None:
-    """Its shard stays ours meanwhile; an event tells of each failure, and a hook that fails harms nobody."""
+    """Its shard stays ours meanwhile; an event tells of each failure, also of a hook's."""
     failures = iter(range(3))
     events: list[Event] = []
 
@@ -206,7 +206,9 @@ def test_work_that_fails_is_begun_again(make: Make, caplog: pytest.LogCaptureFix
     with patch.object(pool, "FIRST_PAUSE", 0.01), patch.object(Indexer, "on_assigned", lambda *_: 1 / 0):
         member = make(work, on_event=events.append)
         until(lambda: member.notes.count(("begun", 5)) == 4, "the fourth try")
-    failed = [event for event in events if event.kind == "slot_failed"]
+    failures_seen = [event for event in events if event.kind == "slot_failed"]
+    failed = [event for event in failures_seen if "ZeroDivisionError" not in event.reason]
+    assert len(failed) < len(failures_seen)
     assert [(event.group, event.reason) for event in failed] == [("index/5", "ValueError('a bad shard')")] * 3
     assert len({event.fence for event in failed}) == 1
     assert "index: the work of shard 5 failed, and is begun again in 0.0 s" in caplog.text

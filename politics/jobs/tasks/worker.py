@@ -24,6 +24,7 @@ from politics.jobs.tasks.jobs import Jobs, TaskCall
 from politics.jobs.tasks.limits import Outlasted, process_ends_after
 from politics.jobs.tasks.receipts import helper
 from politics.worker.daemon import Daemon, begun_once, process
+from politics.worker.ignored import warn_of_class_settings
 from politics.worker.mistakes import is_async, refuse_event_loop, without_our_frames
 from politics.worker.run import Run
 from politics.worker.work import REACHES_ALL, has_succeeded, run_work, was_killed
@@ -89,6 +90,7 @@ class JobWorker(Daemon):
     ) -> None:
         if not jobs.tasks:
             raise BadJob("there are no tasks: write @jobs.task above a function, in a module that is imported here")
+        warn_of_class_settings(self, {"queues": queues, "concurrency": concurrency, "grace": grace, "alone": alone})
         self.jobs, self.concurrency, self.grace = jobs, concurrency, total_seconds(grace)
         self.alone, self.on_end = alone, on_end
         self.queues = tuple(queues or dict.fromkeys(known.options.queue for known in jobs.tasks.values()))
