@@ -114,7 +114,7 @@ class _Watch:
         changed = False
         while True:
             try:
-                os.read(self._news, 1 << 16)
+                os.readv(self._news, [bytearray(1 << 16)])  # eventlet's os.read would block
             except BlockingIOError:
                 return changed
             except OSError:  # there was more news than the system can keep

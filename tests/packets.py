@@ -4,7 +4,8 @@ import socket
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 
-from discovery.beacon import dns
+from zeroconf import DNSOutgoing, DNSText
+
 from discovery.beacon.format import TYPE, head, name_in, pack
 from discovery.beacon.pace import seconds_to_live
 
@@ -21,7 +22,10 @@ def announcement(
 def packet(announcements: Iterable[bytes], period: float = 4.0) -> bytes:
     """One packet with these texts."""
     ttl = seconds_to_live(period)
-    (data,) = dns.packets(dns.text(f"{name_in(text)}.{TYPE}", ttl, text) for text in announcements)
+    out = DNSOutgoing(0x8400)
+    for text in announcements:
+        out.add_answer_at_time(DNSText(f"{name_in(text)}.{TYPE}", 16, 0x8001, ttl, text), 0)
+    (data,) = out.packets()
     return data
 
 

@@ -1,16 +1,10 @@
 """Announce small things on the local network, and hear what others announce.
 
-This is multicast DNS service discovery (RFC 6762, 6763) with these differences:
+python-zeroconf does the mDNS and DNS-SD work (RFC 6762, 6763). A beacon departs from the RFCs in three ways:
 
-- Names have a random part, so a beacon does not probe for 1.2 seconds whether a name is free.
-- Liveness is a heartbeat. A beacon repeats each announcement every `period` seconds, and an announcement expires when
-  it has not been heard for three periods. Ordinary DNS records live for minutes, to save traffic.
-- A beacon that begins to listen asks, and the others answer with an early heartbeat.
-- A question of ordinary DNS is answered to everybody, never to the asker alone.
-- A change is sent three times, because packets get lost: at once, after a sixteenth and after a quarter of a period.
-- A goodbye is a text of its own, and not the last text with a lifetime of 0.
-- A heartbeat is the text record alone. The other records are sent when an announcement is new, when it is withdrawn,
-  and to programs that ask for them. So ordinary browsers list what is announced, with its host and port.
+- It does not probe before using a name. If another host has the same instance name, one of them renames.
+- Liveness is a heartbeat: each announcement is repeated every `period` seconds, with a TTL of three periods.
+- Beacons exchange two private messages, "who is there?" and "gone", under a type that browsers ignore.
 
 Each announcement says its period, and expires after three of these. So beacons with different periods can hear each
 other.
@@ -24,14 +18,13 @@ import secrets
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 
-from discovery.addresses import chosen_interfaces
-from discovery.beacon.engine import Engine
-from discovery.beacon.format import MAX_SIZE, Change, Sighting, head, pack, parse
+from discovery.addresses import chosen_interfaces, is_address
+from discovery.beacon.dnssd import service_type
+from discovery.beacon.engine import Engine, Own
+from discovery.beacon.format import MAX_SIZE, TYPE, Change, Sighting, head, pack, parse
+from discovery.beacon.network import multicast_errors
 from discovery.beacon.pace import ANSWERED, LIFETIME, LONGEST, PERIOD, PERIODS, SHORTEST
-from discovery.beacon.remedy import explain
 from discovery.errors import BadAnnouncement, BadTime, MulticastUnavailable
-from discovery.interfaces import interfaces as known_interfaces
-from discovery.interfaces import shown
 from election.durations import Duration, total_seconds
 from election.forks import fork_detector
 
@@ -105,16 +98,8 @@ class Beacon:
         """
         if self._engine is not None:
             return self
-        try:
-            if unknown := [each for each in self.interfaces or () if not known_interfaces([each])]:
-                has = shown(known_interfaces())
-                raise MulticastUnavailable(f"not an address of this machine: {', '.join(unknown)} (it has {has})")
+        with multicast_errors(self.interfaces):
             self._engine, self._forked = Engine.open(self.interfaces, self.period), fork_detector()
-        except MulticastUnavailable:
-            raise
-        except Exception as exc:
-            where = "any interface" if self.interfaces is None else ", ".join(self.interfaces)
-            raise MulticastUnavailable(f"cannot use multicast on {where}: {explain(exc)}") from exc
         return self
 
     def close(self) -> None:
@@ -156,11 +141,38 @@ class Beacon:
         """
         if not re.fullmatch("[a-z]{1,40}", kind):
             raise BadAnnouncement(f"a kind is a word of at most 40 small letters, not {kind!r}")
-        self._refuse_unless_started()
-        announcement = Announcement(self, name or new_name(kind))
-        packed = _packed(properties)
-        self._on_loop(lambda engine: engine.add(announcement.name, subject or kind, port, packed))
-        return announcement
+        return self._add(Own(name or new_name(kind), subject or kind, port, _packed(properties)))
+
+    def publish(
+        self,
+        type_: str,
+        name: str,
+        port: int,
+        properties: Mapping[str, str] | None = None,
+        *,
+        addresses: Sequence[str] = (),
+    ) -> Announcement:
+        """Publish an ordinary DNS-SD service until it is withdrawn or the beacon closes.
+
+        Args:
+            type_: a service type, such as `_http._tcp`.
+            name: browsers show it as `NAME on HOST (PID)`.
+            port: the port the service listens on.
+            properties: the TXT record.
+            addresses: the service's IP addresses. By default each interface advertises its own.
+
+        Raises:
+            BadAnnouncement: an argument is invalid.
+            MulticastUnavailable: the beacon is not started.
+        """
+        if (qualified := service_type(type_)) == TYPE:
+            raise BadAnnouncement(f"{type_!r} is reserved. Use announce(), or another service type.")
+        if not isinstance(port, int) or not 0 <= port <= 65535:
+            raise BadAnnouncement(f"port must be an integer from 0 to 65535, not {port!r}")
+        if not all(map(is_address, addresses)):
+            raise BadAnnouncement(f"addresses must be a list of IP addresses, not {addresses!r}")
+        unscoped = tuple(address.partition("%")[0] for address in addresses)
+        return self._add(Own(new_name("dnssd"), name, port, pack(properties or {}), qualified, unscoped))
 
     def browse(
         self, kind: str, callback: Callable[[Change, Sighting], object], *, hurry: bool = True
@@ -206,6 +218,11 @@ class Beacon:
 
     def __repr__(self) -> str:
         return f"<Beacon on {self.interfaces or 'all interfaces'}, {'on' if self._engine else 'off'}>"
+
+    def _add(self, own: Own) -> Announcement:
+        self._refuse_unless_started()
+        self._on_loop(lambda engine: engine.add(own))
+        return Announcement(self, own.name)
 
     def _refuse_unless_started(self) -> None:
         if self._engine is None:

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from discovery.beacon.format import Change, Sighting, goodbye, name_in, parse, with_period
-from discovery.beacon.pace import PERIODS
+from discovery.beacon.pace import MAX_REPLY_DELAY_SECONDS, PERIODS
 
 MAX_HEARD = 10_000
 """The most announcements in the cache. It ignores others, so a flood of names costs bounded memory."""
@@ -27,7 +27,7 @@ ASK = ""
 """The kind of an announcement that asks all beacons for theirs."""
 TICKS = 4
 """Ticks in a period of the listener."""
-_LATE = 256  # texts that were replaced or ended, and are remembered until the next tick but one
+_LATE = 256  # texts that were replaced or ended, and are remembered until no delayed copy can arrive
 
 Callback = Callable[[Change, Sighting], object]
 log = logging.getLogger("discovery")
@@ -67,6 +67,7 @@ class SightingCache:
         self.question = ""  # the name of the last one that was heard
         # The copy that came through another interface may be read after the news that followed. It is no news.
         self._late = deque[tuple[int, bytes]](maxlen=_LATE)
+        self._late_ticks = math.ceil(MAX_REPLY_DELAY_SECONDS * TICKS / period)
         self._full = False
 
     def watch(self, key: object, kind: str, callback: Callback) -> None:
@@ -110,7 +111,7 @@ class SightingCache:
             elif known.reached < self.tick:  # the sender, or this machine, has lost one of its networks
                 known.sighting, known.reached = replace(known.sighting, source=source), known.expires
                 self._notify("changed", known.sighting)
-        elif name and not any(text == late and tick >= self.tick - 1 for tick, late in self._late):
+        elif name and not any(text == late and tick >= self.tick - self._late_ticks for tick, late in self._late):
             self._update(name, text, source, known)
 
     def _update(self, name: str, text: bytes, source: str, before: Belief | None) -> None:

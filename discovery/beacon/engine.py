@@ -21,38 +21,25 @@ import re
 import secrets
 import socket
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
-from typing import Any, Protocol
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
 
-from discovery.beacon import dns
 from discovery.beacon.cache import ASK, TICKS, Callback, SightingCache
-from discovery.beacon.format import TYPE, goodbye, head, instance
+from discovery.beacon.format import TYPE, ServiceRecords, goodbye, head, instance, service_key
 from discovery.beacon.loop import running_loop
-from discovery.beacon.pace import CROWD, next_pace, rest, seconds_to_live, spread
+from discovery.beacon.network import MdnsNetwork
+from discovery.beacon.pace import CROWD, MAX_REPLY_DELAY_SECONDS, next_pace, rest, seconds_to_live, spread
 from discovery.beacon.remedy import explain
-from discovery.beacon.wires import Sockets
 
-AGAIN = (1 / 16, 1 / 4)
-"""Parts of a period after which a change is sent again: a busy listener's buffer may overflow and lose a packet."""
 PATIENCE = 1 / 3
 """The part of a period after which a beacon that is in no hurry has asked."""
-_CHUNK = 10  # announcements that are sent at once, in two packets or three
+RETRANSMIT_SECONDS = 0.125
+"""Delay before a query or a goodbye to other beacons is sent again. zeroconf retransmits everything else."""
+_CHUNK = 10  # announcements that are sent at once
 _GAP = 0.005  # seconds until the next ones
-_GOODBYES = 20  # goodbyes that are sent at once
-_LAST_PAUSE = 0.1  # seconds until the last goodbyes are sent again, when a full buffer has been read
 
 log = logging.getLogger("discovery")
-
-
-class Medium(Protocol):
-    """What an engine needs of its `Sockets`."""
-
-    @property
-    def addresses(self) -> list[str]: ...
-    def follow(self) -> bool: ...
-    def send(self, data: bytes) -> None: ...
-    def close(self) -> None: ...
 
 
 @dataclass(slots=True)
@@ -60,25 +47,31 @@ class Own:
     """An announcement of this beacon.
 
     Attributes:
-        title: the first part of the name of its DNS records, for people.
+        name: its unique name.
+        subject: what is announced, for people.
         port: where the announced thing listens.
         packed: its properties.
+        type: its DNS-SD type. Under any type but `TYPE`, the TXT record holds only the properties.
+        addresses: where the service runs, if not on this host.
+        title: the first part of the name of its DNS records, for people.
         revision: the number of its last update.
-        full: how many more times to send all its records, and not the text alone.
-        withdrawn: whether only goodbyes are to be sent.
+        sent: whether it was ever sent.
     """
 
-    title: str
+    name: str
+    subject: str
     port: int
     packed: bytes
-    revision: int
-    full: int = field(default=1 + len(AGAIN))
-    withdrawn: bool = False
+    type: str = TYPE
+    addresses: tuple[str, ...] = ()
+    title: str = ""
+    revision: int = 0
+    sent: bool = False
 
     @property
-    def unsent(self) -> bool:
-        """Whether it was never sent."""
-        return self.full > len(AGAIN)
+    def key(self) -> str:
+        """Its `ServiceRecords.key`."""
+        return service_key(self.title, self.type)
 
 
 class Engine:
@@ -86,22 +79,23 @@ class Engine:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, period: float) -> None:
         self.loop, self.period = loop, period
-        self.network: Medium
+        self.network: MdnsNetwork
         self.pace = period  # the seconds between two heartbeats now
-        self.cache = SightingCache(period, self.answer_all)
+        self.cache = SightingCache(period, self.answer_soon)
         host = socket.gethostname().partition(".")[0]
         self.host = host, f"{re.sub('[^A-Za-z0-9-]', '-', host)[:50]}-{secrets.token_hex(4)}.local."
         self.next_beat = 0  # in ticks
         self.revisions = itertools.count(1)
         self.own: dict[str, Own] = {}
-        self.titles: dict[bytes, str] = {}  # the names of `own` by their titles, which are in small letters here
-        # What is to be sent. The records are made just before, so what is sent again is always the latest.
-        self.changes: OrderedDict[str, Own] = OrderedDict()
-        self.repeats: OrderedDict[str, Own] = OrderedDict()
+        self.by_key: dict[str, Own] = {}
+        # Queues of service keys. The state is looked up when a key's turn comes, so what is sent is always current.
+        self.changes: OrderedDict[str, None] = OrderedDict()
+        self.repeats: OrderedDict[str, None] = OrderedDict()
+        self.goodbyes: OrderedDict[str, None] = OrderedDict()  # announcement names
         self.burst = 1  # the most that waited since the queues were empty
         self.sending: asyncio.TimerHandle | None = None
-        self.wanted: dict[str, Own] = {}  # what others have asked for since the last answer
-        self.answering = False
+        self.asked = self.answering = False
+        self.refreshing: asyncio.Task[None] | None = None
         self.heartbeat: asyncio.TimerHandle | None = None
         self.opened = contextlib.ExitStack()  # what `close` has to close
         self.logged = set[object]()
@@ -114,7 +108,8 @@ class Engine:
             loop = opened.enter_context(running_loop())
             engine = cls(loop, period)
             loop.set_exception_handler(engine.log_error)
-            asyncio.run_coroutine_threadsafe(engine.begin(Sockets(loop, interfaces, engine.receive)), loop).result()
+            network = MdnsNetwork(loop, interfaces, engine.cache.receive, engine.rename)
+            asyncio.run_coroutine_threadsafe(engine.begin(network), loop).result()
             engine.opened = opened.pop_all()
             return engine
 
@@ -142,50 +137,53 @@ class Engine:
         except Exception as exc:  # noqa: BLE001 - a network that is down, or a bug of ours
             self.log_error(self.loop, {"exception": exc})
 
-    async def begin(self, network: Medium) -> None:
+    async def begin(self, network: MdnsNetwork) -> None:
         """Begin to listen, and start the heartbeat."""
         self.network = network
         try:
-            network.follow()
+            await network.refresh()
         except BaseException:
-            network.close()
+            await network.close()
             raise
         self.beat()
 
-    def follow_network(self) -> None:
+    async def follow_network(self) -> None:
         """Use the interfaces that the machine has now. On a new one, announce everything and ask who is there."""
         try:
-            changed = self.network.follow()
+            changed = await self.network.refresh()
         except (OSError, ImportError) as exc:
             if self.follows:
                 log.warning("nothing is announced or heard until the network is back: %s", explain(exc))
             self.follows = False
             return
+        finally:
+            self.refreshing = None
         self.follows = True
         if changed:
-            for own in self.own.values():
-                own.full = max(own.full, 1)
             self.repeat()
             if self.cache.watchers:
                 self.ask()
 
     async def end(self) -> None:
         """Say goodbye for everything that is announced, and again a moment later, since no heartbeat follows."""
-        for timer in (self.heartbeat, self.sending):
-            if timer is not None:
-                timer.cancel()
-        for name in list(self.own):
-            self.changes[name] = self.remove(name)
-        last = list((self.repeats | self.changes).items())
+        if self.heartbeat is not None:
+            self.heartbeat.cancel()
         try:
-            for pause in (_LAST_PAUSE, 0) if last else ():
-                for start in range(0, len(last), _GOODBYES):
-                    self.send([record for each in last[start : start + _GOODBYES] for record in self.records(*each)])
-                    await asyncio.sleep(_GAP)
-                self.send(dns.address(self.host[1], 0, each) for each in self.network.addresses)
-                await asyncio.sleep(pause)
+            if self.refreshing is not None:
+                await asyncio.wait([self.refreshing])
+            for name in list(self.own):
+                self.withdraw(name)
+            if self.goodbyes:
+                await self.drain()
+                await asyncio.sleep(RETRANSMIT_SECONDS + _GAP)
+            await self.drain()
         finally:
-            self.network.close()
+            await self.network.close()
+
+    async def drain(self) -> None:
+        """Wait until the send queues are empty."""
+        while self.sending is not None:
+            await asyncio.sleep(_GAP)
 
     def beat(self) -> None:
         """In each tick, do what is due: follow the network, repeat all announcements, forget what has expired.
@@ -194,7 +192,8 @@ class Engine:
         """
         self.heartbeat = self.loop.call_later(self.period / TICKS, self.beat)
         with self.logging_errors():
-            self.follow_network()
+            if self.refreshing is None and self.network.is_stale():
+                self.refreshing = self.loop.create_task(self.follow_network())
         with self.logging_errors():
             if self.cache.tick >= self.next_beat:
                 self.repeat()
@@ -212,32 +211,26 @@ class Engine:
 
     def repeat(self) -> None:
         """Send all announcements again."""
-        self.repeats |= self.own
+        self.repeats |= dict.fromkeys(self.by_key)
         self.send_soon(0)
-
-    def answer_all(self) -> None:
-        """Answer a beacon that has asked for everything."""
-        self.wanted |= self.own
-        self.answer_soon()
 
     def answer_soon(self) -> None:
         """Answer at a random moment, and not right after another answer. See `spread` and `rest`."""
-        if self.wanted and not self.answering:
+        self.asked = bool(self.own)
+        if self.asked and not self.answering:
             self.answering = True
             self.loop.call_later(random.uniform(0, spread(len(self.cache.known))), self.answer)
 
     def answer(self) -> None:
-        """Send what others have asked for since the last answer."""
-        self.answering = bool(self.wanted)
-        if self.wanted:
-            self.repeats |= self.wanted
-            self.wanted = {}
-            self.send_soon(0)
+        """Repeat all announcements if another beacon has asked since the last answer."""
+        self.answering, self.asked = self.asked, False
+        if self.answering:
+            self.repeat()
             self.loop.call_later(rest(len(self.cache.known)), self.answer)
 
     def send_soon(self, delay: float) -> None:
         """Begin to send what is queued after `delay` seconds, unless that is planned already."""
-        if self.sending is None and (self.changes or self.repeats):
+        if self.sending is None and (self.changes or self.repeats or self.goodbyes):
             self.sending = self.loop.call_later(delay, self.send_some)
 
     def send_some(self) -> None:
@@ -251,82 +244,72 @@ class Engine:
         waiting = len(self.changes) + len(self.repeats)
         self.burst = max(self.burst, waiting) if waiting else 1
         turns = itertools.islice(itertools.cycle((*[self.changes] * 3, self.repeats)), 4 * _CHUNK)
-        chunk = list(itertools.islice((queue.popitem(last=False) for queue in turns if queue), _CHUNK))
+        keys = dict.fromkeys(itertools.islice((queue.popitem(last=False)[0] for queue in turns if queue), _CHUNK))
+        gone = [self.goodbyes.popitem(last=False)[0] for _ in range(min(_CHUNK, len(self.goodbyes)))]
         with self.logging_errors():
-            self.send(record for name, own in chunk for record in self.records(name, own))
+            for key in keys:
+                if key not in self.by_key:
+                    self.network.withdraw(key)
+            self.network.signal([(name, goodbye(name)) for name in gone if name not in self.own], 1)
+            current = [self.by_key[key] for key in keys if key in self.by_key]
+            for own in current:
+                own.sent = True
+            self.network.announce([self.service(own) for own in current])
         self.send_soon(min(_GAP, self.period / 2 * _CHUNK / self.burst))
 
-    def send(self, records: Iterable[dns.DNSRecord]) -> None:
-        """Send these records to everybody."""
-        for packet in dns.packets(records):
-            self.network.send(packet)
+    def service(self, own: Own) -> ServiceRecords:
+        """Return an announcement's records. They live for three periods, so browsers notice a crash when beacons do."""
+        text = own.packed or b"\0"  # a TXT record is never empty: RFC 6763, section 6.1
+        if own.type == TYPE:
+            text = head(own.name, self.network.addresses, self.pace, own.revision) + own.packed
+        host = f"{own.name}.local." if own.addresses else self.host[1]
+        return ServiceRecords(own.type, own.title, host, own.port, text, seconds_to_live(self.pace), own.addresses)
 
-    def records(self, name: str, own: Own) -> Iterator[dns.DNSRecord]:
-        """Yield the records to send for an announcement: its text, and all others while it is new or withdrawn.
-
-        The others are for the browsers of other programs. They live for three periods. So a browser that goes by the
-        lifetime forgets a process that was killed at about the same time as a beacon does.
-        """
-        full, host, ttl = f"{own.title}.{TYPE}", self.host[1], seconds_to_live(self.pace)
-        if own.withdrawn:
-            reused = _part(own.title) in self.titles
-            if not reused:  # otherwise these records belong to a new announcement with the same name for people
-                yield from (dns.pointer(TYPE, 0, full), dns.service(full, 0, own.port, host))
-            yield dns.text(f"{name}.{TYPE}" if reused else full, 1, goodbye(name))
-            return
-        addresses = self.network.addresses
-        if own.full > 0:
-            own.full -= 1
-            yield from (dns.pointer(dns.SERVICES, ttl, TYPE), dns.pointer(TYPE, ttl, full))
-            yield dns.service(full, ttl, own.port, host)
-            yield from (dns.address(host, ttl, each) for each in addresses)
-        yield dns.text(full, ttl, head(name, addresses, self.pace, own.revision) + own.packed)
-
-    def send_change(self, name: str, own: Own) -> None:
-        """Send a change soon, and again after a while."""
-        self.repeats.pop(name, None)
-        self.changes[name] = own
+    def send_change(self, key: str) -> None:
+        """Queue the current state of a service."""
+        self.changes[key] = None
         self.send_soon(0)
-        for part in AGAIN:
-            self.loop.call_later(part * self.period, self.repeat_change, name, own, own.revision)
 
-    def repeat_change(self, name: str, own: Own, revision: int) -> None:
-        """Send a change once more, unless there was another one since, which is repeated, too."""
-        if name not in self.changes and own.revision == revision and not (own.withdrawn and own.unsent):
-            self.repeats[name] = own
-            self.send_soon(0)
+    def send_goodbye(self, name: str) -> None:
+        """Queue a goodbye to other beacons. They can miss the standard one: see `goodbye`."""
+        self.goodbyes[name] = None
+        self.send_soon(0)
 
-    def add(self, name: str, subject: str, port: int, packed: bytes) -> None:
-        """Announce something new."""
-        titles = (instance(subject, self.host[0], os.getpid(), number) for number in itertools.count(1))
-        title = next(title for title in titles if _part(title) not in self.titles)
-        self.titles[_part(title)] = name
-        self.own[name] = Own(title, port, packed, next(self.revisions))
-        self.send_change(name, self.own[name])
+    def add(self, own: Own) -> None:
+        """Announce something new, replacing any announcement with the same name."""
+        self.withdraw(own.name)
+        own.revision = next(self.revisions)
+        self.own[own.name] = own
+        self.assign_title(own, first=1)
+
+    def assign_title(self, own: Own, first: int) -> None:
+        """Announce under the first instance name that this beacon does not use, numbering from `first`."""
+        titles = (instance(own.subject, self.host[0], os.getpid(), number) for number in itertools.count(first))
+        own.title = next(title for title in titles if service_key(title, own.type) not in self.by_key)
+        self.by_key[own.key] = own
+        self.send_change(own.key)
+
+    def rename(self, key: str) -> None:
+        """Give up an instance name that another host uses. A goodbye would remove that host's service too."""
+        self.network.withdraw(key, goodbye=False)
+        if own := self.by_key.pop(key, None):
+            self.assign_title(own, first=random.randint(2, 999))
 
     def update(self, name: str, packed: bytes) -> None:
         """Announce a change, unless the announcement was withdrawn."""
         if own := self.own.get(name):
             own.packed, own.revision = packed, next(self.revisions)
-            self.send_change(name, own)
+            self.send_change(own.key)
 
     def withdraw(self, name: str) -> None:
-        """Say goodbye for an announcement, unless it was never sent. (A browser that asked for it shows it a while.)"""
-        if name in self.own:
-            own = self.remove(name)
-            if own.unsent:
-                self.changes.pop(name, None)
-                self.repeats.pop(name, None)
-            else:
-                self.send_change(name, own)
-
-    def remove(self, name: str) -> Own:
-        """Announce this no longer, and return it. From now on `records` yields its goodbye."""
-        own = self.own.pop(name)
-        own.withdrawn = True
-        del self.titles[_part(own.title)]
-        self.wanted.pop(name, None)
-        return own
+        """Say goodbye for an announcement, unless it was never sent."""
+        if own := self.own.pop(name, None):
+            del self.by_key[own.key]
+            self.send_change(own.key)
+            if own.sent:
+                self.send_goodbye(name)
+                for delay in (RETRANSMIT_SECONDS, MAX_REPLY_DELAY_SECONDS):
+                    self.loop.call_later(delay, self.send_goodbye, name)
 
     # Listening
 
@@ -344,41 +327,12 @@ class Engine:
             self.ask()
 
     def ask(self) -> None:
-        """Ask all beacons for their announcements, twice, since a packet may be lost."""
-        name = f"{ASK}-{secrets.token_hex(8)}"
-        text = head(name, self.network.addresses, self.period, next(self.revisions))
-        question = [dns.text(f"{name}.{TYPE}", seconds_to_live(self.period), text)]
-        self.send(question)
-        self.loop.call_later(AGAIN[0] * self.period, self.send, question)
+        """Ask all beacons for their announcements, twice, since a packet may be lost.
 
-    def receive(self, data: bytes, source: str) -> None:
-        """Take in a packet."""
-        packet = dns.read(data)
-        for text, ended in packet.texts:
-            self.cache.receive(text, source, ended=ended)
-        if packet.asked and self.own:
-            self.answer_browser(packet)
-
-    def answer_browser(self, packet: dns.Packet) -> None:
-        """Answer a question of ordinary DNS, if it is about us, with all records of what it asks for.
-
-        The answer goes to everybody. So no stranger can have it sent to a victim, by asking in the victim's name.
+        A standard PTR query is too slow: responders hold back a record for a second after each heartbeat.
         """
-        for part in packet.asked:
-            if part in self.titles:
-                found = [self.titles[part]]
-            elif part == _part(TYPE):
-                found = [name for title, name in self.titles.items() if title not in packet.known]
-            elif part in (_part(dns.SERVICES), _part(self.host[1])):
-                found = list(self.own)[:1]  # each tells of the type and of the host
-            else:
-                found = []
-            for name in found:
-                self.wanted[name] = self.own[name]
-                self.own[name].full = max(self.own[name].full, 1)
-        self.answer_soon()
-
-
-def _part(name: str) -> bytes:
-    """Return the first part of a DNS name, as it is compared."""
-    return name.partition(".")[0].encode().lower()
+        name = f"{ASK}-{secrets.token_hex(8)}"
+        query = [(name, head(name, self.network.addresses, self.period, next(self.revisions)))]
+        ttl = seconds_to_live(self.period)
+        self.network.signal(query, ttl)
+        self.loop.call_later(RETRANSMIT_SECONDS, self.network.signal, query, ttl)

@@ -6,8 +6,7 @@ machine, its period, and the number of the update.
 
 An announcement has two names. Beacons identify it by the name in the text, which has a random part. The name of the DNS
 record is for people, who see it in a browser: `Stock on web1 (4711)` (see `instance`). Two cloned machines, or two
-containers, can have the same host name and process ids, and so the same record names. That confuses the browsers of
-other programs, but no beacon.
+containers, can have the same host name and process ids, and so the same record names. One of them is then renamed.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ import ipaddress
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from discovery.beacon.pace import LONGEST, PERIOD, SHORTEST
 from discovery.errors import BadAnnouncement
@@ -31,6 +30,8 @@ MAX_LABEL = 63
 """The most bytes in one part of a DNS name."""
 TYPE = "_politics._tcp.local."
 """The DNS-SD service type of all announcements."""
+SIGNAL_TYPE = f"_to{TYPE}"
+"""The type of beacon-to-beacon messages. Browsers of `TYPE` ignore it; older beacons only check the suffix."""
 
 Change = Literal["added", "changed", "removed"]
 """What happened to an announcement."""
@@ -62,6 +63,28 @@ class Sighting:
     addresses: tuple[str, ...]
     period: float = PERIOD
     source: str = ""
+
+
+class ServiceRecords(NamedTuple):
+    """The DNS-SD records of one announcement. `text` is the TXT data, and `ttl` is in seconds."""
+
+    type: str
+    instance: str
+    host: str
+    port: int
+    text: bytes
+    ttl: int
+    addresses: tuple[str, ...] = ()
+
+    @property
+    def key(self) -> str:
+        """The full service name, as DNS compares it."""
+        return service_key(self.instance, self.type)
+
+
+def service_key(instance: str, service_type: str) -> str:
+    """Return the full name of a service in lower case."""
+    return f"{instance}.{service_type}".lower()
 
 
 def pack(properties: Mapping[str, str]) -> bytes:

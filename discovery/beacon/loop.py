@@ -7,14 +7,29 @@ import asyncio
 import contextlib
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from typing import Any
 
+THREAD_NAME = "beacon"
 _PATIENCE = 10.0  # seconds that the end of the thread may take
 
 
+class BeaconLoop(asyncio.SelectorEventLoop):
+    """An event loop that wraps zeroconf's sockets in transports from `transport_factory`."""
+
+    transport_factory: Callable[[socket.socket, Any], asyncio.DatagramTransport]
+
+    async def create_datagram_endpoint(self, protocol_factory: Any, *_: Any, **options: Any) -> Any:
+        """Connect a new protocol to the socket in `sock=`."""
+        protocol = protocol_factory()
+        transport = self.transport_factory(options["sock"], protocol)
+        protocol.connection_made(transport)
+        return transport, protocol
+
+
 @contextlib.contextmanager
-def running_loop() -> Iterator[asyncio.AbstractEventLoop]:
+def running_loop() -> Iterator[BeaconLoop]:
     """Run a loop inside the block.
 
     Raises:
@@ -23,7 +38,7 @@ def running_loop() -> Iterator[asyncio.AbstractEventLoop]:
     with contextlib.ExitStack() as spares:  # a loop needs three descriptors; without them it prints an error later
         for _ in range(3):
             spares.enter_context(socket.socket())
-    loop, begun = asyncio.SelectorEventLoop(), Future[None]()
+    loop, begun = BeaconLoop(), Future[None]()
 
     def run() -> None:
         with contextlib.closing(loop):
@@ -38,7 +53,7 @@ def running_loop() -> Iterator[asyncio.AbstractEventLoop]:
                         task.cancel()
                     loop.run_until_complete(asyncio.wait(leftover))
 
-    thread = threading.Thread(target=run, name="beacon", daemon=True)
+    thread = threading.Thread(target=run, name=THREAD_NAME, daemon=True)
     try:
         try:
             thread.start()

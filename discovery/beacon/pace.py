@@ -32,6 +32,8 @@ LONGEST_REST = 0.3
 """The most seconds between two answers of a beacon. A registry listens for 0.4 s before it takes a name."""
 ANSWERED = 0.9
 """Seconds after which all beacons have answered a question."""
+MAX_REPLY_DELAY_SECONDS = 1.3
+"""How long zeroconf may queue a reply (1.2 s, plus a margin). The reply carries the records from when it was queued."""
 
 
 def next_pace(pace: float, period: float, heard: int) -> float:

@@ -36,9 +36,9 @@ worker.stop()
 """
 LISTENER = """
 import sys, time
-import discovery.beacon.wires
+import discovery.beacon.transport
 from discovery import Beacon
-discovery.beacon.wires._BUFFER = 212_992  # the most that an ordinary Linux gives, so this machine is no better
+discovery.beacon.transport.RECEIVE_BUFFER_BYTES = 212_992  # the default limit on Linux
 heard = set()
 with Beacon(["127.0.0.1"]) as beacon:
     beacon.browse("service", lambda change, sighting: heard.add(sighting.name))

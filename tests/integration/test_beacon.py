@@ -15,7 +15,7 @@ from zeroconf import ServiceInfo, Zeroconf
 import discovery.beacon.cache
 from discovery import Beacon
 from discovery.beacon import Change, Sighting, pack
-from discovery.beacon.loop import running_loop
+from discovery.beacon.loop import BeaconLoop, running_loop
 from discovery.errors import BadAnnouncement, MulticastUnavailable
 from tests import warm
 from tests.processes import python
@@ -116,6 +116,12 @@ def heard(beacon: Beacon, kind: str) -> Callable[[float], tuple[Change, Sighting
     return lambda seconds: events.get(timeout=seconds)
 
 
+def transport_of(beacon):
+    """The transport through which a loopback beacon multicasts."""
+    (responder,) = beacon._engine.network.responders.values()
+    return responder._transports[-1]
+
+
 def say(process: subprocess.Popen[str], text: str) -> None:
     assert process.stdin is not None
     print(text, file=process.stdin, flush=True)
@@ -193,13 +199,11 @@ def test_a_lost_packet_is_made_up_for(kind: str, what: str) -> None:
         next_event = heard(listener, kind)
         announcement = beacon.announce(kind, {"n": "1"})
         assert next_event(SOON)[0] == "added"
-        assert beacon._engine is not None
-        network, sent = beacon._engine.network, queue.Queue[bytes]()
-        send = network.send
-        network.send = sent.put  # type: ignore[method-assign]
+        transport, lost = transport_of(beacon), queue.Queue()
+        transport.sendto = lambda data, _: lost.put(data)
         announcement.update({"n": "2"}) if what == "update" else announcement.withdraw()
-        sent.get(timeout=SOON)
-        network.send = send  # type: ignore[method-assign]
+        lost.get(timeout=SOON)
+        del transport.sendto
         assert next_event(SOON)[0] == {"update": "changed", "goodbye": "removed"}[what]
 
 
@@ -209,10 +213,10 @@ def test_a_last_goodbye_that_is_lost_is_made_up_for(kind: str) -> None:
         next_event = heard(listener, kind)
         beacon.announce(kind, {})
         assert next_event(SOON)[0] == "added"
-        assert beacon._engine is not None
-        network, lost = beacon._engine.network, list[bytes]()
-        send = network.send
-        network.send = lambda data: send(data) if lost else lost.append(data)  # type: ignore[method-assign]
+        transport, lost = transport_of(beacon), []
+        send = transport.sendto
+        # The first two packets are the private goodbye and zeroconf's.
+        transport.sendto = lambda data, to: send(data, to) if len(lost) >= 2 else lost.append(data)
         beacon.close()
         assert next_event(SOON)[0] == "removed"
 
@@ -259,20 +263,18 @@ def test_browsing_can_be_ended_and_may_raise(beacon: Beacon, kind: str, caplog: 
 def test_an_error_ends_no_heartbeat(kind: str, caplog: pytest.LogCaptureFixture) -> None:
     """Nothing can be sent for some heartbeats, which is logged once. Then all are heard again."""
     with Beacon(LOOPBACK, period=NEVER) as listener, Beacon(LOOPBACK, period=0.1) as beacon:
-        assert beacon._engine is not None
-        network, lost = beacon._engine.network, queue.Queue[bytes]()
-        send = network.send
+        transport, lost = transport_of(beacon), queue.Queue()
 
-        def fail(data: bytes) -> None:
+        def fail(data, _):
             lost.put(data)
             raise ZeroDivisionError
 
-        network.send = fail  # type: ignore[method-assign]
+        transport.sendto = fail
         next_event = heard(listener, kind)
         beacon.announce(kind, {})
         for _ in range(6):
             lost.get(timeout=SOON)
-        network.send = send  # type: ignore[method-assign]
+        del transport.sendto
         assert next_event(SOON)[0] == "added"
     assert [record.levelname for record in caplog.records] == ["WARNING"]
     assert "ZeroDivisionError" in caplog.text
@@ -304,7 +306,7 @@ def test_ctrl_c_while_the_thread_of_a_loop_begins(monkeypatch: pytest.MonkeyPatc
     """It ends the program, and is not taken for a failure of multicast."""
     runs = threading.Event()
 
-    class Loop(asyncio.SelectorEventLoop):
+    class Loop(BeaconLoop):
         def run_forever(self) -> None:
             self.call_soon(runs.set)
             super().run_forever()
@@ -315,7 +317,7 @@ def test_ctrl_c_while_the_thread_of_a_loop_begins(monkeypatch: pytest.MonkeyPatc
             runs.wait(DEADLINE)
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(asyncio, "SelectorEventLoop", Loop)
+    monkeypatch.setattr("discovery.beacon.loop.BeaconLoop", Loop)
     monkeypatch.setattr(threading, "Thread", Interrupted)
     with pytest.raises(KeyboardInterrupt), running_loop():
         pass

@@ -1,5 +1,6 @@
 """What strangers can do with packets to the port of multicast DNS."""
 
+import contextlib
 import json
 import secrets
 import time
@@ -7,7 +8,7 @@ import time
 import pytest
 
 from discovery import Beacon, Registry
-from discovery.beacon.pace import rest
+from discovery.beacon.transport import UNICAST_PACKETS_PER_SECOND
 from tests.commands import politics
 from tests.hosts.network import inside
 from tests.packets import GROUP, sender
@@ -27,26 +28,18 @@ def test_a_beacon_hears_only_the_networks_in_which_it_speaks() -> None:
     assert heard == {"all": near, "10.77.0.2": near, "127.0.0.1": ["the last"]}
 
 
-def test_questions_do_not_make_a_flood_of_answers() -> None:
-    """A stranger who asks a thousand times is answered a few times, and the answers go to everybody."""
-    with Beacon(LOOPBACK, period=60.0) as beacon, sender(LOOPBACK[0]) as stranger:
-        for _ in range(40):
-            beacon.announce("flooded", {"text": "x" * 100})
-        until(lambda: beacon.heard >= 40)
-        assert beacon._engine is not None
-        network, sent = beacon._engine.network, list[bytes]()
-        send = network.send
-        network.send = lambda data: (sent.append(data), send(data))  # type: ignore[method-assign, assignment, func-returns-value]
-        stranger.bind((LOOPBACK[0], 0))
-        stranger.setblocking(False)
-        begun = time.monotonic()
+def test_unicast_replies_are_rate_limited() -> None:
+    with Beacon(LOOPBACK, period=60.0) as beacon, sender(LOOPBACK[0]) as client:
+        beacon.announce("flooded", {})
+        until(lambda: beacon.heard)
+        client.bind((LOOPBACK[0], 0))
+        client.settimeout(0.001)
+        started, replies = time.monotonic(), 0
         for number in range(1000):
-            stranger.sendto(number.to_bytes(2) + ASKING, GROUP)
-        until(lambda: len(sent) > 20)
-        answers = len({*sent}) and len(sent) / 12  # packets, of which one answer has at least so many
-        assert answers <= 2 + (time.monotonic() - begun) / rest(40)
-        with pytest.raises(BlockingIOError):
-            stranger.recv(9000)
+            client.sendto(number.to_bytes(2) + ASKING, GROUP)
+            with contextlib.suppress(TimeoutError):
+                replies += b"flooded" in client.recv(9000)
+        assert 0 < replies <= UNICAST_PACKETS_PER_SECOND * (1 + time.monotonic() - started)
 
 
 class Greeter:

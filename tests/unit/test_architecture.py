@@ -92,12 +92,12 @@ PURE = {
                  "politics/integrations/beat_record.py",
                  "discovery/tuples/template.py", "discovery/tuples/index.py", "discovery/tuples/deadlines.py",
                  "discovery/tuples/state.py", "discovery/registry/url.py", "discovery/beacon/format.py",
-                 "discovery/beacon/pace.py", "discovery/beacon/dns.py", "discovery/board/cells.py",
+                 "discovery/beacon/pace.py", "discovery/board/cells.py",
                  "discovery/remote/address.py", "discovery/remote/protocol.py")
 }  # fmt: skip
 ERRORS = {Path(f"{package}/errors.py") for package in PACKAGES}
 DOORS = {
-    "zeroconf": "",  # for tests alone: it exports nothing that sends or reads packets, see discovery/beacon/dns.py
+    "zeroconf": "discovery/beacon/responder.py",
     "prometheus_client": "politics/metrics.py",
     "pytest": "politics/pytest_plugin.py",
     "regex": "discovery/patterns.py",

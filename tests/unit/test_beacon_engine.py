@@ -6,17 +6,15 @@ from collections.abc import Callable
 from typing import Any, cast
 
 import pytest
-from zeroconf import DNSAddress, DNSIncoming, DNSOutgoing, DNSPointer, DNSQuestion, DNSService, DNSText
 
-from discovery.beacon import PERIOD, PERIODS, Change, Sighting, dns
+from discovery.beacon import PERIOD, PERIODS, Change, Sighting
 from discovery.beacon.cache import TICKS
-from discovery.beacon.engine import Engine
-from discovery.beacon.format import TYPE, goodbye, head, name_in, pack, parse, with_period
-from discovery.beacon.pace import CROWD, next_pace
+from discovery.beacon.engine import Engine, Own
+from discovery.beacon.format import goodbye, head, name_in, pack, parse, with_period
+from discovery.beacon.pace import CROWD, MAX_REPLY_DELAY_SECONDS, next_pace
 
 NAME = "ring-0123456789abcdef"
 GOODBYE = goodbye(NAME)
-OTHER = "ring-0000000000000001"
 NEIGHBOUR = "10.0.0.9"
 
 
@@ -40,12 +38,12 @@ class Loop:
 
 
 class Network:
-    """An engine, the texts it has sent as (moment, name, text), its other records, and what was heard from it."""
+    """An engine, the texts it has sent as (moment, name, text), the registered services, and what was heard from it."""
 
     def __init__(self, period: float = 4.0) -> None:
         self.loop = Loop()
         self.sent: list[tuple[float, str, bytes]] = []
-        self.others: list[DNSAddress | DNSPointer | DNSService] = []
+        self.services = {}
         self.addresses = ["10.0.0.1"]
         self.new = False
         self.engine = Engine(cast(asyncio.AbstractEventLoop, self.loop), period)
@@ -53,34 +51,25 @@ class Network:
         self.heard: list[tuple[Change, Sighting]] = []
         self.engine.cache.watchers[self] = "ring", lambda change, sighting: self.heard.append((change, sighting))
 
-    def follow(self) -> bool:
+    def is_stale(self):
+        return False
+
+    async def refresh(self):
         return self.new
 
-    def close(self) -> None:
-        """There is nothing to close."""
+    def announce(self, services):
+        self.services |= {service.key: service for service in services}
+        self.sent += [(self.loop.time, name_in(service.text), service.text) for service in services]
 
-    def send(self, data: bytes) -> None:
-        """Note what is in a packet, as another library reads it."""
-        read = DNSIncoming(data)
-        assert read.valid
-        for record in read.answers():
-            if isinstance(record, DNSText):
-                self.sent.append((self.loop.time, name_in(record.text), record.text))
-            elif record.name != dns.SERVICES:
-                self.others.append(record)
+    def withdraw(self, key, goodbye=True):
+        self.services.pop(key, None)
+
+    def signal(self, texts, ttl):
+        self.sent += [(self.loop.time, name, text) for name, text in texts]
 
     def receive(self, text: bytes, ttl: int = 12, source: str = NEIGHBOUR) -> None:
         """Let a packet with this text come in."""
-        (data,) = dns.packets([dns.text(f"Any.{TYPE}", ttl, text)])
-        self.engine.receive(data, source)
-
-    def ask(self, name: str, *, known: str = "") -> None:
-        """Let the browser of another program ask for a name, and say which answer it knows already."""
-        question = DNSOutgoing(0)
-        question.add_question(DNSQuestion(name, 12, 1))
-        if known:
-            question.add_answer_at_time(DNSPointer(TYPE, 12, 1, 12, known), 0)
-        self.engine.receive(question.packets()[0], NEIGHBOUR)
+        self.engine.cache.receive(text, source, ended=ttl == 0)
 
     def changes(self) -> list[Change]:
         return [change for change, _ in self.heard]
@@ -90,7 +79,7 @@ class Network:
             self.engine.cache.advance()
 
     def add(self, name: str = NAME, **properties: str) -> None:
-        self.engine.add(name, "Stock", 7647, pack(properties))
+        self.engine.add(Own(name, "Stock", 7647, pack(properties)))
 
     def add_many(self, count: int) -> None:
         for number in range(count):
@@ -99,14 +88,6 @@ class Network:
 
 def text(revision: int, period: float = 4.0, name: str = NAME, **properties: str) -> bytes:
     return head(name, ["10.0.0.1"], period, revision) + pack(properties)
-
-
-def test_a_change_is_sent_three_times() -> None:
-    """At once, and again after a sixteenth and a quarter of the period, since one packet may be lost."""
-    network = Network()
-    network.add()
-    network.loop.run(until=3.9)
-    assert network.sent == [(moment, NAME, text(1)) for moment in (0.0, 0.25, 1.0)]
 
 
 def test_what_is_sent_again_is_the_latest() -> None:
@@ -303,7 +284,7 @@ def test_a_question_is_asked_twice() -> None:
     network.loop.run(until=3.0)
     (first, *asked), (second, *again) = network.sent
     assert asked == again
-    assert (first, second) == (0.0, 0.25)
+    assert (first, second) == (0.0, 0.125)
 
 
 @pytest.mark.parametrize(("others", "asked"), [(0, 2), (CROWD, 0)])
@@ -332,36 +313,18 @@ def test_who_is_in_no_hurry_asks_a_few_if_nobody_else_does(others: int, kind: st
     assert len(network.sent) == asked
 
 
-def test_other_browsers_see_a_name_a_host_and_a_port() -> None:
-    """All records while it is new, so that the first packet may be lost; the text alone in updates and heartbeats."""
+def test_announcement_is_registered_with_a_name_a_host_and_a_port() -> None:
     network = Network()
     network.add()
     network.loop.run(until=2.0)
-    network.engine.update(NAME, b"")
-    network.engine.repeat()
-    network.loop.run(until=5.0)
-    kinds = [type(record) for record in network.others]
-    assert kinds == [DNSPointer, DNSService, DNSAddress] * 3
-    pointer, service, address = network.others[:3]
-    assert isinstance(pointer, DNSPointer)
-    assert isinstance(service, DNSService)
-    assert pointer.alias == service.name
-    assert service.name == f"Stock on {network.engine.host[0]} ({os.getpid()}).{TYPE}"
-    assert (service.server, service.port) == (address.name, 7647)
-    assert address.name.endswith(".local.")
-    assert address.name.count(".") == 2
-    assert address.name != Network().engine.host[1]
-
-
-def test_goodbyes_take_every_record_back() -> None:
-    """The pointer and the place too, so that nobody's browser lists what has gone."""
-    network = Network()
-    network.add()
-    network.loop.run(until=2.0)
-    network.others.clear()
+    (service,) = network.services.values()
+    assert service.instance == f"Stock on {network.engine.host[0]} ({os.getpid()})"
+    assert (service.port, service.ttl, service.text) == (7647, 12, text(1))
+    assert service.host.endswith(".local.")
+    assert service.host != Network().engine.host[1]
     network.engine.withdraw(NAME)
     network.loop.run(until=4.0)
-    assert [(type(record), record.ttl) for record in network.others] == [(DNSPointer, 0), (DNSService, 0)] * 3
+    assert not network.services
 
 
 def test_what_was_never_sent_needs_no_goodbye() -> None:
@@ -370,7 +333,7 @@ def test_what_was_never_sent_needs_no_goodbye() -> None:
     for _ in range(100):
         network.add()
         network.engine.withdraw(NAME)
-    assert not network.engine.changes
+    assert len(network.engine.changes) == 1
     network.loop.run(until=4.0)
     assert not network.sent
 
@@ -404,12 +367,10 @@ def test_who_is_behind_a_new_interface_hears_everything_and_is_asked(new: bool) 
     network = Network()
     network.add()
     network.loop.run(until=2.0)
-    network.others.clear()
     network.sent.clear()
     network.new, network.addresses = new, ["10.0.0.2", "fd00::2"]
-    network.engine.follow_network()
+    asyncio.run(network.engine.follow_network())
     network.loop.run(until=2.0)
-    assert len(network.others) == (4 if new else 0)
     assert {name.partition("-")[0] for _, name, _ in network.sent} == ({"", "ring"} if new else set())
     heard = [parse(sent) for _, name, sent in network.sent if name == NAME]
     assert [each.addresses for each in heard if each] == ([("10.0.0.2", "fd00::2")] if new else [])
@@ -422,13 +383,13 @@ def test_a_goodbye_spares_what_is_called_the_same() -> None:
     network.add()
     network.add(other)
     network.loop.run(until=2.0)
-    names = {record.name for record in network.others if isinstance(record, DNSService)}
-    assert {name.removesuffix("." + TYPE)[-3:] for name in names} == {f"{os.getpid()})"[-3:], ") 2"}
-    network.others.clear()
+    keys = set(network.services)
+    assert {service.instance[-3:] for service in network.services.values()} == {f"{os.getpid()})"[-3:], ") 2"}
     network.engine.withdraw(NAME)
     network.add(third)
     network.loop.run(until=4.0)
-    assert {record.ttl for record in network.others} == {12}
+    assert set(network.services) == keys
+    assert {name_in(service.text) for service in network.services.values()} == {other, third}
     assert [name for _, name, sent in network.sent if sent == GOODBYE] == [NAME] * 3
 
 
@@ -444,36 +405,16 @@ def test_who_is_called_the_same_elsewhere_is_another() -> None:
     ]  # fmt: skip
 
 
-def test_browsers_are_answered() -> None:
-    """Who asks for the type gets all that it does not know; who asks for a name, a host or all types gets one."""
-    network = Network()
-    network.add()
-    network.add(OTHER)
-    network.loop.run(until=2.0)
-    title = network.engine.own[NAME].title
-    for asked, known, answered in (
-        (TYPE, "", [NAME, OTHER]),
-        (TYPE.upper(), f"{title}.{TYPE}", [OTHER]),
-        (f"{title}.{TYPE}", "", [NAME]),
-        (network.engine.host[1], "", [NAME]),
-        (dns.SERVICES, "", [NAME]),
-        ("_http._tcp.local.", "", []),
-    ):
-        network.sent.clear()
-        network.others.clear()
-        network.ask(asked, known=known)
-        network.loop.run(until=network.loop.time + 1)
-        assert [name for _, name, _ in network.sent] == answered, asked
-        assert len(network.others) == 3 * len(answered)
-
-
 def test_a_late_copy_is_no_news() -> None:
     """What came through one interface was replaced, or has ended, before its copy from another one is read."""
     network = Network()
     for sent in (text(1), text(2), text(1), text(2), GOODBYE, text(2), GOODBYE):
         network.receive(sent)
     assert network.changes() == ["added", "changed", "removed"]
-    network.advance(2)
+    network.advance(int(MAX_REPLY_DELAY_SECONDS) + 1)  # a tick is a second
+    network.receive(text(2))
+    assert network.changes()[3:] == []
+    network.advance(1)
     network.receive(text(2))
     assert network.changes()[3:] == ["added"]
 

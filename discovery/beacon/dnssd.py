@@ -1,0 +1,106 @@
+"""Browse ordinary DNS-SD services (RFC 6763), such as printers and web servers. To publish one, see `Beacon.publish`.
+
+    for service in browse("_http._tcp"):
+        print(service.name, service.addresses, service.port)
+
+Anyone on the network can announce anything, so treat the results as untrusted input.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from discovery.addresses import chosen_interfaces
+from discovery.beacon.loop import BeaconLoop, running_loop
+from discovery.beacon.network import MdnsNetwork, multicast_errors
+from discovery.errors import BadAnnouncement, BadTime
+from election.durations import Duration, total_seconds
+
+BROWSE_SECONDS = 1.5
+"""Default browsing time. A responder may delay its reply by a little over a second."""
+
+_SERVICE_TYPE = re.compile(r"(_(?=[^.]*[a-z])[a-z0-9](?:-?[a-z0-9_]){0,30}\._(?:tcp|udp))(?:\.local)?\.?")
+
+
+@dataclass(frozen=True)
+class DnsSdService:
+    """A resolved DNS-SD service.
+
+    Attributes:
+        name: the instance name, such as `Office printer`.
+        type: the service type, such as `_ipp._tcp`.
+        host: the mDNS host name, such as `printer.local`.
+        addresses: IPv4 first. A link-local IPv6 address includes its zone.
+        port: the port from the SRV record.
+        properties: the TXT record. A key without a value maps to None.
+    """
+
+    name: str
+    type: str
+    host: str
+    addresses: tuple[str, ...]
+    port: int
+    properties: Mapping[str, str | None]
+
+
+def service_type(text: str) -> str:
+    """Return the fully qualified form of a service type: `_http._tcp.local.` for `_http._tcp`.
+
+    Raises:
+        BadAnnouncement: `text` is not a service type.
+    """
+    match = _SERVICE_TYPE.fullmatch(text.lower()) if isinstance(text, str) else None
+    if not match:
+        raise BadAnnouncement(f"Invalid DNS-SD service type {text!r}. Use _NAME._tcp or _NAME._udp, e.g. '_http._tcp'.")
+    return f"{match[1]}.local."
+
+
+def browse(
+    type_: str, timeout: Duration = BROWSE_SECONDS, interfaces: Sequence[str] | None = None
+) -> list[DnsSdService]:
+    """Browse the local network for `timeout` seconds and return the services of a type, sorted by name.
+
+    Args:
+        type_: a service type, such as `_http._tcp`.
+        timeout: seconds to wait for replies.
+        interfaces: names, addresses or networks. Defaults to `$POLITICS_INTERFACES`, or all interfaces.
+
+    Raises:
+        BadAnnouncement: the type is invalid.
+        BadTime: the timeout is negative or not finite.
+        MulticastUnavailable: no interface is usable.
+    """
+    qualified, chosen = service_type(type_), chosen_interfaces(interfaces)
+    if not 0 <= (seconds := total_seconds(timeout)) < math.inf:
+        raise BadTime(f"timeout must be a finite, non-negative number of seconds, not {timeout!r}")
+    with multicast_errors(chosen), running_loop() as loop:
+        return asyncio.run_coroutine_threadsafe(_browse(loop, chosen, qualified, seconds), loop).result()
+
+
+async def _browse(loop: BeaconLoop, chosen: Sequence[str] | None, qualified: str, seconds: float) -> list[DnsSdService]:
+    network = MdnsNetwork(loop, chosen)
+    try:
+        await network.refresh()
+        wires = list(network.responders)
+        results = await asyncio.gather(*(network.responders[wire].browse(qualified, seconds) for wire in wires))
+    finally:
+        await network.close()
+    services: dict[str, DnsSdService] = {}
+    for wire, infos in zip(wires, results, strict=True):
+        for info in infos:
+            addresses = [f"{ip}%{wire.name}" if ip.startswith("fe80:") else ip for ip in info.parsed_addresses()]
+            if seen := services.get(info.key):  # on another interface
+                addresses = [*seen.addresses, *addresses]
+            services[info.key] = DnsSdService(
+                name=info.name[: -len(qualified) - 1],
+                type=qualified.removesuffix(".local."),
+                host=(info.server or "").removesuffix("."),
+                addresses=tuple(sorted(dict.fromkeys(addresses), key=lambda ip: ":" in ip)),
+                port=info.port or 0,
+                properties={key: value for key, value in info.decoded_properties.items() if key},
+            )
+    return [services[key] for key in sorted(services)]

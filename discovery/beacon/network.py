@@ -1,0 +1,156 @@
+"""One `Responder` per interface, IP version and IPv4 network, kept in step with the host's addresses.
+
+A single zeroconf instance would advertise every address on every interface (against RFC 6762, section 6.2), and Linux
+limits one socket to 20 multicast memberships.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from typing import Protocol
+
+from discovery.beacon.format import ServiceRecords
+from discovery.beacon.loop import BeaconLoop
+from discovery.beacon.remedy import REMEDIES, explain
+from discovery.beacon.wires import Wire, announced, wires
+from discovery.errors import MulticastUnavailable
+from discovery.interfaces import Interface, interfaces, shown
+
+# Import now, not on the beacon's thread: a child forked during an import would deadlock on that module. A failure
+# (zeroconf needs ctypes) must not stop an election, so `refresh` reports it.
+with contextlib.suppress(ImportError):
+    from discovery.beacon.responder import Responder
+
+_TRANSIENT_ERRORS = {errno.EAGAIN, errno.EADDRNOTAVAIL}  # a full buffer; an IPv6 address that is still tentative
+
+log = logging.getLogger("discovery")
+
+
+class TextHandler(Protocol):
+    """Receives the data of a TXT record, its `Sighting.source`, and whether its TTL is 0."""
+
+    def __call__(self, text: bytes, source: str, *, ended: bool) -> None: ...
+
+
+class MdnsNetwork:
+    """Sends and receives on all selected interfaces. Runs on the beacon's loop.
+
+    Args:
+        chosen: the interfaces to use, or None for all.
+        on_text: called for each TXT record of a beacon.
+        on_conflict: called with the key of a service that must be renamed.
+    """
+
+    def __init__(
+        self,
+        loop: BeaconLoop,
+        chosen: Sequence[str] | None,
+        on_text: TextHandler = lambda text, source, *, ended: None,
+        on_conflict: Callable[[str], object] = lambda key: None,
+    ) -> None:
+        self._loop, self._chosen = loop, chosen
+        self._on_text, self._on_conflict = on_text, on_conflict
+        self.responders: dict[Wire, Responder] = {}
+        self.addresses: list[str] = []  # of all interfaces, for the TXT record
+        self._link_addresses: dict[Wire, tuple[str, ...]] = {}  # of each interface, for the A and AAAA records
+        self._opened_for: list[Interface] | None = None
+        self._logged: set[int | None] = set()
+
+    def is_stale(self) -> bool:
+        """Return whether the addresses changed, or the last `refresh` failed on some interface."""
+        try:
+            return interfaces(self._chosen) != self._opened_for
+        except (OSError, ImportError):
+            return True
+
+    async def refresh(self) -> bool:
+        """Open and close responders to match the host's interfaces. Return whether any were opened or closed.
+
+        Raises:
+            OSError, ImportError: no interface is usable, or the interfaces cannot be listed.
+        """
+        self._opened_for, found = None, interfaces(self._chosen)
+        wanted = [part for wire in wires(found, chosen=self._chosen is not None) for part in wire.by_network()]
+        before = set(self.responders)
+        for wire in before.difference(wanted):
+            await self.responders.pop(wire).close()
+        self._link_addresses = {wire: _link_addresses(wire, wanted) for wire in wanted}
+        errors = {wire: error for wire in wanted if wire not in before and (error := await self._open(wire))}
+        self.responders = {wire: self.responders[wire] for wire in wanted if wire not in errors}
+        self.addresses = announced(list(self.responders))
+        if not self.responders:
+            raise next(iter(errors.values()), OSError("no interface has an address"))
+        for wire, error in errors.items():
+            self._log_error(wire, error)
+        self._opened_for = None if errors else found
+        return before != set(self.responders)
+
+    async def close(self) -> None:
+        """Close all responders."""
+        while self.responders:
+            await self.responders.popitem()[1].close()
+
+    def announce(self, services: Sequence[ServiceRecords]) -> None:
+        """Register or repeat services. Those without addresses get the addresses of each interface."""
+        for wire, responder in self.responders.items():
+            local = self._link_addresses[wire]
+            responder.announce(service._replace(addresses=service.addresses or local) for service in services)
+
+    def withdraw(self, key: str, *, goodbye: bool = True) -> None:
+        """Unregister the service with this `ServiceRecords.key`."""
+        for responder in self.responders.values():
+            responder.withdraw(key, goodbye=goodbye)
+
+    def signal(self, texts: Sequence[tuple[str, bytes]], ttl: int) -> None:
+        """Send (name, data) pairs to other beacons."""
+        for responder in self.responders.values():
+            responder.signal(texts, ttl)
+
+    async def _open(self, wire: Wire) -> OSError | None:
+        from discovery.beacon.responder import Responder  # raises the ImportError that was suppressed above
+
+        responder = Responder(wire, self._receive, self._on_conflict, self._log_error)
+        try:
+            await responder.open(self._loop)
+        except OSError as exc:
+            return exc.with_traceback(None)  # the traceback keeps zeroconf's sockets open
+        self.responders[wire] = responder
+        return None
+
+    def _receive(self, wire: Wire, sender: str, text: bytes, ended: bool) -> None:
+        if sender.startswith("fe80:"):
+            sender = f"{sender.partition('%')[0]}%{wire.name}"
+        elif sender in ("127.0.0.1", "::1") and len(self._link_addresses) > 1:
+            sender = ""  # other hosts could not use this address
+        self._on_text(text, sender, ended=ended)
+
+    def _log_error(self, wire: Wire, exc: OSError) -> None:
+        """Log each kind of error once. Some tunnels never carry multicast, so that alone is not a warning."""
+        if exc.errno not in self._logged and exc.errno not in _TRANSIENT_ERRORS:
+            self._logged.add(exc.errno)
+            level = logging.WARNING if exc.errno in REMEDIES or list(self.responders) == [wire] else logging.INFO
+            log.log(level, "mDNS is unavailable on %s: %s", wire.name, explain(exc))
+
+
+@contextlib.contextmanager
+def multicast_errors(chosen: Sequence[str] | None) -> Iterator[None]:
+    """Check that the chosen interfaces exist, and convert any error in the block to `MulticastUnavailable`."""
+    try:
+        if unknown := [each for each in chosen or () if not interfaces([each])]:
+            has = shown(interfaces())
+            raise MulticastUnavailable(f"not an address of this machine: {', '.join(unknown)} (it has {has})")
+        yield
+    except MulticastUnavailable:
+        raise
+    except Exception as exc:
+        where = "any interface" if chosen is None else ", ".join(chosen)
+        raise MulticastUnavailable(f"cannot use multicast on {where}: {explain(exc)}") from exc
+
+
+def _link_addresses(wire: Wire, used: Sequence[Wire]) -> tuple[str, ...]:
+    """Return the addresses to advertise on a wire. Over loopback, every address of the host is reachable."""
+    reachable = [each for each in used if each.number == wire.number or wire.is_loopback]
+    return tuple(announced(reachable)) or (str(wire.addresses[0].ip),)

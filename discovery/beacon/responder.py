@@ -1,0 +1,242 @@
+"""mDNS on one interface, by python-zeroconf. No other module imports zeroconf."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import logging
+import socket
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any
+
+from zeroconf import (  # type: ignore[attr-defined]  # the DNS* classes are public, but missing from __all__
+    BadTypeInNameException,
+    DNSOutgoing,
+    DNSQuestionType,
+    DNSRecord,
+    DNSService,
+    DNSText,
+    RecordUpdate,
+    RecordUpdateListener,
+    ServiceInfo,
+    ServiceNameAlreadyRegistered,
+    ServiceStateChange,
+    Zeroconf,
+)
+from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
+
+from discovery.beacon.format import SIGNAL_TYPE, TYPE, ServiceRecords
+from discovery.beacon.loop import THREAD_NAME, BeaconLoop
+from discovery.beacon.pace import MAX_REPLY_DELAY_SECONDS
+from discovery.beacon.transport import FilteredTransport
+from discovery.beacon.wires import Wire
+
+MAX_PARSED_PACKETS = 2048
+PACKET_BYTES = 1232
+"""Heartbeats fit the 1280-byte MTU of many tunnels. zeroconf alone would fill 1460 bytes."""
+_AUTHORITATIVE_RESPONSE = 0x8400  # header flags: RFC 6762, section 18
+
+# zeroconf logs every failed attempt to open a socket. We retry, and report the failure once with its fix.
+logging.getLogger("zeroconf").addFilter(lambda entry: entry.threadName != THREAD_NAME or entry.levelno < logging.INFO)
+
+
+class Responder(RecordUpdateListener):
+    """Registers services on one interface and reports the TXT records seen there. Runs on the beacon's loop.
+
+    Args:
+        on_text: called with the wire, the sender, the data of a TXT record, and whether its TTL is 0.
+        on_conflict: called with the key of a service that must be renamed because another host uses its name.
+        on_error: called when a send fails.
+    """
+
+    def __init__(
+        self,
+        wire: Wire,
+        on_text: Callable[[Wire, str, bytes, bool], object],
+        on_conflict: Callable[[str], object],
+        on_error: Callable[[Wire, OSError], object],
+    ) -> None:
+        self.wire = wire
+        self._on_text, self._on_conflict, self._on_error = on_text, on_conflict, on_error
+        self._transports: list[FilteredTransport] = []
+        self._services: dict[str, tuple[ServiceRecords, ServiceInfo]] = {}
+        self._broadcasts: dict[str, asyncio.Task[None]] = {}
+        self._parsed: dict[bytes, list[tuple[str, bytes, bool]]] = {}  # key, data and "TTL is 0" of each TXT record
+        self._texts: list[tuple[str, bytes, bool]] = []  # of the packet that zeroconf is parsing
+
+    async def open(self, loop: BeaconLoop) -> None:
+        """Open the sockets. Only one responder per loop may be opening at a time.
+
+        Raises:
+            OSError: the interface is unusable, or zeroconf bypassed the packet filter.
+        """
+        loop.transport_factory = self._make_transport
+        try:
+            self._aiozc = AsyncZeroconf(self.wire.voices if self.wire.version == 4 else [self.wire.number])
+        except RuntimeError as exc:  # the interface has just disappeared
+            raise OSError(errno.ENODEV, str(exc)) from None
+        self._zeroconf = self._aiozc.zeroconf
+        try:
+            await self._zeroconf.async_wait_for_start()
+            if not self._transports:
+                raise OSError(errno.ENOTSUP, "this zeroconf version bypasses the packet filter: install an older one")
+            if len(self._transports) == 1:  # only the listening socket: zeroconf logs this failure but doesn't raise
+                raise OSError(errno.EADDRNOTAVAIL, f"cannot join the mDNS group on {self.wire.name}")
+            self._zeroconf.async_add_listener(self, None)
+            for transport in self._transports:
+                transport.start()
+        except BaseException:
+            await self.close()
+            raise
+
+    async def close(self) -> None:
+        """Close the sockets without sending goodbyes: the services may live on at another address."""
+        for task in self._broadcasts.values():
+            task.cancel()
+        self._zeroconf.generate_unregister_all_services()
+        await self._aiozc.async_close()
+
+    def announce(self, services: Iterable[ServiceRecords]) -> None:
+        """Register the services that are new or changed, and send one heartbeat for the others."""
+        records: list[DNSRecord] = []
+        for service in services:
+            previous, info = self._services.get(service.key, (None, None))
+            if info and service == previous:
+                records += [info.dns_pointer(), info.dns_service(), info.dns_text(), *info.dns_addresses()]
+            else:
+                info = _service_info(service)
+                self._services[service.key] = service, info
+                self._broadcast(service.key, self._register, info)
+        self._send(dict.fromkeys(records))
+
+    def withdraw(self, key: str, *, goodbye: bool) -> None:
+        """Unregister a service, if it is registered."""
+        if key in self._services:
+            self._broadcast(key, self._unregister if goodbye else self._abandon, self._services.pop(key)[1])
+
+    def signal(self, texts: Iterable[tuple[str, bytes]], ttl: int) -> None:
+        """Send (name, data) pairs as TXT records that only beacons read."""
+        infos = (ServiceInfo(SIGNAL_TYPE, f"{name}.{SIGNAL_TYPE}", properties=text) for name, text in texts)
+        self._send([info.dns_text(ttl) for info in infos])
+
+    async def browse(self, service_type: str, seconds: float) -> list[ServiceInfo]:
+        """Browse for `seconds`, and return the services of this type that were resolved and are still present."""
+        found: dict[str, AsyncServiceInfo] = {}
+        requests = []
+        multicast = DNSQuestionType.QM  # a unicast reply would reach only one of this host's processes
+
+        def on_change(name: str, state_change: ServiceStateChange, **_: object) -> None:
+            if state_change is ServiceStateChange.Removed:
+                found.pop(name, None)
+            elif name not in found:
+                with contextlib.suppress(BadTypeInNameException):
+                    info = found[name] = AsyncServiceInfo(service_type, name)
+                    requests.append(asyncio.create_task(info.async_request(self._zeroconf, seconds * 1000, multicast)))
+
+        browser = AsyncServiceBrowser(self._zeroconf, service_type, handlers=[on_change], question_type=multicast)
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            await browser.async_cancel()
+            for request in requests:
+                request.cancel()
+        return [info for info in found.values() if info.load_from_cache(self._zeroconf)]
+
+    def async_update_records(self, zc: Zeroconf, now: float, records: list[RecordUpdate]) -> None:
+        """Collect the TXT records of the packet being parsed, and detect name conflicts. Called by zeroconf."""
+        for update in records:
+            record = update.new
+            if record is update.old:  # expired from zeroconf's cache, not received
+                continue
+            if isinstance(record, DNSText) and record.key.endswith(TYPE):
+                self._texts.append((record.key, record.text, record.ttl == 0))
+            elif isinstance(record, DNSService) and record.ttl and record.key in self._services:
+                ours, _ = self._services[record.key]
+                if record.server.lower() < ours.host.lower():  # a tie-break, so that only one side renames
+                    self._on_conflict(record.key)
+
+    def _make_transport(self, sock: socket.socket, protocol: asyncio.DatagramProtocol) -> FilteredTransport:
+        transport = FilteredTransport(sock, protocol, self.wire, self._receive, lambda e: self._on_error(self.wire, e))
+        self._transports.append(transport)
+        return transport
+
+    def _receive(self, protocol: asyncio.DatagramProtocol, data: bytes, sender: Any) -> None:
+        """Report a packet's TXT records, parsing each distinct packet only once.
+
+        Most packets are repeated heartbeats. Parsing them all would double the CPU cost, and zeroconf drops duplicates
+        for 0.8 s, which is longer than the shortest heartbeat period.
+        """
+        texts = self._parsed.get(data)
+        if texts is None:
+            texts = self._parse(protocol, data, sender)
+            if texts and not any(expired for _, _, expired in texts):
+                if len(self._parsed) >= MAX_PARSED_PACKETS:
+                    del self._parsed[next(iter(self._parsed))]
+                self._parsed[data] = texts
+        elif texts[0][0] in self._services:  # zeroconf rate-limits replies by when it last saw its own records
+            self._parse(protocol, data, sender)
+        for _, text, expired in texts:
+            self._on_text(self.wire, sender[0], text, expired)
+
+    def _parse(self, protocol: asyncio.DatagramProtocol, data: bytes, sender: Any) -> list[tuple[str, bytes, bool]]:
+        self._texts = []
+        protocol.datagram_received(data, sender)
+        return self._texts
+
+    def _send(self, records: Iterable[DNSRecord]) -> None:
+        """Multicast records in packets of at most `PACKET_BYTES`. A larger record gets its own packet."""
+        out, size = DNSOutgoing(_AUTHORITATIVE_RESPONSE), 0
+        for record in records:
+            estimate = len(record.name.encode()) + (len(record.text) if isinstance(record, DNSText) else 0) + 40
+            if size and size + estimate > PACKET_BYTES:
+                self._zeroconf.async_send(out)
+                out, size = DNSOutgoing(_AUTHORITATIVE_RESPONSE), 0
+            out.add_answer_at_time(record, 0)
+            size += estimate
+        if size:
+            self._zeroconf.async_send(out)
+
+    def _broadcast(
+        self, key: str, change: Callable[[ServiceInfo], Coroutine[Any, Any, None]], info: ServiceInfo
+    ) -> None:
+        """Start a change, and cancel the previous one: zeroconf's retransmissions would restore the old state."""
+
+        def finished(task: asyncio.Task[None]) -> None:
+            if self._broadcasts.get(key) is task:
+                del self._broadcasts[key]
+            if not task.cancelled():
+                task.result()  # raises into the loop's exception handler
+
+        if previous := self._broadcasts.get(key):
+            previous.cancel()
+        self._broadcasts[key] = asyncio.create_task(change(info))
+        self._broadcasts[key].add_done_callback(finished)
+
+    async def _register(self, info: ServiceInfo) -> None:
+        try:  # without probing, which takes a second and makes every responder of the type reply
+            announcing = await self._zeroconf.async_register_service(info, cooperating_responders=True, strict=False)
+        except ServiceNameAlreadyRegistered:
+            announcing = await self._zeroconf.async_update_service(info)
+        await announcing
+
+    async def _unregister(self, info: ServiceInfo) -> None:
+        await (await self._zeroconf.async_unregister_service(info))
+        await asyncio.sleep(MAX_REPLY_DELAY_SECONDS)  # a reply that was already queued brings the service back
+        self._zeroconf.async_send(self._zeroconf.generate_service_broadcast(info, 0, broadcast_addresses=False))
+
+    async def _abandon(self, info: ServiceInfo) -> None:
+        asyncio.ensure_future(await self._zeroconf.async_unregister_service(info)).cancel()
+
+
+def _service_info(service: ServiceRecords) -> ServiceInfo:
+    return ServiceInfo(
+        service.type,
+        f"{service.instance}.{service.type}",
+        port=service.port,
+        properties=service.text,
+        server=service.host,
+        host_ttl=service.ttl,
+        other_ttl=service.ttl,
+        parsed_addresses=list(service.addresses),
+    )
