@@ -12,7 +12,10 @@ from election.errors import BadStoreURL
 from election.forks import no_fork
 from election.register import Register
 from election.stores.extras import installing
-from election.stores.urls import UNESCAPED, split_url, unquoted
+from election.stores.passwords import fault as fault
+from election.stores.passwords import redacted as redacted
+from election.stores.placeholders import warn_of_placeholders, warn_once
+from election.stores.urls import ignored_path, split_url, unquoted
 
 if TYPE_CHECKING:  # PyInstaller and its like bundle what an `import` names, and nothing else
     from election.stores import etcd, memcached, memory, mysql, postgresql, quorum, redis, sqlite, zookeeper  # noqa: F401
@@ -92,11 +95,15 @@ def open_register(url: str) -> Register:
     module = ADAPTERS.get(parts.scheme, "")
     try:
         if not module:
+            if not unquoted(url).strip():
+                raise ValueError("it is empty, so check for an unset variable")
             if "://" not in url and re.search(r"[/\\]", url):
                 raise ValueError(f"a file is written sqlite:///{url}")
             if "://" not in url and re.search(r":\d", url):
                 raise ValueError(f"servers of memcached are written memcached://{url}")
             raise ValueError(f"nothing is known of {parts.scheme + '://' if parts.scheme else 'such an address'}")
+        if parts.scheme == "redis+unix":
+            warn_of_placeholders(url)
         with no_fork:  # here, so that you need, and pay for, only the one that you use
             adapter = importlib.import_module(f"election.stores.{module}")
         register: Register = adapter.connect(parts, options)
@@ -108,6 +115,11 @@ def open_register(url: str) -> Register:
         if module not in WITH_EXTRA:
             raise
         raise BadStoreURL(f"{redacted(url)!r} needs a library: {installing(module)} ({exc})") from exc
+    if path := ignored_path(parts):
+        warn_once(
+            f"The path {path} in {redacted(url)!r} is ignored: all clients of a memcached share the same groups. "
+            "To separate environments, use different group names or servers"
+        )
     for number, part in [*enumerate(getattr(register, "servers", ())), (None, register)]:
         _urls[id(part)] = url, number
         finalize(part, _urls.pop, id(part), None).atexit = False
@@ -145,19 +157,8 @@ def _open_server(url: str, number: int) -> Register:
     return server
 
 
-# A password that is not escaped may have any character, so it ends at the last @.
-_PASSWORDS = re.compile(r"(://[^/?@:]*:)(.*)(?=@)|((?<=[?&])\w*password=)[^&]*")
-
-
 def _bad(url: object, exc: Exception) -> BadStoreURL:
     return BadStoreURL(f"{redacted(url)!r} is no store URL: {fault(url, exc)}; try {EXAMPLES}")
-
-
-def fault(url: object, exc: Exception) -> object:
-    """Return what is wrong with `url`, without any part of a password, which `exc` may quote."""
-    found = _PASSWORDS.search(url) if isinstance(url, str) else None
-    whole = found is None or not found[2] or (re.fullmatch(r"[!-~]+", found[2]) and not set("/?#@:[]") & set(found[2]))
-    return exc if whole else UNESCAPED
 
 
 def address_of(register: Register) -> str:
@@ -183,6 +184,7 @@ def public_url(register: Register) -> str:
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}{query}"
 
 
-def redacted(url: object) -> object:
-    """Return `url` without its password, so that it may be shown."""
-    return _PASSWORDS.sub(r"\1\3***", url) if isinstance(url, str) else url
+def ignored_path_of(register: Register) -> str:
+    """Return the part of a store's URL that has no effect, such as `/staging` after a memcached host; "" if none."""
+    url = _urls.get(register, ("", None))[0]
+    return ignored_path(_split(url))

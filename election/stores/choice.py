@@ -49,7 +49,7 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
     Raises:
         BadStoreURL: both are given, or one of them is invalid.
     """
-    if servers is not None and any("@" in str(server) for server in servers):
+    if servers is not None and ("@" in repr(servers) or redacted(servers) != servers):
         raise BadStoreURL("servers are host:port; a password goes into a store's URL, memcached://user:password@host")
     if store is not None and servers is not None:
         raise BadStoreURL(f"name one store, not both {redacted(store)!r} and the servers {servers!r}")
@@ -63,7 +63,7 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
             raise BadStoreURL(f"{several!r} is no host:port: write each server of the list as a text of its own")
         store = "memcached://" + ",".join(listed)
     if store is not None and not isinstance(store, str) and not hasattr(store, "swap"):
-        raise BadStoreURL(f"store must be a URL or a Register, not {store!r}")
+        raise BadStoreURL(f"store must be a URL or a Register, not {redacted(store)!r}")
     if store is None and machine_of_test():
         return "memory://"
     if store is None:

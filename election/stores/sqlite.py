@@ -35,6 +35,7 @@ from election.errors import BadPolicy, BadRecord, StoreUnavailable
 from election.forks import fork_detector
 from election.record import MAX_CELL, State, decode
 from election.register import Cell, FullRegister, identity_of, names_of
+from election.stores.placeholders import check_path
 from election.stores.sqlite_forks import close_at_forks
 
 _SCHEMA = """
@@ -385,6 +386,7 @@ def connect(parts: SplitResult, options: dict[str, str]) -> SQLiteRegister:
         earlier, whole = path, f"{path}#{parts.fragment}"
         if os.path.exists(os.path.expanduser(whole)) or not os.path.isfile(os.path.expanduser(earlier)):
             path = whole
+    check_path(path)
     return SQLiteRegister(path)
 
 

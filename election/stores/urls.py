@@ -10,12 +10,11 @@ from collections.abc import Iterable
 from urllib.parse import SplitResult, urlsplit
 
 from election.durations import parse_duration
+from election.stores.passwords import NOT_A_URL, PASSWORD_KEY
+from election.stores.passwords import UNESCAPED as UNESCAPED
+from election.stores.placeholders import warn_of_placeholders
 
 log = logging.getLogger("election")
-
-UNESCAPED = (
-    "write what is no letter or digit in a password as % and its number: %25 %3A %2F %40 %3F %23 for % : / @ ? #"
-)
 
 OTHER_HOST = (
     "its certificate does not name this host: write the one that it names, or ssl-mode=VERIFY_CA for a MySQL that has "
@@ -66,6 +65,7 @@ def split_url(url: str) -> SplitResult:
     first, comma, more = netloc.partition(",")
     # Alone, since Python 3.14 refuses some lists in which there is an IPv6 address.
     parts = urlsplit(f"{scheme}://{found[1] or ''}{first}{slash}{path}{found[3]}")
+    warn_of_placeholders(url)
     return parts._replace(netloc=f"{parts.netloc}{comma}{more}")
 
 
@@ -81,6 +81,9 @@ def _in_one_form(typed: str, scheme: str) -> str:
             raise ValueError("user:password@ comes once, before the first host")
         return found[2]
 
+    # `host,password=…` or `/app;password=…` would become a host or database name, which errors quote.
+    if PASSWORD_KEY.search(re.sub(r"/[^;&,\s]*", "", typed)):
+        raise ValueError(NOT_A_URL)
     plain = _KIND.sub("", _SCHEME.sub(bare, typed))
     hosts, slash, path = plain.partition("/")
     if plain != typed and re.search(r"[\s,;]", path):
@@ -98,6 +101,14 @@ def _in_one_form(typed: str, scheme: str) -> str:
             whole[0],
         )
     return re.sub(r"\s*[,;]\s*|\s+", ",", hosts) + slash + path
+
+
+def ignored_path(parts: SplitResult) -> str:
+    """Return the path and fragment after the hosts of a memcached URL. They have no effect on the keys."""
+    if "memcached" not in parts.scheme or not parts.netloc.rpartition("@")[2]:
+        return ""
+    path = parts.path.rstrip("/") + (f"#{parts.fragment}" if parts.fragment else "")
+    return "/***" if "@" in path else path  # the rest of an unescaped password
 
 
 def address(text: str, default_port: int) -> tuple[str, int]:

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from election import Register
-from election.stores import kind_of
+from election.stores import ignored_path_of, kind_of
 from election.stores.memcached import MemcachedRegister, ShardedRegister
 from election.stores.memory import MemoryRegister
 from election.stores.quorum import QuorumRegister
@@ -25,6 +25,12 @@ Check = Callable[[Any, bool, float, Sequence[Peer]], Iterator[Finding]]
 
 def of_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
     """Measure a store, and yield the findings about it: see `Check`."""
+    if path := ignored_path_of(register):
+        yield findings.advice(
+            "store",
+            f"the path {path} in its URL is ignored, so all clients of this memcached share the same groups",
+            "remove the path, and separate environments with different group names or servers",
+        )
     yield from CHECKS.get(kind_of(register), _any_store)(register, named, ttl, peers)
 
 

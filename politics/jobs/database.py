@@ -34,6 +34,7 @@ from sqlalchemy.sql.elements import ColumnElement
 from election.errors import BadStoreURL, StoreUnavailable, StoreUnusable
 from election.stores import fault, redacted
 from election.stores.extras import installing
+from election.stores.placeholders import check_path
 from election.stores.sqlite import refuse_old_versions
 from election.stores.urls import split_url, unquoted
 from politics.jobs.causes import explained
@@ -79,8 +80,8 @@ class Database:
     def __init__(self, url: str, *, create: bool = True) -> None:
         self.url, self._create, self._whole_url = redacted(url), create, url
         text = unquoted(url) if isinstance(url, str) else ""
-        parts = urlsplit(text)
-        kind = parts.scheme.partition("+")[0]  # SQLAlchemy names the driver after it, as in postgresql+psycopg
+        # SQLAlchemy names the driver after it, as in postgresql+psycopg.
+        kind = text.partition(":")[0].partition("+")[0].strip().lower()
         self.on_postgresql = kind in ("postgresql", "postgres")
         self.on_mysql = kind in ("mysql", "mariadb")
         self._connections: SQLiteFile | DatabaseServer
@@ -94,8 +95,9 @@ class Database:
                 from politics.jobs.mysql import NOW, MySQLServer
 
                 self._connections, self.now, self.steady = MySQLServer(split_url(text)), NOW, NOW
-            elif kind == "sqlite" and len(parts.path) > 1 and not (parts.netloc or parts.query):
+            elif kind == "sqlite" and len((parts := urlsplit(text)).path) > 1 and not (parts.netloc or parts.query):
                 refuse_old_versions()
+                check_path(parts.path[1:])
                 path = Path(f"{parts.path[1:]}#{parts.fragment}".removesuffix("#")).expanduser().absolute()
                 self._connections, self._whole_url = SQLiteFile(path, create), f"sqlite:///{path}"
                 self.now = bindparam("now", callable_=lambda: time.time(), type_=Double)

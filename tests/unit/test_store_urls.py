@@ -9,6 +9,10 @@ import pytest
 from election.errors import BadStoreURL
 from election.stores import ADAPTERS, open_register
 from election.stores.choice import find_store
+from election.stores.passwords import redacted
+from election.stores.placeholders import warn_once
+from politics.doctor.checks import of_store
+from politics.jobs import Queue
 from tests.stores import KINDS
 
 SCHEMES = [scheme for scheme, module in ADAPTERS.items() if module in KINDS and KINDS[module].server]
@@ -203,3 +207,92 @@ def test_a_folder_that_a_deployment_has_removed_is_named(monkeypatch: pytest.Mon
     monkeypatch.chdir(tmp_path / "release")
     (tmp_path / "release").rmdir()
     assert "the folder in which this was started is gone: write the whole path" in refused("sqlite:///leases.db")
+
+
+@pytest.mark.parametrize(
+    "store",
+    [
+        "host=localhost dbname=app password=hunter2",
+        "host=localhost password = 'a hunter2' sslrootcert=/etc/ca.pem",
+        "localhost:6380,password=hunter2,ssl=True",
+        "Server=localhost;Uid=app;Pwd={a;hunter2}",
+        "jdbc:postgresql://localhost/app?user=app&Password=hunter2",
+        "app:hunter2@tcp(localhost:3306)/app",
+        "app/hunter2@localhost",
+        '{"host": "localhost", "password": "hunter2"}',
+        "memcached://localhost:11211,password=hunter2",
+        "postgresql://localhost/app;password=hunter2",
+        "postgresql://localhost/app?password=a&hunter2=b",
+        "postgresql://app:[hunter2@localhost/app",
+        "postgresql:///app:hunter2@localhost/app",
+        "mysql://app@server:hunter2@localhost/app?colour=blue",
+        "mysql://localhost/app?password=a&hunter2=b",
+        "mysql://localhost/app?ssl=true;password=hunter2",
+        "redis://hunter2@localhost/x",
+        b"redis://:hunter2@localhost",
+        {"host": "localhost", "password": "hunter2"},
+    ],
+    ids=str,
+)
+@pytest.mark.parametrize("use", [find_store, lambda store: find_store(servers=[store]), Queue])
+def test_errors_never_quote_a_password(store, use, caplog):
+    with pytest.raises(BadStoreURL) as caught:
+        use(store)
+    assert "hunter2" not in "".join(traceback.format_exception(caught.value)) + caplog.text
+
+
+@pytest.mark.parametrize(
+    ("url", "shown"),
+    [
+        ("redis://:a@b@localhost:6379/0", "redis://:***@localhost:6379/0"),
+        ("postgresql:///app?password=a&b&host=localhost", "postgresql:///app?password=***&host=localhost"),
+        ("postgresql://app@localhost:5432/app?application_name=a@b", None),
+        ("memcached://token:11211,pass:11211", None),
+        ("sqlite:///C:/a@b/leases.db", None),
+    ],
+)
+def test_redaction_keeps_the_rest_of_the_url(url, shown):
+    assert redacted(url) == (shown or url)
+
+
+@pytest.mark.parametrize(
+    ("url", "keyword"),
+    [
+        ("memcached://localhost/staging", "/staging"),
+        ("memcacheds://a,b#staging", "#staging"),
+        ("quorum+memcached://a,b,c/staging", "/staging"),
+        ("etcd://localhost/${STAGE}", "${STAGE}"),
+        ("postgresql://$USER:$ecret@localhost/app", "$USER"),
+        ("redis+unix:///$RUN/redis.sock", "$RUN"),
+        ("mysql://app@localhost/app?ca=", "empty option ca"),
+        ("postgresql://app@:5432/app", "empty host"),
+        ("redis://localhost:/0", "empty port"),
+        ("memcached://a:1,", "empty server"),
+        ("memcached://localhost/", None),
+        ("memcached:///run/memcached.sock", None),
+        ("redis://:${not}<a>$variable@localhost", None),
+        ("postgresql://host$@localhost/caf%C3%A9?password=$ecret", None),
+    ],
+)
+def test_suspicious_urls_are_logged_once(url, keyword, caplog):
+    warn_once.cache_clear()
+    open_register(url), open_register(url)
+    assert [keyword in message for message in caplog.messages] == ([True] if keyword else [])
+    assert "$ecret" not in caplog.text
+
+
+def test_doctor_reports_an_ignored_path():
+    finding = next(of_store(open_register("memcached://localhost/staging"), True, 10, []))
+    assert (finding.level, "/staging" in finding.text) == ("advice", True)
+
+
+@pytest.mark.parametrize("use", [open_register, Queue])
+@pytest.mark.parametrize("directory", ["$HOME", "${STATE}", "app-%STAGE%"])
+def test_sqlite_path_with_a_variable_opens_only_if_it_exists(use, directory, tmp_path, caplog):
+    url = f"sqlite:///{tmp_path}/{directory}/app.db"
+    with pytest.raises(BadStoreURL, match="variable"):
+        use(url)
+    assert not any(tmp_path.iterdir())
+    (tmp_path / directory).mkdir()
+    use(url).close()
+    assert directory in caplog.text

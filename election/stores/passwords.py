@@ -1,0 +1,74 @@
+"""Redacts passwords in store URLs, and in the connection strings that people paste in place of one."""
+
+import re
+
+UNESCAPED = (
+    "write what is no letter or digit in a password as % and its number: %25 %3A %2F %40 %3F %23 for % : / @ ? #"
+)
+NOT_A_URL = "expected a URL, with any password percent-encoded, as in postgresql://user:password@host/database"
+
+PASSWORD_KEY = re.compile(
+    r"""(?:password|passwd|passphrase|pass|pwd|secret|token|(?<![a-z])auth|(?:account|access|api)_?key)"""
+    r"""(?:["']?\s*=|["']\s*:|:\s)\s*""",
+    re.I,
+)
+"""The key before a secret in libpq, ADO.NET, JDBC, JSON or YAML syntax."""
+_NEXT_OPTION = re.compile(r"&(?:ssl[\w-]*|host|hostaddr|port|user|db|dbname|\w*timeout|ca|cert|key|socket|durable)=")
+_SCHEME = re.compile(r"""[\s"']*(?:b["'])?(?:jdbc:)?([\w+]+)://""")
+_USER_AT_HOST = re.compile(r"[^:@]*@[^:@]*:\d+[/?,]")
+_FILE = re.compile(r"""[\s"']*(?:sqlite|memory):""")
+
+
+def redacted(url: object) -> object:
+    """Return `url` with `***` for each password. An object whose `repr` contains a password becomes a string."""
+    text = url if isinstance(url, str) else repr(url)
+    spans = _password_spans(text)
+    shown, position = "", 0
+    for start, end in spans:
+        if start >= position:
+            shown += text[position:start] + "***"
+        position = max(position, end)
+    return shown + text[position:] if spans else url
+
+
+def fault(url: object, exc: Exception) -> object:
+    """Return `exc`, or general advice if a parser may have taken part of a password for something that `exc` quotes."""
+    text = url if isinstance(url, str) else repr(url)
+    for start, end in _password_spans(text):
+        if not _SCHEME.match(text):
+            return NOT_A_URL
+        if text[end : end + 1] == "@":
+            delimiters = "/?#@:[]"
+        elif re.search(r"[?&]\w+=\Z", text[:start]) and "?" in text[:start]:
+            delimiters = "#@&"
+        else:
+            return NOT_A_URL
+        if re.search(rf"[^!-~]|[{re.escape(delimiters)}]", text[start:end]):
+            return UNESCAPED
+    return exc
+
+
+def _password_spans(text: str) -> list[tuple[int, int]]:
+    """Return where passwords may be, in order. Unescaped ones can contain anything, so spans err on the long side."""
+    spans = [span] if (span := _userinfo_password(text)) else []
+    position = 0
+    while key := PASSWORD_KEY.search(text, position):
+        following = _NEXT_OPTION.search(text, key.end()) if "?" in text[: key.start()] else None
+        position = following.start() if following else len(text)
+        spans.append((key.end(), position))
+    return sorted(spans)
+
+
+def _userinfo_password(text: str) -> tuple[int, int] | None:
+    """Return the span of the password in `user:password@host`, with or without a scheme."""
+    scheme = _SCHEME.match(text)
+    start, at = scheme.end() if scheme else 0, text.rfind("@")
+    if at < start or _FILE.match(text):
+        return None
+    if _USER_AT_HOST.match(text, start, at) and "?" in text[start:at]:
+        return None  # the colon starts a port, and the last @ is in an option
+    if (colon := text.find(":", start, at)) >= 0:
+        return colon + 1, at
+    # redis-cli reads `redis://password@host`, and Oracle's tools read `user/password@host`.
+    bare = scheme[1].startswith(("redis", "valkey")) and "/" not in text[start:at] if scheme else "/" in text[1:at]
+    return (start, at) if bare else None

@@ -1,0 +1,53 @@
+"""Reports store URLs in which a deployment left a variable unexpanded or empty, such as `$HOME` in a crontab."""
+
+import functools
+import logging
+import os
+import re
+
+from election.stores.passwords import redacted
+
+log = logging.getLogger("election")
+
+_PLACEHOLDER = re.compile(
+    r"\$(?:\{[^{}]*\}|\([^()]*\)|[A-Za-z_]\w*)|\{\{[^{}]*\}\}|\{[A-Za-z_]\w*\}|<[\w -]+>|%[A-Za-z]\w*%(?![\w%])"
+)
+"""`$NAME`, `${NAME}`, `$(NAME)`, `{{ name }}`, `{name}`, `<name>` or `%NAME%`."""
+_EMPTY_PARTS = {
+    "host": re.compile(r"(?:://|@):\d+(?:[/?]|$)"),
+    "port": re.compile(r"://(?:[^@/]*@)?[^@/?]*(?<!unix):(?:/(?!/)|[?,]|$)"),
+    "user": re.compile(r"://@|^(?:postgres|mysql|mariadb)[\w+]*://:\*"),
+    "server in the list": re.compile(r"^memcacheds?://[^/?]*,\s*(?:[/?]|$)"),
+}
+_EMPTY_OPTION = re.compile(r"[?&]([\w-]+)=(?=&|$)")
+
+
+@functools.cache
+def warn_once(message: str) -> None:
+    """Log a warning once per process, however often the same URL is opened."""
+    log.warning("%s", message)
+
+
+def warn_of_placeholders(url: str) -> None:
+    """Warn if a part of a server's URL, other than the password, is empty or looks like a variable.
+
+    This is not an error: a database or key prefix with that very name may already hold data.
+    """
+    shown = str(redacted(url))
+    if found := _PLACEHOLDER.search(shown):
+        warn_once(f"Store URL {shown!r} contains the unexpanded variable {found[0]}, which is used literally")
+    empty = [part for part, pattern in _EMPTY_PARTS.items() if pattern.search(shown)]
+    for part in empty + [f"option {name}" for name in _EMPTY_OPTION.findall(shown)]:
+        warn_once(f"Store URL {shown!r} has an empty {part}. Check for an unset variable, or remove the empty part")
+
+
+def check_path(path: str) -> None:
+    """Raise ValueError if a file path contains an unexpanded variable. Only warn if that name exists on disk."""
+    for found in _PLACEHOLDER.finditer(path):
+        literal = path[: found.end()] + re.split(r"[/\\]", path[found.end() :])[0]
+        if not os.path.exists(os.path.expanduser(literal)):
+            raise ValueError(
+                f"the variable {found[0]} was not replaced by its value. Use the full path, or ~ for the home "
+                f"directory. If the name is intended, create {literal!r} first"
+            )
+        warn_once(f"Store path {path!r} contains the unexpanded variable {found[0]}; using it because it exists")
