@@ -149,7 +149,9 @@ class Candidate:
         remembers: bool | None = None
         while note is not None:
             match next_step(self.view, self.id, self.policy, self._clock.now(), wall_ms(), remembers):
-                case Wait():
+                case Wait(until):
+                    if remembers is False and (log_wait := getattr(self._register, "log_wait", None)):
+                        log_wait(self.name, until - self._clock.now())
                     return None
                 case Ask(seconds):
                     remembers = self._register.remembers(seconds)

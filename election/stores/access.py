@@ -7,12 +7,16 @@ import time
 from dataclasses import dataclass, field
 
 from pymemcache.client.base import Client
-from pymemcache.exceptions import MemcacheClientError, MemcacheError
+from pymemcache.exceptions import MemcacheClientError, MemcacheError, MemcacheServerError, MemcacheUnknownCommandError
 
 from election.forks import no_fork
 
 LONGEST = 1 << 21
 """The most bytes of an answer. The largest item that memcached takes by default has half of that."""
+LIMIT_RESPONSE = b"ERROR Too many open connections"
+"""What a memcached at its connection limit sends before it disconnects: in plain text, before TLS and any login."""
+AT_CONNECTION_LIMIT = "Too many open connections: raise memcached's connection limit (-c)"
+TLS_ALERT = b"\x15"
 
 
 class StoreRefused(ValueError):
@@ -132,11 +136,23 @@ class ServerAccess:
             made.close()
             if exc.reason != "WRONG_VERSION_NUMBER":  # what is no TLS begins with no version of it
                 raise
+            if not self._serves_plain_text(host, port, timeout):
+                raise ConnectionError(AT_CONNECTION_LIMIT) from exc
             raise StoreRefused("it answers without TLS: write memcached:// in place of memcacheds://") from exc
         except BaseException:
             made.close()
             raise
         return client
+
+    def _serves_plain_text(self, host: str, port: int, timeout: float) -> bool:
+        """Return whether the server handles commands without TLS, as opposed to sending only `LIMIT_RESPONSE`."""
+        with self._open(host, port, timeout) as probe:
+            try:
+                probe.sendall(b"version\r\n")
+                response = probe.recv(len(LIMIT_RESPONSE))
+            except OSError:  # a TLS server that has a free connection again
+                return False
+        return bool(response) and not response.startswith((LIMIT_RESPONSE, TLS_ALERT))
 
     def _open(self, host: str, port: int, timeout: float) -> socket.socket:
         if not self.path:
@@ -157,6 +173,10 @@ class ServerAccess:
         # A server that wants a password takes the first `set` for it. Another one writes an item that has expired.
         try:
             client.set("politics", self.login, expire=-1, noreply=False)
+        except MemcacheUnknownCommandError:  # pymemcache's name for any `ERROR`, and every memcached knows `set`
+            raise ConnectionError(AT_CONNECTION_LIMIT) from None
+        except MemcacheServerError:
+            raise ConnectionError("it responded to the login with SERVER_ERROR") from None
         except MemcacheClientError:
             raise StoreRefused("it does not accept this user with this password") from None
         except MemcacheError:

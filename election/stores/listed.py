@@ -1,12 +1,31 @@
 """Which names are in the list of groups that memcacheds keep, since memcached cannot list its keys."""
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 LISTED_FOR = 3600.0
 """Seconds after which we look whether the list still has a name."""
 MOST = 20_000
 """Of how many names we remember that they are in the list."""
+SMALL_PAGE_BYTES = 1 << 10
+PAGE_BYTES = 1 << 13
+
+
+def pack_page(names: Sequence[bytes]) -> bytes:
+    """Serialize one page of a name index, one name per line. If they do not fit, drop the first (oldest) names.
+
+    Pages are padded to one of two sizes. memcached permanently assigns 1 MB to each item size class that it sees, so
+    an item that grew name by name would claim most of a small server.
+    """
+    page = b"\n".join(names)
+    if len(page) > PAGE_BYTES:
+        page = page[-PAGE_BYTES - 1 :].partition(b"\n")[2]
+    return page.ljust(SMALL_PAGE_BYTES if len(page) <= SMALL_PAGE_BYTES else PAGE_BYTES, b"\n")
+
+
+def unpack_page(page: bytes) -> list[bytes]:
+    """Return the names in a page, oldest first."""
+    return [name for name in page.rstrip(b"\n").splitlines() if name]
 
 
 class Listed:

@@ -3,8 +3,11 @@
 import contextlib
 import hashlib
 import itertools
+import logging
+import math
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 from urllib.parse import SplitResult, unquote
@@ -18,8 +21,10 @@ from election.stores.access import Files, ServerAccess, StoreRefused
 from election.stores.idle import LastUse, is_readable
 from election.stores.listed import Listed
 from election.stores.memcached_commands import unexpected
-from election.stores.memcached_server import MANY, LifeVersion, ServerConnection
+from election.stores.memcached_server import MANY, ClosedAtStats, LifeVersion, ServerConnection
 from election.stores.urls import address, check_local_sockets, pop_timeout
+
+log = logging.getLogger("election")
 
 DEFAULT_PORT = 11211
 LONGEST_LOGIN = 255
@@ -34,10 +39,12 @@ It begins at 2. Each tick adds the difference of two times, both rounded down to
 machine or after a pause, may fall into the next second. Then it adds one second more than have passed.
 """
 
-LOCAL = {"localhost", "127.0.0.1", "::1"}
-"""Hosts that are one server for certain."""
 TRIES = 6
 """How many more connections tell whether there is another server behind the same address."""
+MAX_BALANCER_PROBES = 24
+"""Connections to open in total once two servers have responded, to tell a load balancer from a restart."""
+STATS_ATTEMPTS = 3
+"""A server that drops this many connections at `stats` without restarting does not support the command."""
 
 T = TypeVar("T")
 
@@ -62,6 +69,8 @@ class MemcachedRegister(BatchRegister):
         self._connection: ServerConnection | None = None
         self._checked = False
         self._listed = Listed()
+        self._loss_reason = ""
+        self._wait_logged_until = 0.0
 
     @property
     def address(self) -> str:
@@ -84,8 +93,7 @@ class MemcachedRegister(BatchRegister):
                     self._drop()
                 connection = self._connection = self._connection or self._connect(self.host)
                 if not self._checked:
-                    connection.refuse_many_servers()
-                    connection = self._refuse_balancer(connection)
+                    connection = self._refuse_balancer(self._reject_unsupported_proxy(connection))
                     self._checked = True
                 return work(connection, *args)
             except BaseException as exc:
@@ -103,6 +111,21 @@ class MemcachedRegister(BatchRegister):
     def _connect(self, host: str) -> ServerConnection:
         return ServerConnection(self.access, host, self.port, self.timeout)
 
+    def _reject_unsupported_proxy(self, connection: ServerConnection) -> ServerConnection:
+        """Raise `StoreRefused` for a proxy that shards keys or lacks `stats`. Return the connection to use."""
+        life = connection.life
+        for _ in range(STATS_ATTEMPTS):
+            try:
+                connection.refuse_many_servers()
+            except ClosedAtStats:
+                self._drop()
+                connection = self._connection = self._connect(self.host)
+                if connection.life != life:
+                    raise
+            else:
+                return connection
+        raise StoreRefused("proxies without `stats`, such as twemproxy, are unsupported: connect to memcached directly")
+
     def _refuse_balancer(self, connection: ServerConnection) -> ServerConnection:
         """Refuse a name or an address that leads to any of several servers: each of them would have a leader.
 
@@ -110,19 +133,20 @@ class MemcachedRegister(BatchRegister):
         since a server has a limit, and many processes may start at the same moment.
 
         Raises:
-            StoreRefused: it does so now. With two servers one process in ten does not notice it.
+            StoreRefused: it does so now. With two randomly chosen servers, one process in 64 does not notice it.
         """
-        if self.access.path or self.host in LOCAL:
-            return connection
         lives = [connection.life]
         self._drop()
         hosts = [self.host]
-        if not self.access.tls:  # a certificate may name the host alone
+        # A certificate may name the host alone, and `localhost` always means 127.0.0.1 to us.
+        if not (self.access.tls or self.access.path or self.host == "localhost"):
             hosts = sorted(
                 {str(info[4][0]) for info in socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)}
             )
         silent = set[str]()
-        for host in itertools.islice(itertools.cycle(hosts), TRIES - 1):
+        for probes, host in enumerate(itertools.islice(itertools.cycle(hosts), MAX_BALANCER_PROBES)):
+            if has_returned(lives) or (probes >= TRIES - 1 and len({*lives}) == 1):
+                break
             if host not in silent:
                 try:
                     with contextlib.closing(self._connect(host)) as other:
@@ -185,7 +209,20 @@ class MemcachedRegister(BatchRegister):
 
     def remembers(self, seconds: float) -> bool:
         """Return whether the server has been up for longer, and has counted no loss since it started."""
-        return _remembers(self._use(ServerConnection.stats), seconds)
+        self._loss_reason = reason = _loss_reason(self._use(ServerConnection.stats), seconds)
+        return not reason
+
+    def log_wait(self, name: str, seconds: float) -> None:
+        """Log why a candidate has to wait after `remembers` returned False. Concurrent waits share one line."""
+        if (now := time.monotonic()) >= self._wait_logged_until and (reason := self._loss_reason):
+            self._wait_logged_until = now + seconds + 1
+            log.info(
+                "%s: waiting up to %d s for any previous leader's lease to expire, because memcached at %s %s",
+                name,
+                math.ceil(seconds),
+                self.address,
+                reason,
+            )
 
     def names(self) -> list[str]:
         """Return the names of the cells that were written lately. memcached cannot list its keys, so we keep a list.
@@ -201,14 +238,16 @@ class MemcachedRegister(BatchRegister):
                 self._drop()
 
 
-def _remembers(stats: dict[bytes, Any], seconds: float) -> bool:
-    """Return whether a server with these counters has lost nothing for so many seconds."""
+def _loss_reason(stats: dict[bytes, Any], seconds: float) -> str:
+    """Return why a server with these counters may have lost a lease in the last `seconds`; "" if it cannot have."""
     if any(name.startswith(b"proxy_") for name in stats):
-        return False  # the uptime is that of the proxy
-    counted = [value for name, value in stats.items() if name in LOSSES or b"evict" in name]
+        return "is a proxy"  # the uptime is that of the proxy
+    if any(value for name, value in stats.items() if name in LOSSES or b"evict" in name):
+        return "has evicted or flushed items"
     uptime = stats.get(b"uptime")
-    # We do not believe a server that does not count all losses.
-    return stats.keys() >= LOSSES and not any(counted) and isinstance(uptime, int) and uptime >= seconds + AHEAD
+    if not (stats.keys() >= LOSSES and isinstance(uptime, int)):
+        return "does not count the items that it drops (1.6.13 and later do)"
+    return "has just started" if uptime < seconds + AHEAD else ""
 
 
 class ShardedRegister(FullRegister):

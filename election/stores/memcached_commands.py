@@ -14,7 +14,7 @@ import re
 from typing import NamedTuple
 from urllib.parse import quote
 
-from election.stores.access import StoreRefused
+from election.stores.access import AT_CONNECTION_LIMIT, LIMIT_RESPONSE, StoreRefused
 
 EXPIRY = 30 * 24 * 3600
 """Seconds after which an item may go. This is only to clean up: no lease ends by it, since memcached counts seconds."""
@@ -134,6 +134,8 @@ def unexpected(line: bytes) -> ValueError:
         return StoreRefused("it takes no item of this size: start it with a larger -I")
     if line.startswith(b"SERVER_ERROR out of memory"):
         return ValueError("it is out of memory: give it more, with -m")
-    if line.startswith((b"SERVER_ERROR ", b"ERROR Too many open connections")):
+    if line.startswith(LIMIT_RESPONSE):
+        return ValueError(AT_CONNECTION_LIMIT)
+    if line.startswith(b"SERVER_ERROR "):
         return ValueError(f"it says {line[:60].rstrip()!r}")
     return StoreRefused(f"no memcached would answer {line[:60]!r}")

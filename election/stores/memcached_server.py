@@ -32,6 +32,7 @@ from pymemcache.exceptions import MemcacheError, MemcacheServerError
 from election.errors import BadPolicy, BadRecord
 from election.record import State, decode
 from election.register import Cell, Swap, identity_of, names_of
+from election.stores import memcached_index
 from election.stores.access import ServerAccess, StoreRefused
 from election.stores.memcached_commands import (
     EXPIRY,
@@ -47,13 +48,13 @@ from election.stores.memcached_commands import (
 )
 
 IDENTITY = b"politics-identity"
-NAMES = b"politics-names"
-"""The key of a text with the name of each cell, one in a line. memcached has no reliable way to list its keys."""
-LONGEST_LIST = 1 << 19
-"""The bytes after which a new list of names begins. By default memcached takes twice as many in one item."""
 MANY = 48
 """For how many cells to ask at once. The answer to a swap has the whole record."""
 LARGE = 1 << 16  # with more bytes, malloc may need a system call each time
+
+
+class ClosedAtStats(ConnectionError):
+    """The server closed the connection in response to `stats`: it has just exited, or it is a proxy like twemproxy."""
 
 
 class LifeVersion(NamedTuple):
@@ -80,7 +81,7 @@ class ServerConnection:
             self.close()
             if isinstance(exc, ConnectionError) and not access.tls:
                 advice = "If it wants TLS, write memcacheds://. If it was started with -S or -B binary, leave that out"
-                raise ConnectionError(f"{exc}. {advice}") from exc
+                raise ConnectionError(f"{exc}. It may be at its connection limit (-c). {advice}") from exc
             raise
 
     def close(self) -> None:
@@ -120,7 +121,7 @@ class ServerConnection:
         except MemcacheServerError:
             raise
         except ConnectionError as exc:  # the server may have ended at this moment, so it may be worth while to wait
-            raise ConnectionError("it closed the connection at `stats`: if it is a proxy, name the memcached") from exc
+            raise ClosedAtStats("it closed the connection at `stats`: if it is a proxy, name the memcached") from exc
         except (MemcacheError, LookupError) as exc:
             raise StoreRefused("it does not answer `stats` as memcached does: name the memcached itself") from exc
 
@@ -131,7 +132,7 @@ class ServerConnection:
 
     def names(self) -> list[str]:
         """Return the names in the server's list that have a cell."""
-        listed = names_of(set((self._client.get(NAMES) or b"").splitlines()))
+        listed = names_of(memcached_index.read(self._client))
         found = list[str]()
         for begin in range(0, len(listed), MANY):
             some = listed[begin : begin + MANY]
@@ -140,19 +141,7 @@ class ServerConnection:
 
     def add_names(self, names: Iterable[str]) -> bool:
         """Add what is missing to the server's list of names. Return False if others have been quicker each time."""
-        ours = {name.encode() for name in names}
-        for _ in range(5):
-            text, cas = self._client.gets(NAMES)
-            listed = (text or b"").splitlines()
-            if ours.issubset(listed):
-                return True
-            if text and len(text) > LONGEST_LIST:  # most are old locks, and what is in use is soon added again
-                listed = []
-            text = b"\n".join(sorted(ours.union(listed)))
-            change = self._client.add if cas is None else functools.partial(self._client.cas, cas=cas)
-            if change(NAMES, text, noreply=False):
-                return True
-        return False
+        return memcached_index.add(self._client, [name.encode() for name in names])
 
     def read(self, name: str) -> Cell | None:
         """Return the item and its version, or None."""

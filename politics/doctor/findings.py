@@ -120,7 +120,7 @@ class MemcachedServer:
     `error`: why nothing could be measured. `reached`: whether something listens there. `round_trips`: seconds.
     `processes`: the `pid` of the server and when it started by its own wall clock, asked on several connections.
     `commands`: what is wrong with those that leases use. `ours`: how many items are ours, None if they are too many.
-    `behind`: by how many seconds its wall clock is behind ours.
+    `behind`: by how many seconds its wall clock is behind ours. `slab_bytes`: memory assigned to slab classes.
     """
 
     address: str = field(kw_only=False)
@@ -135,6 +135,7 @@ class MemcachedServer:
     ours: int | None = None
     ticks: tuple[ClockTick, ...] = ()
     behind: float = 0.0
+    slab_bytes: int = 0
 
     def stat(self, name: str) -> int:
         """Return a counter; 0 if the server does not tell it."""
@@ -154,6 +155,9 @@ def to_reach(where: str, error: str) -> str:
 def of_server(server: MemcachedServer, ttl: float, alone: bool = True) -> Iterator[Finding]:
     """Yield the findings about one memcached server, for leases of `ttl` seconds, that it keeps `alone`."""
     subject = f"memcached {server.address}"
+    if "Too many open connections" in server.error:
+        yield (danger if alone else advice)(subject, "is at its connection limit", "raise the limit (-c)")
+        return
     if not server.reached:
         remedy = f"{to_reach(server.address, server.error)}. Until then nobody can lead"
         yield danger(subject, f"does not answer: {server.error}", remedy)
@@ -210,6 +214,13 @@ def _memory(server: MemcachedServer, subject: str) -> Iterator[Finding]:
         yield advice(subject, f"{full}, and then renewals fail; {items}", "give it more memory (-m)")
     elif limit and used > 0.8 * limit and not server.stat("evictions"):
         yield advice(subject, f"{full}, and then it evicts; {items}", "give it more memory (-m)")
+    elif limit and server.slab_bytes > 0.8 * limit and server.settings.get("evictions") == "off":
+        yield advice(
+            subject,
+            f"{full}, but {min(server.slab_bytes / limit, 1):.0%} is assigned to slab classes, and renewals fail once "
+            f"their class is full; {items}",
+            "restart it with more memory (-m)",
+        )
     else:
         yield fine(subject, f"{full}; {items}")
 

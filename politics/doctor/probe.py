@@ -20,6 +20,7 @@ from election.errors import BadRecord
 from election.record import State, is_usable
 from election.register import Cell, completed
 from election.stores import kind_of
+from election.stores.access import AT_CONNECTION_LIMIT, LIMIT_RESPONSE
 from election.stores.memcached import MemcachedRegister
 from election.stores.quorum.register import IDENTITY, QuorumRegister
 from election.stores.sqlite import SQLiteRegister
@@ -231,6 +232,8 @@ class _Link:
             raise ValueError("its answer has no end")
         line = bytes(self._received[:end])
         del self._received[: end + 1]
+        if line.startswith(LIMIT_RESPONSE):
+            raise ConnectionError(AT_CONNECTION_LIMIT)
         return line.rstrip()
 
 
@@ -252,6 +255,8 @@ def _measure(address: str, links: list[_Link], seconds: float, stop: threading.E
     link = links[0]
     version = link.ask(b"version").decode(errors="replace").removeprefix("VERSION ")
     trips = tuple(_timed(lambda: link.ask(b"version")) for _ in range(ROUND_TRIPS))
+    for each in links[1:]:
+        each.ask(b"version")  # raises if the server had no room for this connection
     commands = _commands(links[1])
     try:
         found = [each.stats() for each in links[:1] + links[2:]]
@@ -259,6 +264,7 @@ def _measure(address: str, links: list[_Link], seconds: float, stop: threading.E
         processes = tuple((each["pid"], int(each["time"]) - int(each["uptime"])) for each in found)
         behind = time.time() - int(stats["time"]) - 0.5
         ours = _ours(link) if int(stats["curr_items"]) <= MAX_LISTED else None
+        slab_bytes = _slab_bytes(link)
         ticks = tuple(_ticks(link, seconds, stop))
     except TimeoutError:
         raise  # this says nothing about a proxy: memcached itself may be slow
@@ -274,9 +280,19 @@ def _measure(address: str, links: list[_Link], seconds: float, stop: threading.E
         stats=stats,
         settings=settings,
         ours=ours,
+        slab_bytes=slab_bytes,
         ticks=ticks,
         behind=behind,
     )
+
+
+def _slab_bytes(link: _Link) -> int:
+    """Return how much memory is assigned to slab classes, in 1 MB pages; 0 if the server does not report it."""
+    try:
+        slabs = link.stats(b"stats slabs")
+        return sum(int(pages) for name, pages in slabs.items() if name.endswith(":total_pages")) << 20
+    except ValueError:
+        return 0
 
 
 def _ours(link: _Link) -> int | None:

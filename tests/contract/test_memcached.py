@@ -15,7 +15,7 @@ import pytest
 
 from election import StoreUnavailable
 from election.register import Swap
-from election.stores.memcached import MemcachedRegister
+from election.stores.memcached import TRIES, MemcachedRegister
 from election.stores.memcached_server import LifeVersion
 from politics.doctor import probe
 from politics.doctor.findings import of_server
@@ -177,7 +177,7 @@ def test_an_answer_without_an_end() -> None:
 def cutting(server: Memcached, answers: int, more: bytes = b"") -> Iterator[str]:
     """The URL of a link to `server` that passes on so many answers, and `more`, and is cut then, once.
 
-    A client begins with three more questions: for the server's name, for some items and for its counters.
+    A client first opens `TRIES` connections to check the server, and starts the next one by reading its identity.
     """
     with client(server.url) as first:
         first.identity()  # so that nobody has to give it one
@@ -190,7 +190,7 @@ def cutting(server: Memcached, answers: int, more: bytes = b"") -> Iterator[str]
                 return
 
     def serve() -> None:
-        for left in itertools.chain([answers + 3], itertools.repeat(1 << 30)):
+        for left in itertools.chain([1 << 30] * TRIES, [answers + 1], itertools.repeat(1 << 30)):
             try:
                 near, _ = listener.accept()
             except OSError:
@@ -319,17 +319,6 @@ def test_names_are_listed(own_memcached: Memcached) -> None:
         assert own_memcached.ask("delete politics-names") == "DELETED"
         assert other.swap("a", b"", other.version("a"))
         assert one.names() == ["a"]
-
-
-def test_a_list_of_names_has_an_end(own_memcached: Memcached) -> None:
-    """memcached takes no item of more than a megabyte. What is in use is listed again."""
-    with client(own_memcached.url) as register:
-        assert register.swap("old", b"", None)
-        for number in range(60):
-            names = [f"{number} {each}".ljust(80, "x") for each in range(200)]
-            assert None not in register.swap_many([Swap(name, b"", None) for name in names])
-        assert names[-1] in register.names()  # type: ignore[operator]
-        assert "old" not in register.names()  # type: ignore[operator]
 
 
 def test_many_begin_a_list_at_once(own_memcached: Memcached) -> None:

@@ -16,15 +16,16 @@ import pytest
 from election import BadStoreURL, StoreUnavailable, open_register
 from election.stores.access import ServerAccess
 from election.stores.memcached import MemcachedRegister
-from politics.doctor import probe
+from politics.doctor import findings, probe
 from tests.certificates import make_certificates
 from tests.contract.conftest import client
 from tests.contract.test_faults import answered, landed
 from tests.contract.test_register import in_fork
 from tests.memcached import Memcached
+from tests.memcached_proxy import MemcachedProxy
 from tests.processes import running
 from tests.proxy import Proxy
-from tests.waiting import SOON
+from tests.waiting import SOON, until
 
 PASSWORD, QUOTED = "p@ss/w:örd", "p%40ss%2Fw%3A%C3%B6rd"
 
@@ -186,15 +187,60 @@ class Balancer(Proxy):
     target = property(lambda self: next(self._turns), lambda *_: None)  # type: ignore[assignment]
 
 
-def test_several_servers_behind_one_address(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_several_servers_behind_one_address(host: str) -> None:
     """They are refused, since each would have a leader. One server is not, whatever is before it."""
-    monkeypatch.setattr("election.stores.memcached.LOCAL", ())
     with Memcached() as one, Memcached() as other:
-        with Balancer(one.port, other.port) as service:
-            assert "several memcacheds answer there" in refused(f"memcached://127.0.0.1:{service.port}?timeout={SOON}")
+        for turns in ([one.port, other.port], [one.port] * 4 + [other.port] * 8):
+            with Balancer(*turns) as service:
+                assert "several memcacheds answer there" in refused(f"memcached://{host}:{service.port}?timeout={SOON}")
         replaced = [one.port] * 3 + [other.port] * 50  # while we connect
         with Balancer(*replaced) as service:
             assert works(f"memcached://127.0.0.1:{service.port}?timeout={SOON}")
+
+
+def test_balancer_on_a_unix_socket_is_rejected(monkeypatch, folder):
+    with Guarded(path=folder / "a") as one, Guarded(path=folder / "b") as other:
+        backends, connect = itertools.cycle([one.path, other.path]), socket.socket.connect
+        monkeypatch.setattr(socket.socket, "connect", lambda self, _: connect(self, str(next(backends))))
+        assert "several memcacheds" in refused(f"memcached://{folder}/sidecar?timeout={SOON}")
+
+
+def test_proxy_without_stats_is_rejected(own_memcached):
+    class Twemproxy(MemcachedProxy):
+        def answer(self, line, more, behind):
+            if line.startswith(b"stats"):
+                raise ConnectionError
+            return super().answer(line, more, behind)
+
+    with Twemproxy(own_memcached) as proxy:
+        assert "twemproxy" in refused(f"{proxy.url}?timeout={SOON}")
+
+
+@pytest.mark.parametrize("kind", ["plain", "password", "tls"])
+def test_connection_limit_is_a_temporary_error(kind, request, folder):
+    options = () if kind == "plain" else request.getfixturevalue("tls" if kind == "tls" else "guard")
+    with Guarded("-t", "1", "-c", "40", *options) as server, contextlib.ExitStack() as stack:
+        url = {
+            "plain": f"memcached://{server.address}?",
+            "password": f"memcached://app:{QUOTED}@{server.address}?",
+            "tls": f"memcacheds://{server.address}?ca={folder}/ca.pem&",
+        }[kind]
+        register = stack.enter_context(client(f"{url}timeout={SOON}"))
+        others = [stack.enter_context(socket.create_connection((server.host, server.port))) for _ in range(45)]
+        with pytest.raises(StoreUnavailable, match="connection limit") as caught:
+            register.read("a")
+        assert not caught.value.permanent
+        (finding,) = findings.of_server(probe.server(register, 0.05, threading.Event()), 10)
+        assert "-c" in finding.remedy
+        for other in others:
+            other.close()
+
+        def reconnects():
+            with contextlib.suppress(StoreUnavailable):
+                return register.identity()
+
+        until(reconnects)
 
 
 def test_tls(tls: tuple[str, ...], folder: Path) -> None:

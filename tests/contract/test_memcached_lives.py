@@ -134,3 +134,13 @@ def refused(url: str) -> str:
         register.read("a")
     assert caught.value.permanent
     return str(caught.value)
+
+
+def test_wait_on_a_new_server_is_logged_once(own_memcached, caplog):
+    caplog.set_level("INFO", "election")
+    with client(own_memcached.url) as register:
+        for name in "aab":
+            assert Candidate(register, name, LeasePolicy(600)).attempt() is None
+    (message,) = caplog.messages
+    assert "just started" in message
+    assert 590 < int(message.partition("up to ")[2].split()[0]) < 620

@@ -676,7 +676,7 @@ def test_names_are_listed_while_a_minority_is_lost(three: Three) -> None:
 def test_a_list_of_names_has_an_end(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
     """So that it costs little to add one."""
     monkeypatch.setattr(quorum, "LISTS", ["\0names"])
-    monkeypatch.setattr(quorum, "LONGEST_LIST", 10)
+    monkeypatch.setattr("election.stores.listed.PAGE_BYTES", 10)
     register = three.client()
     for name in ("first", "second", "third"):
         assert register.swap(name, b"", None)

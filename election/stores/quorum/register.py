@@ -17,7 +17,7 @@ from election.errors import StoreUnavailable
 from election.forks import call_in_children, fork_detector
 from election.register import BatchRegister, Cell, Register, Swap, identity_of, names_of
 from election.retries import backoff
-from election.stores.listed import Listed
+from election.stores.listed import Listed, pack_page, unpack_page
 from election.stores.memcached import addresses_of, timeout_of
 from election.stores.quorum import rules
 from election.stores.quorum.cells import REFUSED, SILENT, Answer, Ballot, Moved, NoChoice, TooFew
@@ -29,8 +29,6 @@ IDENTITY = "\0identity"
 """The name of the cell with the identity of the register. No lease can have this name."""
 LISTS = [f"\0names {number}" for number in range(64)]
 """The names of the cells that list the names of all others: each has those with a certain hash, one in a line."""
-LONGEST_LIST = 1 << 13
-"""The bytes after which one of these lists begins anew."""
 LOOKS = 7
 """How often we look at one unfinished write before we finish it for its author."""
 REPAIR_LIMIT = 0.05
@@ -238,13 +236,11 @@ class QuorumRegister(BatchRegister):
         missing = set[str]()
         looks = _run(here.links, [(each, rules.look(here.setup)) for each in lists], REPAIR_LIMIT)
         for (each, ours), ((state, version), _) in zip(lists.items(), looks, strict=True):
-            known = set(state.value.splitlines()) if isinstance(state, Choice) else set[bytes]()
-            if ours <= known:
+            known = unpack_page(state.value) if isinstance(state, Choice) else []
+            if ours.issubset(known):
                 continue
             missing.add(each)
-            if len(b"\n".join(known)) > LONGEST_LIST:  # most are old locks, and what is in use is soon added again
-                known = set()
-            text = b"\n".join(sorted(known | ours))
+            text = pack_page(known + sorted(ours.difference(known)))
             if version:
                 jobs.append((each, rules.swap(here.setup, text, version)))
             elif isinstance(state, NoChoice):
@@ -275,7 +271,7 @@ class QuorumRegister(BatchRegister):
 
         They lack what only earlier versions have written, and for up to an hour what a majority has lost.
         """
-        return names_of(name for cell in self.read_many(LISTS) if cell for name in cell.data.splitlines())
+        return names_of(name for cell in self.read_many(LISTS) if cell for name in unpack_page(cell.data))
 
     def close(self) -> None:
         """Close the sockets, if this process opened them."""
