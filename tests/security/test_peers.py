@@ -65,7 +65,7 @@ def flood(packets: list[bytes]) -> None:
 
 def test_forged_members_do_not_make_workers_ask_the_store(worker: TokenWorker, own_memcached: Memcached) -> None:
     """Each names another store, and there are 800 a second: no connection is opened, and no question asked for each."""
-    until(lambda: int(own_memcached.stats()["total_items"]) > 0, "a lease")
+    until(lambda: own_memcached.ask("get politics-names") != "END", "a lease")
     before, begun = own_memcached.stats(), time.monotonic()
     flood([forged(worker, number) for number in range(2 * RATE)])
     until(lambda: len(worker.peers()) >= MAX_PEERS - 1, "the forged members")
@@ -88,7 +88,7 @@ def test_forged_ends_of_a_term_do_not_flood_the_store(worker: TokenWorker, own_m
     standby = TokenWorker(group=worker.group, store=patient(own_memcached), lease_ttl=1.0)
     standby.start(lambda term: None)
     try:
-        until(worker.peers, "each other")
+        until(lambda: all(any(peer.store for peer in each.peers()) for each in (worker, standby)), "both to connect")
         name, before, begun = new_name(KIND), own_memcached.stats(), time.monotonic()
         flood([forged(worker, 1, revision, name) for revision in range(RATE)])
         after = own_memcached.stats()
