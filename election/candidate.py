@@ -145,6 +145,8 @@ class Candidate:
             self.view = self.view.see(*leftover)
         else:
             self._look(polled=polled)
+        if self.view.record and self._cell.restore_orders(self.view.record, self.view.version):
+            self._look(polled=False)
         note = plan(self.view)
         remembers: bool | None = None
         while note is not None:
@@ -158,6 +160,8 @@ class Candidate:
                 case Post(fence):
                     if not self._post(fence):
                         return None
+                    if self.view.record and self.view.record.orders:  # the plan has not seen the restored orders
+                        note = plan(self.view)
                 case Take(fence):
                     self._refuse_without_room(fence)
                     term = self._take(fence, note)

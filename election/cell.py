@@ -7,6 +7,7 @@ orders, ask the holder to hand over, and replace a record that nobody can read.
 docs/design.md has the states of a cell, and docs/proof.md the rules by which they change.
 """
 
+import contextlib
 import itertools
 import math
 import os
@@ -21,7 +22,7 @@ from tenacity import retry_if_result
 
 from election.clock import Clock, SystemClock, wall_ms
 from election.errors import BadPolicy, BadRecord
-from election.record import Record, State, check_name, decode, find_fence, is_usable, refuse_newer
+from election.record import Record, State, check_name, decode, find_fence, is_usable, refuse_newer, standing_orders
 from election.register import Cell, Register, completed
 from election.retries import retrying
 
@@ -40,6 +41,7 @@ class LeaseCell:
         self.id = uuid.uuid4().hex
         self._writes = itertools.count(1)
         self._host, self._pid = socket.gethostname()[:64], os.getpid()
+        self._standing: Mapping[str, Any] = {}
 
     def read(self) -> tuple[Record | None, Any]:
         """Return the record and its version; None and None if the cell is empty.
@@ -48,7 +50,23 @@ class LeaseCell:
             StoreUnavailable: the store did not answer.
             BadRecord: the cell holds something that is not ours.
         """
-        return read_record(self.register, self.name)
+        record, version = read_record(self.register, self.name)
+        self._standing = standing_orders(self._standing, record)
+        return record, version
+
+    def restore_orders(self, record: Record, version: Any) -> bool:
+        """Add the standing orders to a vacant record that lacks them. Return True if the cell must be read again.
+
+        The key of the record does not change, so no candidate has to wait longer.
+
+        Raises:
+            StoreUnavailable: as for `swap`.
+        """
+        if record.state is not State.VACANT or self._standing.keys() <= record.orders.keys():
+            return False
+        with contextlib.suppress(BadPolicy):  # another writer has filled the record to the last byte
+            self.swap(replace(record, orders={**self._standing, **record.orders}), version)
+        return True
 
     def record(
         self,
@@ -133,6 +151,7 @@ class LeaseCell:
             StoreUnavailable: as for `swap`.
         """
         vacant = self.record(fence, State.VACANT, ttl=ttl, note=note, before=before)
+        vacant = replace(vacant, orders={**self._standing, **vacant.orders})
         version = self.swap(vacant, None)
         return None if version is None else (vacant, version)
 

@@ -41,6 +41,10 @@ MAX_DEPTH = 32
 REMEDY = "; `politics forget` replaces it"
 MAX_NUMBER = 2**53 - 1
 """The largest number in a record: every JSON library reads it exactly, and no clock in milliseconds comes near it."""
+PAUSED = "paused"
+"""The order that `politics pause` writes. Candidates remember it, and restore it if the store loses the record."""
+RETIRED = "retired"
+"""The order that `politics forget` writes for a removed job. Its value is the fence of the job's last election."""
 
 
 class State(enum.StrEnum):
@@ -174,6 +178,22 @@ def carry_on(record: Record, found: Record) -> Record:
     """
     own = found.holder == record.holder
     return replace(record, orders=found.orders if own else {**record.orders, **found.orders})
+
+
+def standing_orders(known: Mapping[str, Any], found: Record | None) -> Mapping[str, Any]:
+    """Return the orders to restore after a loss, given those `known` so far and the record that was just `found`.
+
+    Only a pause is restored: a stale trigger could run a job twice. A vacant record may have lost the pause, so it
+    cancels one only explicitly, with a false value.
+    """
+    if found is None or (found.state is State.VACANT and PAUSED not in found.orders):
+        return known
+    return {PAUSED: paused} if (paused := found.orders.get(PAUSED)) else {}
+
+
+def is_retired(record: Record) -> bool:
+    """Return whether an operator has retired this group, and no leader has been elected since."""
+    return record.orders.get(RETIRED) == record.fence
 
 
 Rewriter = Callable[[int, int, Mapping[str, Any]], bytes]

@@ -38,7 +38,7 @@ COMMANDS = {
     "resume": ("schedules", "Let GROUP go on after `politics pause`."),
     "forget": (
         "forget",
-        "Replace a record of GROUP that nobody can read, forget the tick of a wrong clock, or remove old locks.",
+        "Retire a removed job, replace an unreadable record, drop a future tick, or remove old locks.",
     ),
     "lock": ("lock", "Run COMMAND while holding the lease NAME."),
     "jobs": ("jobs.operate", "See the queues of jobs, and retry, cancel or hold up what is in them."),

@@ -4,6 +4,7 @@ import contextlib
 import io
 import os
 import queue
+import shlex
 import threading
 import time
 from collections.abc import Callable
@@ -54,7 +55,7 @@ def check(
         opened: opens the store, and looks at the groups.
         groups: those that must have a leader; empty: all that are known are looked at.
         doubt: what may be the reason if something is wrong.
-        ran_within: the groups are locks, which need no leader, but a good run in so many seconds.
+        ran_within: check for a successful run in this many seconds instead of a leader.
     """
     answers, looking = queue.SimpleQueue[tuple[Status, str]](), list[Rows]()
 
@@ -107,6 +108,10 @@ def _watch(rows: Rows, groups: list[str]) -> tuple[Status, str]:
         if status is not Status.CRITICAL:
             return status, " ".join(filter(None, [text, rows.unheard, rows.trouble]))
         if now() >= until:
+            idle = {trouble.about for trouble in history.wrong(rows.now) if trouble.kind == "leaderless"}
+            jobs = [row["group"] for row in found if "tick" in row and row["group"] in idle and not row["members"]]
+            if jobs and not groups:
+                return status, f"{text} If {jobs[0]} was removed, run: politics forget {shlex.quote(jobs[0])}"
             locks = [row["group"] for row in found if "ran" in row and not row["leader"]] if groups else []
             return status, f"{text} If {locks[0]} is a line of cron, add --ran-within 26h." if locks else text
         time.sleep(PAUSE)

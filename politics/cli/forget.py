@@ -1,5 +1,6 @@
-"""`politics forget`: replace a record that nobody can read, forget the tick of a wrong clock, or remove old locks."""
+"""`politics forget`: retire a removed job, replace an unreadable record, drop a future tick, or remove old locks."""
 
+import math
 import sys
 from fnmatch import fnmatchcase
 from shlex import quote
@@ -10,14 +11,16 @@ import typer
 from election import Register
 from election.cell import forget as forget_record
 from election.clock import SystemClock, wall_ms
-from election.record import check_name, decode, is_usable, refuse_newer
+from election.record import Record, check_name, decode, is_usable, refuse_newer
 from election.register import completed
 from election.removal import find_removable, remove
 from politics.cli.common import ServersOption, StoreOption, complain, out, register_of, same_store, say, span
 from politics.cli.durations import DURATION, duration
 from politics.command.leases import is_unused
-from politics.overview.orders import give_orders, meant
+from politics.overview.orders import give_orders, meant, retire
+from politics.overview.row import lease_left
 from politics.worker.agenda import VOID, text_of
+from politics.worker.slots import read_note as read_slot
 from politics.worker.ticks import EARLIEST, Tick, ahead, read_note
 
 LEAST = 86_400
@@ -29,7 +32,7 @@ def forget(
         str | None,
         typer.Argument(
             metavar="GROUP",
-            help="The group whose record cannot be used. With --unused-for a pattern: 'payment-*'. Default: all locks.",
+            help="The group or job to forget. With --unused-for a pattern: 'payment-*'. Default: all locks.",
         ),
     ] = None,
     store: StoreOption = None,
@@ -47,7 +50,10 @@ def forget(
         ),
     ] = None,
 ) -> None:
-    """Replace a record of GROUP that nobody can read, forget the tick of a wrong clock, or remove old locks.
+    """Retire a removed job, replace an unreadable record, drop a future tick, or remove old locks.
+
+    After you remove a job or worker, `politics forget GROUP` hides it from `politics status`, its --check and the
+    dashboard. It reappears if a worker runs it again.
 
     While an unreadable record is in the store nobody is elected. This command replaces it by a vacant one.
 
@@ -55,7 +61,7 @@ def forget(
     whole lease. It may run work again that the lost record called done.
 
     If a machine whose clock was ahead has run a tick, the group runs nothing until then. This command lets it go on
-    with the next tick, while its workers run. Any other record that can be read is left alone.
+    with the next tick, while its workers run. A group with a live leader is otherwise left alone.
 
     A record that a newer version of politics has written is left alone: update this one. If you have gone back to this
     version for good, say --newer.
@@ -65,7 +71,7 @@ def forget(
     a lock that is in use stays. In memcached old records go by themselves after a month.
 
     Exit status:
-      0    the record was replaced, the group goes on, or no old lock is left
+      0    the job was retired, the record was replaced, the group goes on, or no old lock is left
       1    nothing was changed; one line says why
       2    wrong usage, or --yes is missing and there is no terminal
 
@@ -83,12 +89,12 @@ def forget(
             complain(f"there is no record of {group!r}, so there is nothing to forget{meant(register, group)}")
             raise typer.Exit(1)
         if is_usable(group, cell.data):
-            tick = read_note(decode(group, cell.data).note)
-            if tick and ahead(tick, wall_ms()):
+            record = decode(group, cell.data)
+            if (tick := read_note(record.note)) and ahead(tick, wall_ms()):
                 _forget_tick(register, group, tick, same_store(store, servers), yes=yes)
-                return
-            complain(f"the record of {group!r} can be read, and is left as it is")
-            raise typer.Exit(1)
+            else:
+                _retire(register, group, record, yes=yes)
+            return
         if not newer:
             refuse_newer(group, cell.data)
         say(f"the record of {group} cannot be used: {cell.data[:200]!r}")
@@ -106,6 +112,19 @@ def forget(
             "no fence was found in it: the next one is larger than those that the next leader has seen, and than its "
             f"wall clock in milliseconds, now about {wall_ms()}",
         )
+
+
+def _retire(register: Register, group: str, record: Record, *, yes: bool) -> None:
+    """Hide a job or worker from monitoring. Exit with status 1 if it is a lock or has a live leader."""
+    is_job = read_note(record.note) or read_slot(record.note, 0.0, math.inf)
+    if not is_job or lease_left(record, wall_ms() / 1000):
+        why = f"{record} holds its lease, so stop its workers first" if is_job else "it is not a job or worker"
+        complain(f"the record of {group!r} can be read, and is left as it is: {why}")
+        raise typer.Exit(1)
+    if not yes:
+        _confirm(f"Stop monitoring {group}?", "stop monitoring it")
+    retire(register, group, record.fence)
+    say(f"retired {group}: `politics status` ignores it unless a worker runs it again")
 
 
 def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) -> None:

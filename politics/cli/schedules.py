@@ -171,9 +171,9 @@ def pause(group: GroupArgument, store: StoreOption = None, servers: ServersOptio
 
     The order is kept in the group's record, and each leader carries it on. The leader finds it within a second or two.
     What comes due meanwhile is skipped, with an event and a line in the log, and is not made up for. Work that runs
-    goes on, and work that a dead leader left unfinished is run again. `politics trigger` works all the same.
+    continues, but an interrupted run is skipped instead of rerun. `politics trigger` works all the same.
 
-    The order is lost if the store loses the record together with the leader.
+    If the store loses the record, running workers restore the pause.
     """
     with register_of(store, servers) as register:
         if give_orders(register, group, {PAUSED: True}).get(PAUSED):

@@ -60,7 +60,7 @@ def status(
         float | None,
         typer.Option(
             parser=seconds,
-            help="With --check: each GROUP is a lock, and needs a run that ended well in this time: 26h.",
+            help="With --check: require a successful run of each GROUP in this period, e.g. 26h.",
             metavar=DURATION,
         ),
     ] = None,
@@ -80,8 +80,8 @@ def status(
     The network says who else is there. The command listens for a second at most. It shows each member below its group,
     and whether it leads; SPLIT means that two members of a group use different stores.
 
-    With --check, a GROUP that is named must have a leader. With --ran-within 26h it is a nightly job instead that
-    `politics lock --once-per` or `politics lock --hold` runs.
+    With --check, a GROUP that is named must have a leader. With --ran-within 26h it needs a successful run
+    instead: of a worker, a job, `politics lock --once-per` or `politics lock --hold`.
 
     The times compare the wall clock of this machine with that of the leader. The election itself compares no clocks.
 
@@ -107,7 +107,7 @@ def status(
         if watch or wide or as_json:
             end(Status.UNKNOWN, "--check goes without --watch, --wide and --json")
         if ran_within and not groups:
-            end(Status.UNKNOWN, "--ran-within needs the names of the locks")
+            end(Status.UNKNOWN, "--ran-within needs the names of the groups")
         named = store or servers or os.environ.get("POLITICS_STORE")
         check(opened, groups, "" if named else f"({unnamed()}: add --store)", ran_within)
     if ran_within:

@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from election.locks.rules import ASKED, HELD, RAN, SHARED, carried
+from election.locks.rules import ASKED, CONTINUOUS, HELD, RAN, SHARED, carried
 from election.record import Record, State
 
 SLACK = 0.1
@@ -49,7 +49,7 @@ def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
     date of a run, for as long as a `--once-per` may ask for it. The next fence is not below the wall clock. So the old
     one must be far behind that, or the fence could go back.
     """
-    if record.note.keys() - {RAN, ON_TIME, HELD, SHARED, ASKED} or record.orders or record.unknown:
+    if record.note.keys() - {RAN, ON_TIME, HELD, SHARED, ASKED, CONTINUOUS} or record.orders or record.unknown:
         return False
     ran = max(carried(record).values(), default=0)
     return max(record.at_ms, record.fence) < wall_ms - 1000 * seconds and ran < wall_ms - 1000 * LONGEST

@@ -126,8 +126,9 @@ class Rows:
         return sorted([*listed, *sorted(others, key=lambda group: (-self._known.get(group, 0.0), group))[:MOST]])
 
     def _without_removed(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Leave out free leases whose record is gone, since `politics forget` removes old locks. That is no trouble."""
+        """Leave out the old locks that `politics forget` has removed, and the groups that it has retired."""
         gone = {row["group"] for row in rows if row["state"] == "unknown" and not row["members"]} & self._free
+        gone |= {row["group"] for row in rows if row.get("retired") and not row["members"]}
         self._known = {group: seen for group, seen in self._known.items() if group not in gone}
         self._count -= len(gone)
         return [row for row in rows if row["group"] not in gone]

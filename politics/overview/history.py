@@ -277,6 +277,8 @@ def wrong_with_work(row: dict[str, Any], now: float, *, led: bool) -> Iterator[t
         yield "failing", (None, f"The work has failed {failures} times in a row{why}")
     elif work == "failed" or (failures and work != "running"):
         yield "failed", (None, f"A {what} failed{why}")
+    elif work == "running" and row.get("crashes", 0) > 1:  # a single crash is an ordinary failover
+        yield "failed", (None, f"The process that runs this {what} has crashed {row['crashes']} times.")
     elif work == "interrupted":
         yield "failed", (None, f"A {what} was interrupted.")
     due = row.get("due" if what == "tick" else "ends", math.inf)

@@ -1,7 +1,7 @@
 """Orders of operators to a group: pause, go on, run at once.
 
 They are in the record of the group, and each leader carries them on. They take the lease from nobody. They are lost
-only if the store loses the record together with its holder.
+only if the store loses the record together with its holder. A pause survives even that while any worker remembers it.
 """
 
 import difflib
@@ -13,7 +13,7 @@ from typing import Any
 
 from election import ElectionError, Register, StoreUnavailable
 from election.cell import order
-from election.record import Record, State
+from election.record import RETIRED, Record, State
 from politics.sharing.feeds.shelf import is_place
 from politics.worker.agenda import PAUSED
 from politics.worker.slots import read_note as read_slot
@@ -65,6 +65,8 @@ def give_orders(
             )
         before = record.orders
         ordered = {name: order for name, order in {**before, **orders}.items() if order is not None}
+        if PAUSED in orders and record.state is State.VACANT:
+            ordered.setdefault(PAUSED, False)  # or a worker that remembers the pause would restore it
         if orders.get(PAUSED):  # since when, in seconds since 1970: released versions take any such number for a yes
             ordered[PAUSED] = before.get(PAUSED) or round(time.time())
         return ordered
@@ -83,6 +85,11 @@ def give_orders(
         )
         raise NoOrder(f"there is no record of {group!r} in this store{meant(register, group) or f': {otherwise}'}")
     return before
+
+
+def retire(register: Register, group: str, fence: int) -> None:
+    """Hide a group from monitoring until a leader with a later fence than `fence` is elected."""
+    order(register, group, lambda record: {**record.orders, RETIRED: fence})
 
 
 def meant(register: Register, group: str) -> str:

@@ -8,7 +8,8 @@ from typing import Any
 from election import BadPolicy
 from election.errors import BadRecord
 from election.locks.rules import carried
-from election.record import Record, State
+from election.record import Record, State, is_retired
+from politics.overview.runs import of_runs
 from politics.overview.words import next_tick
 from politics.sharding import survey
 from politics.sharing.connections import look as look_at_coordinator
@@ -24,10 +25,10 @@ ANSWER = 1.0
 DAY, WEEK = 86400.0, 7 * 86400.0
 """If there are many groups, a lease whose holder fell silent is shown for a day, and a group that has lost its workers
 for a week. So you still find it after a weekend."""
-TIMES = ("written", "ttl", "ends", "due")
+TIMES = ("written", "ttl", "ends", "due", "succeeded", "continuous")
 """Keys of a row that `politics status --json` leaves out: when the record was written, the seconds of its lease, and
-when its slot ends or its next tick comes due. All but the second are seconds since 1970, on the clock of the machine
-that wrote it."""
+when its slot ends or its next tick comes due. `written`, `ends` and `due` are seconds since 1970, on the clock
+that wrote it. The last two are for `--ran-within`: see `of_runs`."""
 
 
 def describe(look: survey.Look, group: str, where: str, now: float, answer: float = ANSWER) -> dict[str, Any]:
@@ -71,6 +72,8 @@ def describe(look: survey.Look, group: str, where: str, now: float, answer: floa
         "error": failures.error,
         **of_pause(record.orders.get(PAUSED)),
         **({"ran": text_of(max(runs) // 1000 * 1000)} if (runs := carried(record).values()) else {}),
+        **of_runs(record),
+        **({"retired": True} if is_retired(record) else {}),
         "lease_left": round(left, 3),
         "renewed": round(silent, 3),
         "written": record.at_ms / 1000,

@@ -56,23 +56,44 @@ def verdict(troubles: Sequence[Trouble], rows: Sequence[Mapping[str, Any]]) -> t
 
 
 def verdict_on_runs(rows: Sequence[Mapping[str, Any]], within: float, now: float) -> tuple[Status, str]:
-    """Return whether a run of each of these locks has ended well that began in the last `within` seconds, and when.
+    """Return whether each group has had a successful run that started in the last `within` seconds, and when.
 
-    `politics lock` writes that down, but a memcached that is restarted forgets it. `now` is the wall clock, in seconds
-    since 1970.
+    Workers and `politics lock` record that, but a restarted memcached forgets it. A group that works continuously must
+    have had a leader in that time. `now` is the wall clock, in seconds since 1970.
     """
     told: dict[Status, list[str]] = {Status.CRITICAL: [], Status.UNKNOWN: [], Status.OK: []}
     for row in rows:
-        if "ran" in row:
-            late = now - datetime.fromisoformat(row["ran"]).timestamp() > within
-            status, text = Status.CRITICAL if late else Status.OK, f"The last run that ended well began at {row['ran']}"
-        elif row["state"] == "unknown":
-            status, text = Status.UNKNOWN, "The store knows of no run. It may have been restarted since"
-        else:
-            status, text = Status.CRITICAL, row.get("trouble") or "No run has ended well"
-        told[status].append(f"{row['group']}: {text}{'. One runs now' if row['leader'] else ''}.")
+        status, text = _last_run(row, now - within)
+        running = row["leader"] and (row.get("work") == "running" or not (row.get("work") or _is_continuous(row)))
+        told[status].append(f"{row['group']}: {text}{'. One runs now' if running else ''}.")
     worst = next(status for status, texts in told.items() if texts)
     return worst, " ".join(told[worst])
+
+
+def _last_run(row: Mapping[str, Any], earliest: float) -> tuple[Status, str]:
+    """Return whether one group has run since `earliest`, in seconds since 1970, and why."""
+    if ran := row.get("succeeded") or row.get("ran"):
+        late = datetime.fromisoformat(ran).timestamp() < earliest
+        return Status.CRITICAL if late else Status.OK, f"The last run that ended well began at {ran}"
+    if row["state"] == "unknown" or (row["state"] in ("vacant", "restored") and row["members"]):
+        return Status.UNKNOWN, "The store knows of no run. It may have been restarted since"
+    if "shards" in row:
+        free = row["shards"]["free"]
+        return (Status.CRITICAL, f"Shards without an owner: {free}") if free else (Status.OK, "Each shard has an owner")
+    if _is_continuous(row) and not row.get("trouble"):
+        if row["written"] < earliest:
+            return Status.CRITICAL, "It has had no leader in that time"
+        return Status.OK, "It runs continuously, and has had a leader in that time"
+    if row.get("work") in ("none", "running") and not row["failures"]:
+        elected = row["fence"] / 1000  # a fence is about the time of its election
+        if (elected if row["work"] == "none" else row["written"]) >= earliest:
+            return Status.UNKNOWN, "No finished run is recorded yet"
+    return Status.CRITICAL, row.get("trouble") or "No run has ended well"
+
+
+def _is_continuous(row: Mapping[str, Any]) -> bool:
+    """Return whether a group has no separate runs, unlike a lock, an interval worker or a schedule."""
+    return "written" in row and not row.get("work") and bool(row["members"] or row.get("continuous"))
 
 
 def _joined(*texts: str) -> str:

@@ -13,7 +13,8 @@ from politics.leading.reached import OTHERS, address_in, written
 from politics.sharing.consumer import Notice
 from politics.sharing.progress import Progress, read
 from politics.worker.agenda import Agenda, Assignment
-from politics.worker.slots import ERROR, FAILURES
+from politics.worker.attempts import CRASHES
+from politics.worker.slots import ERROR, FAILURES, SUCCEEDED
 
 # Keys in the metadata of the record, beside the slot or the tick.
 COORDINATOR = "dealer"
@@ -47,11 +48,13 @@ class ItemNote:
         where = written(COORDINATOR, self._address())
         note = {**metadata_at(self._inner, now), **where, PROGRESS: progress, ITEMS: self._size}
         if len(str(note)) > ROOM:
-            for each in ("skipped", "due", FAILURES, ERROR):
+            for each in ("skipped", "due", FAILURES, ERROR, SUCCEEDED):
                 note.pop(each, None)
             note[PROGRESS] = progress[:3]
         if len(str(note)) > ROOM:
             note.pop(OTHERS, None)
+        if len(str(note)) > ROOM:
+            note.pop(CRASHES, None)
         return note
 
 

@@ -16,11 +16,13 @@ from typing import Any, Protocol
 
 from election import LeasePolicy
 from election.clock import Clock, wall_ms
+from election.record import PAUSED as PAUSED
 from election.record import State
 from election.retries import LogThrottle
 from election.rules import View, is_own_takeover
 from election.term import Note
 from politics.worker import ticks
+from politics.worker.attempts import implies_crash
 from politics.worker.schedule import as_time
 from politics.worker.slots import Slot, Turn, learn, may_be_lost, next_turn
 
@@ -28,10 +30,9 @@ log = logging.getLogger("politics")
 
 GLANCE = 1.0
 """Seconds between two looks of a leader at the wall clock, which may be set, and at what operators have ordered."""
-PAUSED, TRIGGER, VOID = "paused", "trigger", "void"
-"""Keys of the orders that `politics pause`, `resume`, `trigger` and `forget` write into a record: whether nothing new
-is run, the name of the last order to run at once, and a tick that a wrong clock has left there. Each leader takes them
-over with the record."""
+TRIGGER, VOID = "trigger", "void"
+"""Keys of the orders that `politics trigger` and `forget` write into a record: the name of the last order to run at
+once, and a tick that a wrong clock has left there. Each leader takes them over with the record."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +41,8 @@ class Unrun:
 
     text: str
     about: Mapping[str, Any] | None = None
+    failed: bool = False
+    """Whether to report it as a failure instead of a skip."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,34 +146,39 @@ class SlotAgenda:
         self.stays = sticky
         self._length, self._policy, self._clock, self._rerun = length, policy, clock, rerun
         self._slot: Slot | None = None
+        self._begun, self._crashed = 0, False
 
     def learn(self, view: View, me: str) -> None:
         """Learn from the record: see `Agenda`."""
         self._slot = learn(self._slot, view, me, self._length)
+        self._crashed = implies_crash(view.record, me)
 
     def take(self, view: View) -> Assignment:
         """Return the slot to begin with."""
         lost = may_be_lost(self._slot is not None, view, self._policy, self._clock.now())
-        return self._assign(view.record.orders if view.record else {}, lost=lost)
+        return self._assign(view.record.orders if view.record else {}, lost=lost, crashed=self._crashed)
 
     def next(self, orders: Mapping[str, Any]) -> Assignment:
         """Return the slot whose time it is."""
         return self._assign(orders, lost=False)
 
-    def _assign(self, orders: Mapping[str, Any], *, lost: bool) -> Assignment:
-        turn = next_turn(self._slot, self._length, self._clock.now(), rerun=self._rerun, lost=lost)
-        paused = bool(orders.get(PAUSED)) and turn.run and not turn.takeover
+    def _assign(self, orders: Mapping[str, Any], *, lost: bool, crashed: bool = False) -> Assignment:
+        paused, now = bool(orders.get(PAUSED)), self._clock.now()
+        turn = next_turn(self._slot, self._length, now, rerun=self._rerun, lost=lost, crashed=crashed, paused=paused)
+        paused &= turn.run
         if paused:
             turn = replace(turn, slot=replace(turn.slot, done=True), run=False)
         return _of_slot(turn, paused=paused)
 
     def begin(self, assignment: Assignment) -> None:
         """Remember that the slot has begun."""
-        self._slot = assignment.what
+        self._slot, self._begun = assignment.what, wall_ms()
 
     def end(self, assignment: Assignment, error: str = "") -> Assignment:
         """Remember that the slot's work is done."""
-        self._slot = replace(assignment.what, done=True, failures=assignment.what.failures.after(error))
+        slot = assignment.what
+        succeeded = slot.succeeded if error else self._begun
+        self._slot = replace(slot, done=True, failures=slot.failures.after(error), succeeded=succeeded)
         return _of_slot(Turn(self._slot, run=False))
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
@@ -189,9 +197,15 @@ class SlotAgenda:
         return rest if rest > 0 else rest % self._length
 
 
+def _crashed_out(label: str, about: Mapping[str, Any], reason: str) -> Unrun:
+    return Unrun(f"{label} failed and will not run again: {reason}", {**about, "reason": reason}, failed=True)
+
+
 def _of_slot(turn: Turn, *, paused: bool = False) -> Assignment:
     number = turn.slot.number
     skipped = [Unrun(f"slot {given_up} may be unfinished, and is not run again") for given_up in turn.given_up]
+    if failed := turn.failed:
+        skipped.append(_crashed_out(f"slot {failed.number}", {"slot": failed.number}, failed.attempts.error))
     if turn.skipped:
         first, last = number - turn.skipped, number - 1
         text = f"slots {first} to {last} have passed unused" if first < last else f"slot {last} has passed unused"
@@ -238,7 +252,7 @@ class TickAgenda:
         self._rules, self._policy, self._clock, self._remembers = rules, policy, clock, remembers
         self._store = store
         self._tick: ticks.Tick | None = None
-        self._begun = 0
+        self._begun, self._crashed = 0, False
         self._since = clock.now()
         """When the record was first seen as it is."""
         self._declared = False
@@ -251,7 +265,7 @@ class TickAgenda:
         """Learn from the record: see `Agenda`."""
         if view.record is not None and not is_own_takeover(view, me):
             self._tick = ticks.merge(self._tick, ticks.read_note(view.record.note), tick_ms())
-        self._since = view.since
+        self._since, self._crashed = view.since, implies_crash(view.record, me)
 
     def take(self, view: View) -> Assignment:
         """Return the tick that is due, if any.
@@ -265,7 +279,9 @@ class TickAgenda:
             # The store has remembered everything for a lease, which proves that nobody leads. But a leader whose clock
             # was fast may have begun our next tick before that. So the store must have remembered a minute more.
             lost = not self._remembers(self._policy.distrusted(self._policy.ttl + ticks.DOUBT_MS / 1000))
-        assignment = self._assign(view.record.orders if view.record else {}, lost=lost)
+        assignment = self._assign(view.record.orders if view.record else {}, lost=lost, crashed=self._crashed)
+        if view.record and ticks.is_unrecorded(self._tick, ticks.read_note(view.record.note)):
+            return replace(assignment, news=True)
         # A changed schedule is news once for each process, when it begins. If it always were, old and new processes
         # would write in turns for as long as both run.
         if self._declared or self._tick is None or self._tick.following in (None, assignment.what.following):
@@ -277,15 +293,16 @@ class TickAgenda:
         """Return the tick that is due, if any."""
         return self._assign(orders, lost=False)
 
-    def _assign(self, orders: Mapping[str, Any], *, lost: bool) -> Assignment:
+    def _assign(self, orders: Mapping[str, Any], *, lost: bool, crashed: bool = False) -> Assignment:
         paused, trigger = bool(orders.get(PAUSED)), ticks.read_trigger(orders.get(TRIGGER))
         wall, since = tick_ms(), self._seen_at()
         if self._tick and ticks.is_void(self._tick, orders.get(VOID), wall):
             self._tick, lost = None, True
         self.look_at_clock()
-        return _of_tick(
-            ticks.next_turn(self._tick, self._rules, wall, since=since, lost=lost, paused=paused, trigger=trigger)
+        turn = ticks.next_turn(
+            self._tick, self._rules, wall, since=since, lost=lost, crashed=crashed, paused=paused, trigger=trigger
         )
+        return _of_tick(turn)
 
     def _seen_at(self) -> int:
         """Return when the record was first seen as it is, by the wall clock as it is set now."""
@@ -320,7 +337,8 @@ class TickAgenda:
         # That it has ended counts at once: if it cannot be written and we are elected again, we must not run it again.
         # What is skipped counts once it is written, since otherwise nobody would ever report it.
         failures = assignment.what.failures.after(error)
-        self._tick = replace(assignment.what, work=work, skipped=(), failures=failures)
+        succeeded = assignment.what.succeeded if error else self._begun
+        self._tick = replace(assignment.what, work=work, skipped=(), failures=failures, succeeded=succeeded)
         return _of_tick(ticks.ended(self._tick, work, self._rules, self._begun, tick_ms()))
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
@@ -375,8 +393,11 @@ def _of_tick(turn: ticks.TickTurn) -> Assignment:
         count = "many ticks" if skip.count is None else f"{skip.count} ticks"
         which = f"tick {text_of(skip.last)} is" if skip.count == 1 else f"{count} up to {text_of(skip.last)} are"
         reason = ticks.REASONS[skip.reason]
-        about = {"tick": text_of(skip.last), "count": skip.count, "reason": reason, "takeover": skip.again or None}
-        skipped.append(Unrun(f"{which} not run: {reason}", about))
+        about = {"tick": text_of(skip.last), "takeover": skip.again or None}
+        if skip.reason == "crashed":
+            skipped.append(_crashed_out(f"tick {text_of(skip.last)}", about, reason))
+        else:
+            skipped.append(Unrun(f"{which} not run: {reason}", {**about, "count": skip.count, "reason": reason}))
     return Assignment(
         number=tick.at,
         label=f"tick {name}" if turn.run else f"next tick {text_of(tick.following)}" if tick.following else "no tick",

@@ -5,11 +5,12 @@ import logging
 import math
 import random
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from election import LeadershipLost, LeasePolicy, LeaseTerm, Register
 from election.clock import Clock
 from election.events import OnEvent
+from election.record import State, is_retired
 from election.retries import backoff
 from election.rules import View, is_own_takeover
 from election.stores import address_of
@@ -98,6 +99,9 @@ class JobWatch(LeaseWatch):
         self.agenda.learn(view, me)
         if self.assignment is None or not is_own_takeover(view, me):
             self.assignment = self.agenda.take(view)
+            # Monitoring reads an expired lease as a dead leader, and ignores a retired job. An election corrects both.
+            if view.record and (view.record.state is State.HELD or is_retired(view.record)):
+                self.assignment = replace(self.assignment, news=True)
         if not self.assignment.run:
             self.back_until = math.inf
         elif self.back_until == math.inf:

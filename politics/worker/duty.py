@@ -237,8 +237,9 @@ class Duty(Performer):
     def _report(self, lead: LeaseTerm, skipped: tuple[Unrun, ...]) -> None:
         """Log what is not run, and report it."""
         for each in skipped:
-            fields = self._happened(EventKind.SLOTS_SKIPPED, lead.fence, each.about) if each.about else None
-            log.warning("%s: %s", self._group, each.text, extra=fields)
+            kind = EventKind.SLOT_FAILED if each.failed else EventKind.SLOTS_SKIPPED
+            fields = self._happened(kind, lead.fence, each.about) if each.about else None
+            log.log(logging.ERROR if each.failed else logging.WARNING, "%s: %s", self._group, each.text, extra=fields)
 
     def tell(self, lead: LeaseTerm, assignment: Assignment) -> bool:
         """Write the assignment into the record, as `record` does."""

@@ -9,7 +9,8 @@ present one: `{"slot": 7, "work": "running" | "done", "left_ms": 8200}`.
 - A leader writes its first slot in the same swap that takes the lease. So the slot of every leader is known.
 - A leader writes `done` before its term ends. Otherwise the next leader would run a short job again.
 - `failures` says how many times in a row the work has failed, whoever led, and `error` how it failed last. They decide
-  nothing: they are for people.
+  nothing: they are for people. So is `ok_ms`, the wall clock time at which the last successful run started.
+- `crashes` limits the reruns of an interrupted slot: see `attempts.py`.
 """
 
 import json
@@ -20,10 +21,13 @@ from typing import Any
 from election.lease import LeasePolicy
 from election.record import Record, State
 from election.rules import View, is_own_takeover
+from politics.worker.attempts import Attempts, read_attempts
 
 RUNNING, DONE = "running", "done"
 FAILURES, ERROR = "failures", "error"
 """The keys of the metadata for `Failures`, also for those of ticks."""
+SUCCEEDED = "ok_ms"
+"""The metadata key for the start of the last successful run, in milliseconds since 1970. Ticks use it too."""
 LONGEST_ERROR = 100
 """The bytes that an error may take in the record, as JSON. With more there might be no room for orders."""
 MAX_NUMBER = 2**53 - 1
@@ -60,11 +64,14 @@ class Slot:
     ends: float
     done: bool = False
     failures: Failures = field(default=Failures(), compare=False)
+    attempts: Attempts = field(default=Attempts(), compare=False)
+    succeeded: int = field(default=0, compare=False)
 
     def note(self, now: float) -> dict[str, Any]:
         """Return the metadata that tells others of this slot at `now`."""
         left_ms = round((self.ends - now) * 1000)
-        return {"slot": self.number, "work": DONE if self.done else RUNNING, "left_ms": left_ms, **self.failures.note()}
+        note = {"slot": self.number, "work": DONE if self.done else RUNNING, "left_ms": left_ms}
+        return note | self.failures.note() | self.attempts.note() | success_note(self.succeeded)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +80,7 @@ class Turn:
 
     `run`: whether it runs the work. `takeover`: whether an earlier leader may have begun it. `skipped`: how many slots
     before it have passed without a run. `given_up`: the slots that were interrupted and are not run again.
+    `failed`: the slot that is marked as failed because it crashed too often.
     """
 
     slot: Slot
@@ -80,6 +88,7 @@ class Turn:
     takeover: bool = False
     skipped: int = 0
     given_up: tuple[int, ...] = ()
+    failed: Slot | None = None
 
 
 def read_note(note: Mapping[str, Any], received: float, length: float) -> Slot | None:
@@ -94,7 +103,26 @@ def read_note(note: Mapping[str, Any], received: float, length: float) -> Slot |
     if not 0 <= number <= MAX_NUMBER or abs(left_ms) > MAX_NUMBER:  # forged, and maybe too large to calculate with
         return None
     ends = received + min(max(left_ms, -FAR_MS) / 1000, length)
-    return Slot(number, ends, work == DONE, read_failures(note))
+    return Slot(number, ends, work == DONE, read_failures(note), read_attempts(note), read_success(note))
+
+
+def success_note(succeeded: int) -> dict[str, Any]:
+    """Return the metadata for the last successful run; empty if there is none."""
+    return {SUCCEEDED: succeeded} if succeeded else {}
+
+
+def read_success(note: Mapping[str, Any]) -> int:
+    """Return when the last successful run started, in milliseconds since 1970; 0 if none is recorded."""
+    started = note.get(SUCCEEDED)
+    return started if type(started) is int and 0 < started < FAR_MS else 0
+
+
+def count_crash(attempts: Attempts, failures: Failures, *, rerun: bool) -> tuple[Attempts, Failures]:
+    """Return both counts after one more crash. The crashes become failures once no `rerun` follows."""
+    attempts = attempts.after_crash()
+    if rerun and not attempts.exhausted:
+        return attempts, failures
+    return attempts, Failures(failures.count + attempts.crashes, attempts.error)
 
 
 def read_failures(note: Mapping[str, Any]) -> Failures:
@@ -185,7 +213,16 @@ def stands_back(failures: int, *, poll: float, longest: float) -> float:
     return min(longest, 4 * poll * 2.0 ** min(failures - TOLERATED, 10)) if failures >= TOLERATED else 0.0
 
 
-def next_turn(known: Slot | None, length: float, now: float, *, rerun: bool, lost: bool = False) -> Turn:
+def next_turn(
+    known: Slot | None,
+    length: float,
+    now: float,
+    *,
+    rerun: bool,
+    lost: bool = False,
+    crashed: bool = False,
+    paused: bool = False,
+) -> Turn:
     """Return what to do as the new leader at `now`, or as the old one when the slot has ended.
 
     Slots keep to one grid: those that have passed meanwhile are skipped, and the present one starts at once.
@@ -197,23 +234,35 @@ def next_turn(known: Slot | None, length: float, now: float, *, rerun: bool, los
         rerun: an interrupted slot is run again, even after its end. Otherwise it counts as done.
         lost: what `may_be_lost` says. If it is true, the present slot counts as interrupted too. But if no slot is
             known at all, it is run in any case: otherwise the first slot of a group might never be run.
+        crashed: what `implies_crash` returned. It counts against an interrupted slot.
+        paused: an interrupted slot is not run again.
     """
     if known is None:
         return Turn(Slot(1, now + length), run=True, takeover=lost)
     given_up: tuple[int, ...] = ()
+    failed = None
     if not known.done:
-        if rerun:
+        if crashed:
+            attempts, failures = count_crash(known.attempts, known.failures, rerun=rerun and not paused)
+            known = replace(known, attempts=attempts, failures=failures)
+        if known.attempts.exhausted:
+            failed = known
+        elif rerun and not paused:
             return Turn(known, run=True, takeover=True)
-        known, given_up = replace(known, done=True), (known.number,)
+        else:
+            given_up = (known.number,)
+        known = replace(known, done=True)
     if now < known.ends:
-        return Turn(known, run=False, given_up=given_up)
+        return Turn(known, run=False, given_up=given_up, failed=failed)
     skipped = int((now - known.ends) // length)
-    slot = Slot(known.number + 1 + skipped, known.ends + (skipped + 1) * length, failures=known.failures)
+    number, ends = known.number + 1 + skipped, known.ends + (skipped + 1) * length
+    slot = Slot(number, ends, failures=known.failures, succeeded=known.succeeded)
     if slot.number > MAX_NUMBER:
         slot, skipped = replace(slot, number=1), 0
     if lost and not rerun:
-        return Turn(replace(slot, done=True), run=False, skipped=skipped, given_up=(*given_up, slot.number))
-    return Turn(slot, run=True, takeover=lost, skipped=skipped, given_up=given_up)
+        given_up = (*given_up, slot.number)
+        return Turn(replace(slot, done=True), run=False, skipped=skipped, given_up=given_up, failed=failed)
+    return Turn(slot, run=True, takeover=lost, skipped=skipped, given_up=given_up, failed=failed)
 
 
 @dataclass(slots=True)

@@ -17,8 +17,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any, TypeGuard
 
 from election.errors import BadPolicy
+from politics.worker.attempts import MAX_CRASHES, Attempts, read_attempts
 from politics.worker.schedule import YEAR_9999, OneMore, Schedule
-from politics.worker.slots import Failures, read_failures
+from politics.worker.slots import FAILURES, Failures, count_crash, read_failures, read_success, success_note
 
 YEAR = 366 * 24 * 3600.0
 RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE = "running", "ran", "failed", "interrupted", "skipped", "none"
@@ -26,6 +27,7 @@ STATES = (RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE)
 CATCH_UP = ("latest", "all", "skip")
 REASONS = {
     "interrupted": "it was interrupted, and is not run again",
+    "crashed": Attempts(MAX_CRASHES).error,
     "doubt": "a leader that was lost with its record may have begun it, and it is not run again",
     "overrun": "it came due while the one before still ran",
     "paused": "the group is paused",
@@ -35,8 +37,10 @@ REASONS = {
     "many": "a hundred later ones are made up for, and no more",
 }
 """Why ticks are not run: the word in the metadata, and a sentence for people."""
-MOST_SKIPS = 6
+MOST_SKIPS = 4
 """The most entries for skipped ticks in the metadata, so that it fits into a record of 1 KB."""
+MAX_SKIPS_READ = 6
+"""Older versions write up to this many entries."""
 LONGEST_TRIGGER = 64
 """The most characters in the name of an order to run at once. All are printable ASCII, so that the record has room."""
 MOST = 100
@@ -77,6 +81,8 @@ class Tick:
         following: the next tick, by the schedule of the process that wrote this; None: it is unknown.
         due: when that comes due, with its jitter.
         failures: what has failed up to now, whoever led.
+        attempts: the unsuccessful attempts at this tick.
+        succeeded: when the last successful run started; 0 if none is recorded.
     """
 
     at: int
@@ -88,6 +94,8 @@ class Tick:
     following: int | None = field(default=None, compare=False)
     due: int | None = field(default=None, compare=False)
     failures: Failures = field(default=Failures(), compare=False)
+    attempts: Attempts = field(default=Attempts(), compare=False)
+    succeeded: int = field(default=0, compare=False)
 
     @property
     def passed(self) -> int:
@@ -105,6 +113,9 @@ class Tick:
             told["doubt"] = self.doubt
         if self.trigger:
             told["trigger"] = self.trigger
+        told |= self.attempts.note() | success_note(self.succeeded)
+        if self.failures.count:  # always written, or a crash would clear the alert
+            told[FAILURES] = self.failures.count
         if self.skipped:
             told["skipped"] = [[skip.last, skip.count, skip.reason] for skip in self.skipped]
             return told  # what follows is for people. It can wait until there is room again
@@ -213,6 +224,7 @@ def read_note(note: Mapping[str, Any]) -> Tick | None:
     )  # an earlier instant means nothing
     trigger, skipped = read_trigger(note.get("trigger")), _read_skipped(note.get("skipped"))
     known = Tick(at, work, through, doubt, trigger, skipped, failures=read_failures(note))
+    known = replace(known, attempts=read_attempts(note), succeeded=read_success(note))
     following, due = note.get("next"), note.get("due")
     if not _is_number(following) or following <= known.passed:
         return known
@@ -222,13 +234,13 @@ def read_note(note: Mapping[str, Any]) -> Tick | None:
 def _read_skipped(entries: object) -> tuple[Skip, ...]:
     """Return the skipped ticks in the metadata; none if any of it is not as we write it."""
     found = []
-    for entry in entries if isinstance(entries, list) and len(entries) <= MOST_SKIPS else []:
+    for entry in entries if isinstance(entries, list) and len(entries) <= MAX_SKIPS_READ else []:
         match entry:
             case [last, count, str(reason)] if _is_number(last) and (count is None or _is_number(count)):
                 found.append(Skip(last, count, reason, again=True))
             case _:
                 return ()
-    return tuple(found) if all(skip.reason in REASONS for skip in found) else ()
+    return _shorten(found) if all(skip.reason in REASONS for skip in found) else ()
 
 
 def _is_number(value: object) -> TypeGuard[int]:
@@ -292,6 +304,7 @@ def next_turn(
     *,
     since: int | None = None,
     lost: bool = False,
+    crashed: bool = False,
     paused: bool = False,
     trigger: str = "",
 ) -> TickTurn:
@@ -305,8 +318,8 @@ def next_turn(
         since: when we saw the last write of another process; None: now. If the schedule was changed, ours counts from
             then on.
         lost: a leader may have been lost together with its record. Then the ticks that it may have begun are takeovers.
-        paused: ticks that come due are skipped. An interrupted tick is still run again, since it has begun, and an
-            order to run at once is still carried out.
+        crashed: what `implies_crash` returned. It counts against an interrupted tick.
+        paused: due ticks are skipped, and so is an interrupted tick. A trigger is still carried out.
         trigger: the name of the last order to run at once. It is carried out after the ticks that are due. The metadata
             names the last order that was carried out, so none is carried out twice.
     """
@@ -316,27 +329,43 @@ def next_turn(
     known, rules = after_change(known, rules, wall, wall if since is None else since)
     if lost:
         known = replace(known, doubt=max(known.doubt, wall + DOUBT_MS))
-    skipped = list(known.skipped)
     if known.work == RUNNING:
-        if rules.rerun:
-            return TickTurn(rules.follow(known), run=True, takeover=True)
-        known = replace(known, work=INTERRUPTED)
-        skipped.append(Skip(known.at, 1, "interrupted"))
+        known = _after_interruption(known, crashed=crashed, rerun=rules.rerun and not paused)
+    if known.work == RUNNING:
+        return TickTurn(rules.follow(known), run=True, takeover=True)
     chosen, missed = _choose(known, rules, wall, paused)
     if chosen is None and trigger and trigger != known.trigger:
         chosen = _name_of_trigger(missed[-1].last if missed else known.passed, rules, wall)
         known = known if chosen is None else replace(known, trigger=trigger)
     takeover = chosen is not None and chosen <= known.doubt
-    skipped += missed
+    skipped = [*known.skipped, *missed]
     known = replace(known, skipped=_shorten(skipped))
     if chosen is not None:
-        tick = replace(known, at=chosen, work=RUNNING, through=0)
+        tick = replace(known, at=chosen, work=RUNNING, through=0, attempts=Attempts())
     elif missed:
-        tick = replace(known, at=missed[-1].last, work=SKIPPED, through=0)
+        tick = replace(known, at=missed[-1].last, work=SKIPPED, through=0, attempts=Attempts())
     else:
         tick = known
     news = news or lost or chosen is not None or bool(skipped)
     return TickTurn(rules.follow(tick), chosen is not None, takeover, news)
+
+
+def _after_interruption(tick: Tick, *, crashed: bool, rerun: bool) -> Tick:
+    """Return the new state of a tick that was left running. It stays `RUNNING` if it is to run again."""
+    if crashed:
+        attempts, failures = count_crash(tick.attempts, tick.failures, rerun=rerun)
+        tick = replace(tick, attempts=attempts, failures=failures)
+    if rerun and not tick.attempts.exhausted:
+        return tick
+    work, reason = (FAILED, "crashed") if tick.attempts.exhausted else (INTERRUPTED, "interrupted")
+    return replace(tick, work=work, skipped=(*tick.skipped, Skip(tick.at, 1, reason)))
+
+
+def is_unrecorded(known: Tick | None, recorded: Tick | None) -> bool:
+    """Return whether the `known` tick has finished although the record still shows it as running."""
+    if known is None or recorded is None:
+        return False
+    return known.at == recorded.at and recorded.work == RUNNING and known.work != RUNNING
 
 
 def ended(tick: Tick, work: str, rules: Rules, begun: int, wall: int) -> TickTurn:

@@ -124,7 +124,7 @@ def test_wrong_usage_is_unknown(words: list[str]) -> None:
 
 def test_a_check_says_what_may_be_missing(tmp_path: Path) -> None:
     """The groups, or the name of the store itself."""
-    assert check("--store", "memory://") == (3, "UNKNOWN - No group is known: name those to check.")
+    assert check("--store", next(_stores)) == (3, "UNKNOWN - No group is known: name those to check.")
     ended = politics("status", "--check", "mailer", XDG_STATE_HOME=str(tmp_path), POLITICS_STORE="")
     assert ended.status == 2
     assert ended.out.endswith(" is empty: add --store)\n")

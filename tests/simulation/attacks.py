@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 
-from tests.simulation import backups, breakages, broken_sharing, broken_ticks, proxy, shared, sick
+from tests.simulation import backups, breakages, broken_sharing, broken_ticks, crashes, proxy, shared, sick
 from tests.simulation.backups import RESTORES, BackupWorld
 from tests.simulation.batches import BatchWorld
+from tests.simulation.crashes import HANDOVERS, WIPES, CrashWorld, PauseWorld
 from tests.simulation.hints import CALM, HINTS, HintWorld
 from tests.simulation.network import NETWORK
 from tests.simulation.proxy import PROXIED, ProxyWorld
@@ -15,7 +16,7 @@ from tests.simulation.ticks import LEAPS, TICKS, ChangeWorld, LeapWorld, TickWor
 from tests.simulation.world import EDITS, KINDS, World
 
 CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
-CAUGHT += sick.CAUGHT + proxy.CAUGHT
+CAUGHT += sick.CAUGHT + proxy.CAUGHT + crashes.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 SPOILT_TICKS = (*TICKS, *["spoil"] * 4)
@@ -30,6 +31,8 @@ ATTACKS: list[tuple[str, Sequence[str], type[World]]] = [
     ("the promise, with schedules and clocks that leap", LEAPS, LeapWorld),
     ("the promise, with schedules that change", LEAPS, ChangeWorld),
     ("the promise, with schedules and records that nobody can read", SPOILT_TICKS, TickWorld),
+    ("ticks that kill their process", HANDOVERS, CrashWorld),
+    ("pauses, with records that are lost", WIPES, PauseWorld),
     ("the promise, with a lease that several share", SHARED, SharedWorld),
     ("the promise, above a quorum", QUORUM, QuorumWorld),
     ("the promise, above a quorum that restarts", RESTARTS, QuorumWorld),

@@ -16,6 +16,7 @@ from tests.simulation.attack import SECONDS, breaks, describe, shrink, steps_unt
 from tests.simulation.attacks import CAUGHT, NEVER_CAUGHT, SPOILT_TICKS
 from tests.simulation.backups import RESTORES, BackupWorld
 from tests.simulation.breakages import Breakage
+from tests.simulation.crashes import HANDOVERS, WIPES, CrashWorld, PauseWorld
 from tests.simulation.hints import CALM, HINTS, HintWorld
 from tests.simulation.network import NETWORK
 from tests.simulation.proxy import PROXIED, ProxyWorld
@@ -76,7 +77,7 @@ def test_nobody_leads_by_a_swap_that_lands_in_a_later_life_of_memcached() -> Non
 
 def test_each_tick_runs_once_or_as_a_takeover_and_each_is_accounted_for() -> None:
     """Clocks that are wrong and set, and orders, beside all other faults: ticks grow, and none is lost."""
-    done = list(worlds(10_000, first=10, kinds=TICKS, make=TickWorld, seconds=SHORT))
+    done = list(worlds(10_000, first=30, kinds=TICKS, make=TickWorld, seconds=SHORT))
     assert sum(len(world.accounts) for world in done if isinstance(world, TickWorld)) > 15, "hardly a tick came due"
     figures = {"terms": 4, "takeovers": 0, "skips": 5, "overruns": 1, "pauses": 1, "triggers": 1}
     for name, least in figures.items():
@@ -101,6 +102,18 @@ def test_while_schedules_change_no_tick_that_all_have_is_lost_and_none_is_owed()
     assert sum(world.terms for world in done) > 5, "hardly anybody was elected: this attacks nothing"
     assert sum(world.skips for world in done if isinstance(world, ChangeWorld)) > 2, "hardly a tick was missed"
     assert all(len(world.rare) > 0 for world in done if isinstance(world, ChangeWorld)), "all have the same schedule"
+
+
+def test_tick_fails_after_five_crashes_but_not_after_handovers() -> None:
+    """Every second tick kills its process, and the others are handed over five times."""
+    done = list(worlds(10_000, kinds=HANDOVERS, make=CrashWorld, seconds=SHORT))
+    assert sum(world.given_up for world in done if isinstance(world, CrashWorld)) > 0
+
+
+def test_pause_survives_the_loss_of_record_and_leader() -> None:
+    """The standbys restore it."""
+    done = list(worlds(10_000, kinds=WIPES, make=PauseWorld, seconds=SHORT))
+    assert any(world.seen_pause for world in done if isinstance(world, PauseWorld))
 
 
 def test_hints_decide_nothing_and_one_that_is_lost_costs_nine_polls() -> None:

@@ -294,6 +294,9 @@ class TickWorld(World):
         tick, kind = round(datetime.fromisoformat(event.tick).timestamp() * 1000), event.kind
         if kind is EventKind.SLOT_STARTED:
             self.begun[process] = self.wall_ms(), self.wrong[process]
+        elif event.reason == REASONS["crashed"]:  # reported by a successor that did not run it
+            self.failed.pop(tick, None)
+            self._end(tick, event)
         elif kind in ENDS:
             self._end(tick, event)
             if kind is not EventKind.SLOT_INTERRUPTED and tick not in self.failed and process in self.begun:
@@ -324,6 +327,7 @@ class TickWorld(World):
         if done and not event.takeover and not interrupted:
             self.broken = Broken(f"tick {tick} was skipped ({event.reason}) after {done}, at {self.now:.3f}")
         account.skipped = True
+        self.failed.pop(tick, None)  # a pause cancels its retry
         self._end(tick, event)
 
     def _end(self, tick: int, event: Event) -> None:

@@ -230,7 +230,7 @@ def test_slots_that_passed_are_told(waited: float, text: str) -> None:
 
 
 def test_a_paused_group_begins_no_slot() -> None:
-    """The slot counts as done, and its event says why; what was interrupted is run again all the same."""
+    """The slot counts as done, and its event says why; an interrupted slot is not rerun."""
     clock = FakeClock(100.0)
     slots = SlotAgenda(60.0, LeasePolicy(10.0), clock, rerun=True, sticky=True)
     assignment = slots.take(view(State.OPEN, {"paused": True}))
@@ -240,4 +240,4 @@ def test_a_paused_group_begins_no_slot() -> None:
     )
     seen = view(State.OPEN, {"paused": True}, slot=7, work="running", left_ms=1000)
     slots.learn(seen, "me")
-    assert (slots.take(seen).run, slots.take(seen).takeover) == (True, True)
+    assert not slots.take(seen).run

@@ -86,6 +86,7 @@ PURE = {
                  "politics/doctor/quorums.py", "politics/doctor/machine.py", "politics/doctor/network.py",
                  "politics/group/peers.py",
                  "politics/overview/words.py", "politics/overview/history.py", "politics/overview/troubles.py",
+                 "politics/worker/attempts.py",
                  "politics/command/leases.py", "politics/sharing/progress.py", "politics/sharing/table.py",
                  "politics/sharding/balance.py", "politics/sharing/feeds/growing.py",
                  "politics/sharing/feeds/position.py", "politics/sharing/feeds/trials.py",

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from election.record import MAX_BYTES, Record, State
 from politics.sharing.agenda import COORDINATOR, PROGRESS, ItemNote
 from politics.sharing.progress import WINDOW, Progress, read
+from politics.worker.attempts import Attempts
 from politics.worker.slots import LONGEST_ERROR, Failures
 from politics.worker.ticks import LONGEST_TRIGGER, MOST_SKIPS, Skip, Tick
 
@@ -63,6 +64,8 @@ def test_the_progress_of_2048_items_fits_into_any_record(skips: int) -> None:
         following=at,
         due=at + 3,
         failures=Failures(999).after("☃" * LONGEST_ERROR),
+        attempts=Attempts(4),
+        succeeded=at,
     )
     note = ItemNote(tick.note(), lambda: f"remote://192.168.100.100:54321/{'x' * 16}", HALF, WINDOW)
     written: dict[str, Any] = dict(note(0.0))

@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 from election.errors import BadPolicy
 from election.record import MAX_BYTES, Record, State
 from politics.worker import ticks
+from politics.worker.attempts import Attempts
 from politics.worker.schedule import YEAR_9999, Cron, Every
-from politics.worker.slots import LONGEST_ERROR, Failures
+from politics.worker.slots import FAR_MS, LONGEST_ERROR, Failures
 from politics.worker.ticks import (
     CATCH_UP,
     DOUBT_MS,
@@ -116,10 +117,12 @@ def test_of_very_many_missed_ticks_the_last_hundred_are_made_up_for() -> None:
     assert (turn.tick.at, skips(turn)) == (at(1_000_000), [(999_900, None, "later"), (999_999, 99, "later")])
 
 
-def test_a_tick_that_was_left_running_is_run_again_also_while_paused() -> None:
+def test_a_tick_that_was_left_running_is_run_again_unless_paused() -> None:
     """As a takeover, and before those that came due since."""
-    turn = next_turn(Tick(T), RULES, at(5), paused=True)
+    turn = next_turn(Tick(T), RULES, at(5))
     assert (turn.tick, turn.run, turn.takeover) == (Tick(T), True, True)
+    turn = next_turn(Tick(T), RULES, at(0), paused=True)
+    assert (turn.run, skips(turn)) == (False, [(0, 1, "interrupted")])
 
 
 def test_a_tick_that_was_left_running_is_given_up_if_nothing_may_run_twice() -> None:
@@ -420,8 +423,9 @@ def test_the_longest_note_fits_into_a_record_with_the_longest_orders() -> None:
     skipped = tuple(Skip(longest, longest, "interrupted") for _ in range(MOST_SKIPS))
     failures = Failures(10**9).after("☃" * LONGEST_ERROR)
     tick = Tick(longest - 2, ticks.INTERRUPTED, longest - 1, longest, trigger, skipped, longest - 1, longest, failures)
+    tick = replace(tick, attempts=Attempts(4), succeeded=FAR_MS - 1)
     note = tick.note()
-    assert "failures" not in note
+    assert "error" not in note
     orders = {"paused": True, "trigger": trigger, "void": longest}
     record = Record(2**53, "f" * 32, 2**53, 10**10, State.VACANT, "h" * 64, 2**31, 2**53, note=note, orders=orders)
     assert b'"paused":true' in record.encode()
@@ -483,7 +487,7 @@ def test_each_due_tick_is_run_or_skipped_or_left(
     turn = next_turn(known, rules, wall, lost=lost, paused=paused, trigger=trigger)
     assert turn.tick.passed >= known.passed
     assert turn.news or turn.tick == known
-    if known.work == RUNNING and rerun:
+    if known.work == RUNNING and rerun and not paused:
         assert (turn.run, turn.takeover, turn.tick.at) == (True, True, known.at)
         return
     due = list(itertools.takewhile(lambda tick: rules.due(tick) <= wall, Every(60).after(known.passed)))

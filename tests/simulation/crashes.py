@@ -1,0 +1,114 @@
+"""Worlds for the crash limit and for pauses, and each of their rules broken on purpose."""
+
+from collections import Counter
+from dataclasses import replace
+from typing import Any
+
+import election.cell
+import politics.worker.agenda
+from election import Event
+from election.events import EventKind
+from politics.worker import ticks
+from politics.worker.attempts import MAX_CRASHES, Attempts
+from tests.simulation.broken_ticks import of_ticks
+from tests.simulation.threads import Process
+from tests.simulation.ticks import STEP, TickWorld
+from tests.simulation.world import LEADER, Broken, Fault
+
+HANDOVERS = ("ask", "stop", "halt", "resume", "resume", "resume")
+"""Graceful handovers and pauses. No record is lost, and only the job itself kills processes."""
+WIPES = ("halt", "wipe", "wipe")
+"""Pauses, and the loss of the record together with its holder."""
+NOTICED_SECONDS = 1.0
+"""Every standby has read a pause after this long."""
+
+
+class CrashWorld(TickWorld):
+    """Every second tick kills its process. The other ticks are handed over gracefully more often than the limit.
+
+    A tick fails after exactly `MAX_CRASHES` crashes, and no leader that was elected during a pause reruns a tick.
+    """
+
+    def __init__(self, *args: Any, **more: Any) -> None:
+        self.crashes = Counter[int]()
+        self.given_up = 0
+        super().__init__(*args, **more)
+        self.rules = replace(self.rules, rerun=True)
+
+    def slot_started(self, term: politics.Term) -> None:
+        super().slot_started(term)
+        tick, process = term.iteration, self.current_process()
+        if term.takeover and 0 <= self.paused_at < self.now - NOTICED_SECONDS:
+            self.broken = Broken(f"tick {tick} was rerun during a pause")
+        if self.crashes[tick] >= MAX_CRASHES:
+            self.broken = Broken(f"tick {tick} was rerun after {MAX_CRASHES} crashes")
+        if tick % (2 * STEP):
+            self.crashes[tick] += 1
+            self.after(0.0, self.crash, process)
+        elif self.account(tick).started <= MAX_CRASHES:
+            term._lead.ask_to_stop("deploying")
+        term.lost.wait(0.01)
+        term.check()
+
+    def crash(self, process: Process) -> None:
+        """Kill a process, and start a replacement as a service manager would."""
+        self.workers = [pair for pair in self.workers if pair[0] is not process]
+        self.acted, self.quiet_since = True, max(self.quiet_since, self.now)
+        process.die()
+        self.after(0.1, self.bear)
+
+    def _end(self, tick: int, event: Event) -> None:
+        super()._end(tick, event)
+        if event.kind is EventKind.SLOT_FAILED:
+            self.given_up += 1
+            if self.crashes[tick] < MAX_CRASHES:
+                self.broken = Broken(f"tick {tick} was marked as failed after {self.crashes[tick]} crashes")
+
+    def finish(self) -> None:
+        """Crashes never stop here, so the group need not have caught up at the end."""
+
+
+class PauseWorld(TickWorld):
+    """Nobody resumes, so no tick starts once the standbys have seen a pause, whatever the store loses."""
+
+    seen_pause = False
+
+    def strike(self, fault: Fault) -> None:
+        if fault.kind == "wipe":
+            self.seen_pause |= 0 <= self.paused_at < self.now - NOTICED_SECONDS
+            super().strike(replace(fault, kind="kill", who=LEADER))
+            fault = replace(fault, kind="flush")
+        super().strike(fault)
+
+    def slot_started(self, term: politics.Term) -> None:
+        super().slot_started(term)
+        if self.seen_pause:
+            self.broken = Broken(f"tick {term.iteration} started although the group was paused")
+
+
+_next_turn = ticks.next_turn
+
+
+def reruns_during_a_pause(known: ticks.Tick | None, *args: Any, paused: bool, **more: Any) -> ticks.TickTurn:
+    return _next_turn(known, *args, paused=paused and not (known and known.work == ticks.RUNNING), **more)
+
+
+CAUGHT = (
+    *(
+        of_ticks(what, 50_000, patch, rule="crashes", kinds=HANDOVERS, seconds=30.0, world=CrashWorld)
+        for what, patch in {
+            "the count is not stored": (Attempts, "note", lambda _self: {}),
+            "a graceful handover counts": (politics.worker.agenda, "implies_crash", lambda _record, _me: True),
+            "a pause does not stop reruns": (ticks, "next_turn", reruns_during_a_pause),
+        }.items()
+    ),
+    of_ticks(
+        "a lost pause is not restored",
+        50_000,
+        (election.cell, "standing_orders", lambda _known, _found: {}),
+        rule="orders",
+        kinds=WIPES,
+        seconds=30.0,
+        world=PauseWorld,
+    ),
+)
