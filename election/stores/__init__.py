@@ -186,5 +186,5 @@ def public_url(register: Register) -> str:
 
 def ignored_path_of(register: Register) -> str:
     """Return the part of a store's URL that has no effect, such as `/staging` after a memcached host; "" if none."""
-    url = _urls.get(register, ("", None))[0]
+    url = _urls.get(id(register), ("", None))[0]
     return ignored_path(_split(url))
