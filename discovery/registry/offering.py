@@ -97,7 +97,8 @@ class Offering:
         """Offer a service; see `Registry.register`."""
         with self._claim(where):
             self._discover_providers(where, shared)
-            self._refuse_if_taken(where, "", shared)
+            if not shared or any(other.unique for other in self._view.providers(where)):
+                self._refuse_if_taken(where, "")
             wins = not shared and self._contested in self.announced and self._view.count(where.app) <= len(self.offers)
             mine = self._publish(where, target, endpoint, description, wins=wins, unique=not shared)
             try:
@@ -176,14 +177,14 @@ class Offering:
             self._wait(self._since + beacon.ANSWERED - uptime(), where)
         self._transport.settle()
 
-    def _refuse_if_taken(self, where: ServiceURL, mine: str, shared: bool = False) -> None:
-        """Raise `ServiceTaken` if another process offers this name, unless both share it.
+    def _refuse_if_taken(self, where: ServiceURL, mine: str) -> None:
+        """Raise `ServiceTaken` if another process offers this name.
 
         `mine` is the name of our announcement, if there is one already. Of two that were made at the same moment, the
         smaller name wins.
         """
         for other in self._view.providers(where):
-            if (other.unique or not shared) and other.name != mine and (not mine or other.name < mine):
+            if other.name != mine and (not mine or other.name < mine):
                 host = other.server[0] if other.server else "another host"
                 raise ServiceTaken(
                     f"{where} is already registered by a process on {host}. Use another app or name, or register it "
