@@ -8,15 +8,15 @@ hooks: [docs/pages.py]
 
 nav:
   - Start: README.md
-  - Tutorial: docs/tutorial.md
+  - Tutorial: docs/quickstart.md
   - Run work once:
-      - Do I need something else?: docs/alternatives.md
-      - One daemon works: docs/daemon.md
+      - Do I need something else?: docs/comparison.md
+      - One daemon works: docs/token-worker.md
       - Schedules: docs/schedules.md
-      - Many jobs: docs/many-jobs.md
+      - Many jobs: docs/scheduler.md
       - Cron: docs/cron.md
       - Locks: docs/locks.md
-      - Leading in a program of your own: docs/async.md
+      - Leading in a program of your own: docs/asyncio.md
       - Celery, Django, RQ, Huey, Kubernetes: docs/recipes.md
   - Let all work:
       - Sharing: docs/sharing.md
@@ -30,11 +30,11 @@ nav:
   - Run it:
       - Stores: docs/stores.md
       - Peer discovery: docs/peers.md
-      - When something is wrong: docs/trouble.md
-      - Monitoring: docs/operations.md
+      - When something is wrong: docs/troubleshooting.md
+      - Monitoring: docs/monitoring.md
       - The live page: docs/dashboard.md
       - Upgrades: docs/upgrades.md
-      - Costs: docs/costs.md
+      - Costs: docs/performance.md
       - Platforms: docs/platforms.md
       - Security: docs/security.md
       - Testing: docs/testing.md

@@ -14,7 +14,7 @@ PERIOD = 3.0
 PERIODS = 3
 """Periods without a heartbeat after which an announcement expires. So two heartbeats may be lost.
 
-Services in a ring live as long. docs/registry.md and docs/operations.md say this number, too."""
+Services in a ring live as long. docs/registry.md and docs/monitoring.md say this number, too."""
 LIFETIME = PERIODS * PERIOD
 """Seconds after which an announcement with the default period expires. It may be one second more."""
 SHORTEST, LONGEST = 0.1, 60.0

@@ -10,7 +10,7 @@ import pytest
 from tests.commands import politics
 from tests.processes import ROOT, running, suspend
 
-STEPS = re.findall(r"^```python\n(.*?)^```$", (ROOT / "docs/tutorial.md").read_text(), re.MULTILINE | re.DOTALL)
+STEPS = re.findall(r"^```python\n(.*?)^```$", (ROOT / "docs/quickstart.md").read_text(), re.MULTILINE | re.DOTALL)
 RUN = (sys.executable, "-c", "from politics.cli import main; main()", "run", "billing.py:Billing")
 QUICK = (*RUN, "--lease-ttl", "1")  # where a leader is replaced
 

@@ -118,8 +118,8 @@ def test_every_environment_variable_is_documented() -> None:
 
 
 def test_every_event_is_documented() -> None:
-    """docs/operations.md has one row for each kind of event, and for nothing else."""
-    table = (ROOT / "docs/operations.md").read_text().partition("| event | fields")[2].partition("\n\n")[0]
+    """docs/monitoring.md has one row for each kind of event, and for nothing else."""
+    table = (ROOT / "docs/monitoring.md").read_text().partition("| event | fields")[2].partition("\n\n")[0]
     named = [name for row in table.splitlines() for name in re.findall(r"`(\w+)`", row.split("|")[1])]
     assert len(named) == len({*named})
     assert {*named} ^ {*map(str, EventKind)} == set(), "these are only in the table, or only in EventKind"
@@ -134,10 +134,10 @@ def test_every_field_of_the_record_is_in_the_design() -> None:
 
 def test_every_setting_of_a_worker_is_documented() -> None:
     """The pages on daemons and schedules name each option of a `TokenWorker`."""
-    text = "".join((ROOT / page).read_text() for page in ("docs/daemon.md", "docs/schedules.md"))
+    text = "".join((ROOT / page).read_text() for page in ("docs/token-worker.md", "docs/schedules.md"))
     rows = "".join(re.findall(r"^\| (`.*?) \|", text, re.M))
     missing = [name for name in WorkerOptions.__annotations__ if not re.search(rf"`{name}\b", rows)]
-    assert missing == [], "add them to the table of settings in docs/daemon.md"
+    assert missing == [], "add them to the table of settings in docs/token-worker.md"
 
 
 RUNNER = """

@@ -154,7 +154,7 @@ def test_load_balancers_may_ask_in_their_own_way(method: str, version: str) -> N
         assert ask("/")[0] == ask("/healthz")[0] == 503
 
 
-@pytest.mark.parametrize("file", ["deploy/alerts.yaml", "docs/operations.md"])
+@pytest.mark.parametrize("file", ["deploy/alerts.yaml", "docs/monitoring.md"])
 def test_alerts_name_metrics_that_exist(file: str) -> None:
     """An alert about another one would never fire."""
     known = {"politics_jobs_total", "politics_job_seconds"}  # those of `JobMetrics`

@@ -77,7 +77,7 @@ def test_the_extra_that_is_promised_exists() -> None:
     listed = (ROOT / "README.md").read_text().partition("## Extras")[2]
     for extra in project["optional-dependencies"].keys() - FOR_US:
         assert f"`{extra}`" in listed
-    for extra, other in {"metrics": "operations", "celery": "recipes", "amqp": "rabbitmq", "jobs": "jobs"}.items():
+    for extra, other in {"metrics": "monitoring", "celery": "recipes", "amqp": "rabbitmq", "jobs": "jobs"}.items():
         assert extra in project["optional-dependencies"]
         assert f"pip install '.[{extra}]'" in (ROOT / f"docs/{other}.md").read_text()
     for page in [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("politics/**/*.py")]:
