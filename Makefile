@@ -24,7 +24,8 @@ minimum: tools .venv/minimum  ## a part of the tests with the lowest versions of
 	@.venv/minimum/bin/python -m pytest --processes $(or $(PROCESSES),4) tests/unit tests/contract tests/integration/test_cli.py \
 		tests/integration/test_terminal.py tests/integration/test_registry_cli.py tests/integration/test_metrics.py \
 		tests/integration/test_apscheduler.py tests/jobs/test_queue.py tests/security/test_dashboard.py \
-		tests/integration/test_beacon.py tests/security/test_announcements.py tests/hosts/test_browsers.py
+		tests/integration/test_beacon.py tests/integration/test_dnssd.py tests/security/test_announcements.py \
+		tests/hosts/test_browsers.py tests/hosts/test_moving.py
 
 pythons: tools .venv/pythons  ## a part of the tests with each other Python that we promise; others with ARGS=tests/jobs
 	@for python in .venv/3.*; do echo "with $$python:"; \

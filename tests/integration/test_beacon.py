@@ -18,7 +18,7 @@ from discovery.beacon import Change, Sighting, pack
 from discovery.beacon.loop import BeaconLoop, running_loop
 from discovery.errors import BadAnnouncement, MulticastUnavailable
 from tests import warm
-from tests.processes import python
+from tests.processes import python, running
 from tests.waiting import DEADLINE
 
 LOOPBACK = ["127.0.0.1"]
@@ -64,6 +64,14 @@ with Beacon(["127.0.0.1"]) as beacon:
     beacon.browse("loop", lambda change, _: heard.put(change))
     beacon.announce("loop", {})
     print(heard.get())
+"""
+GREEN = """
+import sys, time
+from discovery import Beacon
+with Beacon(["127.0.0.1"]) as beacon:
+    beacon.browse(sys.argv[1], lambda _, sighting: print("discovered", sighting.properties["by"]))
+    beacon.announce(sys.argv[1], {"by": "green"})
+    time.sleep(600)
 """
 NO_LOOP = """
 import asyncio, threading
@@ -387,3 +395,15 @@ def test_a_bad_kind_is_refused_by_name(beacon: Beacon, bad: str) -> None:
     """Kinds are words in small letters; the message shows what was given."""
     with pytest.raises(BadAnnouncement, match=repr(bad)):
         beacon.announce(bad, {})
+
+
+@pytest.mark.parametrize(
+    "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet as e; e.monkey_patch()"]
+)
+def test_monkey_patched_beacon_discovers_and_is_discovered(beacon, kind, patch):
+    next_event = heard(beacon, kind)
+    beacon.announce(kind, {"by": "plain"})
+    assert next_event(SOON)[0] == "added"
+    with running("env", sys.executable, "-uc", patch + GREEN, kind) as process:
+        process.line("discovered plain")
+        assert next_event(SOON)[1].properties == {"by": "green"}
