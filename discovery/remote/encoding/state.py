@@ -200,7 +200,8 @@ def _equivalent(ours: Any, theirs: Any, depth: int = 0) -> bool:
         return len(ours) == len(theirs) and all(
             _equivalent(*pair, depth + 1) for pair in zip(ours, theirs, strict=True)
         )
-    if kind.__eq__ is not object.__eq__ and not has_fields(kind) and not inspect.isroutine(ours):
+    compares_by_identity = inspect.getattr_static(kind, "__eq__") is vars(object)["__eq__"]
+    if not compares_by_identity and not has_fields(kind) and not inspect.isroutine(ours):
         with contextlib.suppress(ValueError):  # arrays compare element by element
             return bool(ours == theirs)
     try:
