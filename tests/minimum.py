@@ -22,5 +22,6 @@ def constraints() -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    print("\n".join(constraints()))
+    # The celery extra needs kombu 5.6, so the amqp extra's lower bound cannot be installed beside it.
+    print("\n".join(constraints()).replace("kombu==5.5", "kombu==5.6"))
     print("fastapi<0.116")  # later ones want a newer Starlette, and pip would look at each of them

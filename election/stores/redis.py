@@ -39,12 +39,13 @@ IDLE = 1.0
 # compares the history of the data (`master_replid`). PUBLISH comes first: if this user has no right to it, nothing is
 # written. Subscribers hear of it when the script is over. A missing value counts as an empty one,
 # and to write an empty one removes it. There are no hints of names that begin with a tab: these cells are written all
-# the time (`discovery/board`).
+# the time (`discovery/board`). If the ACL lacks DEL, a removed key is emptied and expires after a millisecond.
 SWAP = b"""
 if not redis.call('INFO', 'replication'):find('master_replid:' .. ARGV[1], 1, true) then return -1 end
 if redis.call('GETRANGE', KEYS[1], 0, 15) ~= ARGV[2] then return 0 end
 if KEYS[1]:sub(10, 10) ~= '\t' then redis.call('PUBLISH', KEYS[1], '') end
-if ARGV[3] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[3]) end
+if ARGV[3] ~= '' then redis.call('SET', KEYS[1], ARGV[3])
+elseif type(redis.pcall('DEL', KEYS[1])) ~= 'number' then redis.call('SET', KEYS[1], '', 'PX', 1) end
 return 1
 """
 SHA = hashlib.sha1(SWAP, usedforsecurity=False).hexdigest().encode()
@@ -369,6 +370,12 @@ def connect(parts: SplitResult, options: dict[str, str]) -> RedisRegister:
             if known["ssl_cert_reqs"] not in ("none", "optional", "required"):
                 raise ValueError(f"ssl_cert_reqs={checked} is neither none, optional nor required")
     settings = parse_url(f"{'unix' if local else parts.scheme}://{parts.netloc}{parts.path}?{urlencode(known)}")
+    if parts.scheme == "rediss":
+        # redis-py before 6.0 skips the host name check by default, and leaves ssl_min_version a string.
+        verifies = settings.get("ssl_cert_reqs") != "none"
+        settings["ssl_check_hostname"] = verifies and settings.get("ssl_check_hostname", True)
+        if "ssl_min_version" in settings:
+            settings["ssl_min_version"] = int(settings["ssl_min_version"])
     patient = "ssl_exclude_verify_flags"  # see `election.stores.access.trusting`; redis-py knows it since 7.0
     if parts.scheme == "rediss" and patient in inspect.signature(SSLConnection).parameters:
         settings[patient] = [ssl.VERIFY_X509_STRICT]
