@@ -335,7 +335,7 @@ def test_rights(postgresql: PostgreSQLServer, opened: Opened, database: str, nam
     register = opened(postgresql.url_of(database, user))
     trouble = refused(register)
     assert trouble.permanent
-    assert "SELECT, INSERT and UPDATE on politics_cells, and CREATE" in str(trouble)
+    assert "SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE" in str(trouble)
     owner = opened(postgresql.url_of(database))
     version = owner.swap(name, b"", None)
     postgresql.sql(f"GRANT SELECT, INSERT, UPDATE ON politics_cells TO {user}", database)

@@ -322,7 +322,9 @@ def test_a_user_with_few_permissions(server: RedisServer) -> None:
         version = register.swap("a", b"1", None)
         assert version is not None
         assert register.remembers(0)
-        assert list(register.names()) == ["a"]
+        assert register.remove([("b", register.swap("b", b"1", None))]) == 1
+        assert register.read("b") is None
+        until(lambda: list(register.names()) == ["a"])
         assert register.identity() == register.identity()
         hints = register.watch("a", lambda: None)
         assert hints is not None

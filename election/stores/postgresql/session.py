@@ -209,7 +209,7 @@ def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
     state = getattr(exc, "sqlstate", None)
     lasts = state.startswith((*_PERMANENT, *_NOT_POSTGRESQL)) if state else any(each in text for each in _TEXTS)
     if state == "42501":
-        text += " (it takes SELECT, INSERT and UPDATE on politics_cells, and CREATE on its schema while it is missing)"
+        text += " (it takes SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE on its schema to create it)"
     elif state and state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # which a table of other types lacks
         text += " (it takes PostgreSQL itself: CockroachDB and others that speak its protocol lack what leases need)"
     elif "unsupported startup parameter" in text:
