@@ -51,6 +51,7 @@ def test_the_unit(tmp_path: Path, old_store: str) -> None:
     """systemd takes it. The command for which its first lines are, says that it is ready and lives."""
     text = (DEPLOY / "politics@.service").read_text()
     said = dict(re.findall(r"^(\w+)=(.*)$", text, re.MULTILINE))
+    assert "%i" in said["User"], "otherwise all instances share one dynamic user"
     program = said["ExecStart"].split()[0]
     (tmp_path / "politics@.service").write_text(text.replace(program, sys.executable))
     verify = ["systemd-analyze", "verify", str(tmp_path / "politics@mailer.service")]
