@@ -4,6 +4,7 @@ Every process announces the services that it offers, and remembers those that it
 ideas are Distribunaut's, on the tuples of Rinda.
 """
 
+from discovery.beacon.dnssd import DnsSdService
 from discovery.registry.distributed import Distributed, default_registry, distributable, use_registry
 from discovery.registry.finder import ServiceProxy
 from discovery.registry.loan import Loan
@@ -14,6 +15,7 @@ from discovery.registry.view import ServiceChange, Watch
 
 __all__ = [
     "Distributed",
+    "DnsSdService",
     "Loan",
     "Registry",
     "Service",

@@ -10,7 +10,7 @@ import contextlib
 import logging
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from math import inf
 from typing import Any
@@ -75,6 +75,7 @@ class Offering:
         self._turn = 0.0  # when the last name was taken without listening
         self._claimed: set[str] = set()  # names that are being registered now
         self._served: dict[str, Address | None] = {}
+        self._cleanups: dict[str, Callable[[], object]] = {}
         self._unique: set[str] = set()  # names of services that nobody else should offer
         self._expiring: TupleSpace | None = None
         # Locks for adding and removing offers, and for announcing. If you need several, take `_lock` first, then that
@@ -127,6 +128,14 @@ class Offering:
         """Withdraw a service. Return whether it was offered."""
         mine = self.offers.get(name)
         return mine is not None and self._remove(mine)
+
+    def when_removed(self, name: str, cleanup: Callable[[], object]) -> None:
+        """Call `cleanup` when a service is withdrawn for any reason, or immediately if it is already gone."""
+        with self._lock:
+            if name in self.offers:
+                self._cleanups[name] = cleanup
+                return
+        cleanup()
 
     def hear(self, heard: Offer) -> None:
         """Take in an announcement under the name of one of our offers. If it is a forgery, announce our offer again.
@@ -258,6 +267,9 @@ class Offering:
                 self._view.drop(mine.name)
             address = self._served.pop(name, None)
             self._unique.discard(name)
+            cleanup = self._cleanups.pop(name, None)
+        if cleanup is not None:
+            cleanup()
         if address is not None:
             self._server.unserve_address(address)
         return True

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from discovery import beacon
 from discovery.addresses import chosen_interfaces
+from discovery.beacon import dnssd
 from discovery.errors import BadTime, DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry import offer, url
 from discovery.registry.finder import Finder
@@ -35,6 +36,7 @@ from discovery.registry.offer import Refused, Service
 from discovery.registry.offering import Offering
 from discovery.registry.ring_transport import RingTransport
 from discovery.registry.settings import check_endpoint, reject_unexpanded, signing_secret
+from discovery.registry.standard import StandardPublisher
 from discovery.registry.transport import MulticastTransport, Properties, Transport
 from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceView, Watch
@@ -128,6 +130,7 @@ class Registry:
         self._signals: SignalQueue | None = None
         self._secret = secret
         self._view = ServiceView()
+        self._interfaces, self._standard = interfaces, StandardPublisher(interfaces)
         trusted = client_tls(tls)
         self._client = Client(
             tls=trusted,
@@ -194,6 +197,7 @@ class Registry:
         url: str | None = None,
         expires: Expiry = None,
         shared: bool = False,
+        service_type: str | None = None,
     ) -> str:
         """Offer a service, and return its `distributed://` URL. Others know of it a few milliseconds later.
 
@@ -209,12 +213,15 @@ class Registry:
             url: in place of a target, any text that others are to find.
             expires: how long to offer the service, as for `TupleSpace.write`.
             shared: allow several providers of this name. Every provider must set it.
+            service_type: also publish `url` over mDNS under this DNS-SD type, such as `_http._tcp`, for standard
+                clients. The record has the URL's host, port and path, and is not signed.
 
         Raises:
             ServiceTaken: another process offers this name under this app, and one of the two is not `shared`.
             BadURL: the name has characters that a name cannot have, or is too long; or the name or `url` is empty or
                 contains an unexpanded variable such as `$HOST`.
-            BadAnnouncement: the announcement would be too long, or cannot be printed.
+            BadAnnouncement: the announcement would be too long, or cannot be printed; or `service_type` is invalid, or
+                is used with a `url` that has no host and port.
             DiscoveryError: the registry was closed.
         """
         if (target is None) == (url is None):
@@ -223,13 +230,22 @@ class Registry:
         reject_unexpanded(name, "the service name")
         if url is not None:
             check_endpoint(url, name)
+        elif service_type is not None:
+            raise TypeError(f"{name}: service_type needs url=, because standard clients cannot call a Python object")
         self.start()
+        publish = None if service_type is None else self._standard.prepare(service_type, name, url or "")
         try:
             self._offering.add(where, target, url, description, expires, shared)
         except ServiceTaken:
             if not self._finder.bury(where):
                 raise
             self._offering.add(where, target, url, description, expires, shared)
+        if publish is not None:
+            try:
+                self._offering.when_removed(where.service, publish().withdraw)
+            except BaseException:
+                self._offering.remove(where.service)
+                raise
         return str(where)
 
     def unregister(self, name: str) -> None:
@@ -291,6 +307,19 @@ class Registry:
         """
         self.start()
         return sorted(known.service for known in self._view.offers(template))
+
+    def browse(self, service_type: str, *, timeout: Duration = dnssd.BROWSE_SECONDS) -> list[dnssd.DnsSdService]:
+        """Return every DNS-SD service of a type such as `_http._tcp` that responds over mDNS within `timeout` seconds.
+
+        This uses mDNS even if the registry has a store or a ring. The results are unsigned, so `lookup` and `find`
+        never return them.
+
+        Raises:
+            BadAnnouncement: the type is invalid.
+            MulticastUnavailable: this host has no multicast.
+        """
+        self._refuse_if_closed()
+        return dnssd.browse(service_type, timeout, self._interfaces)
 
     def on_loan(self, service: Service) -> bool:
         """Return whether somebody has borrowed this service."""
@@ -374,6 +403,7 @@ class Registry:
         if started:
             self._offering.close()
             self._transport.close()
+        self._standard.close()
         self._view.close()
         self._server.close()
 

@@ -18,10 +18,12 @@ from discovery.registry import Watch
 from discovery.remote import Client, Proxy, RemoteStream, Unknown, address_of
 from discovery.rings import RingFinger
 from discovery.signals import SignalQueue
-from politics.cli.common import ServersOption, complain, out, register_of, say
+from politics.cli.common import ServersOption, complain, out, say
+from politics.cli.dnssd import list_type
 from politics.cli.durations import DURATION, duration
 from politics.cli.guarded import LEASE_LOST, collected, need_a_guard, run_while, telling_a_service_manager
 from politics.cli.lock import NOT_ACQUIRED
+from politics.cli.readonly import existing_register
 from politics.overview.services import describe_service
 from politics.settings import interfaces
 
@@ -75,11 +77,22 @@ def services(
     ring: RingOption = None,
     secret: SecretOption = "",
     interface: InterfaceOption = None,
+    service_type: Annotated[
+        str | None,
+        typer.Option("--type", metavar="TYPE", help="List standard DNS-SD services instead, e.g. _http._tcp."),
+    ] = None,
 ) -> None:
     """List the services on the network.
 
     For each service: its URL, its address, its description, and whether it is on loan.
+
+    With --type it lists any mDNS service of that type, with its addresses, port and TXT record. These are not signed.
     """
+    if service_type is not None:
+        if watch or store or servers or ring:
+            raise typer.BadParameter("cannot be used with --watch, --store, --servers or --ring", param_hint="--type")
+        list_type(service_type, interface or interfaces(), as_json=as_json)
+        return
     with opened(store, servers, ring, secret, interface) as registry:
         if watch:
             with SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
@@ -241,7 +254,7 @@ def opened(
         with Client() as client:
             RingFinger([ring], client=client).lookup_ring_any(2.0)
     with contextlib.ExitStack() as stack:
-        register = stack.enter_context(register_of(store, servers)) if store or servers else None
+        register = stack.enter_context(existing_register(store, servers)) if store or servers else None
         if register:
             register.identity()
         place = Registry(
