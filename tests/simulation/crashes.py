@@ -76,7 +76,9 @@ class PauseWorld(TickWorld):
     def strike(self, fault: Fault) -> None:
         if fault.kind == "wipe":
             self.seen_pause |= 0 <= self.paused_at < self.now - NOTICED_SECONDS
-            super().strike(replace(fault, kind="kill", who=LEADER))
+            kill = replace(fault, kind="kill", who=LEADER)
+            if self.victim(kill) != self.workers[0]:  # the guarantee needs one worker that keeps running
+                super().strike(kill)
             fault = replace(fault, kind="flush")
         super().strike(fault)
 
