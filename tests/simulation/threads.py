@@ -204,6 +204,7 @@ class _Simulated:
     """The shape of the module `threading`."""
 
     Thread, Event, Lock, get_ident = Thread, Event, Lock, threading.get_ident
+    get_native_id = threading.get_native_id
 
     @staticmethod
     def current_thread() -> Thread | None:
