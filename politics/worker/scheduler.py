@@ -22,6 +22,7 @@ says when a process looks at which lease.
   hundred time-outs. Each of several servers is treated by itself.
 """
 
+import functools
 import random
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
@@ -46,7 +47,7 @@ from politics.worker.mistakes import (
     refuse_event_loop,
     refuse_what_a_call_does_not_run,
 )
-from politics.worker.results import awaiting_result
+from politics.worker.results import awaiting_result, preload_asyncio
 from politics.worker.schedule import Cron, Every, Schedule
 from politics.worker.term import Term
 from politics.worker.ticks import make_rules
@@ -339,13 +340,13 @@ def _callable(owner: str, job: str, work: Callable[..., Any]) -> Callable[..., o
         raise BadPolicy(f"the function of the job {job!r} must take one argument, the term: {exc}") from exc
     label = f"the job {job!r}"
     refuse_what_a_call_does_not_run(f"the scheduler {owner!r}", [(label, work)], work=label)
-    call = awaiting_result(work)
+    preload_asyncio(work)
+    return functools.partial(_run_job, work)  # not a closure: a scheduler can be pickled
 
-    def run(term: Term) -> None:
-        if mistake := never_ran(call(term)):
-            raise TypeError(mistake)  # fails this job only, whereas `WorkNeverRan` would stop the scheduler
 
-    return run
+def _run_job(work: Callable[[Term], object], term: Term) -> None:
+    if mistake := never_ran(awaiting_result(work)(term)):
+        raise TypeError(mistake)  # fails this job only, whereas `WorkNeverRan` would stop the scheduler
 
 
 def _needs_an_argument(method: str, work: Any, example: str) -> str:
