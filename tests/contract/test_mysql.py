@@ -24,6 +24,7 @@ from tests.certificates import make_certificates
 from tests.commands import politics
 from tests.contract.test_register import TIMES, increment, total
 from tests.mysql_server import MYSQLD, MySQLServer
+from tests.processes import ROOT
 from tests.waiting import until
 
 pytestmark = pytest.mark.one_process("mysql")
@@ -390,7 +391,7 @@ def test_an_old_server_is_refused(mysql: MySQLServer, opened: Opened, monkeypatc
 
 
 def test_rights(mysql: MySQLServer, opened: Opened, database: str, name: str) -> None:
-    """A user without CREATE is told what is missing, and needs no more than three rights to the table."""
+    """A user without CREATE is told what is missing, and needs only the documented grants."""
     user = f"user_{uuid.uuid4().hex[:8]}"
     mysql.sql(f"CREATE USER {user}")
     register = opened(mysql.url_of(database, user))
@@ -398,15 +399,16 @@ def test_rights(mysql: MySQLServer, opened: Opened, database: str, name: str) ->
     mysql.sql(f"GRANT SELECT ON {database}.* TO {user}")
     trouble = refused(register)
     assert trouble.permanent
-    assert "SELECT, INSERT and UPDATE on politics_cells, and CREATE" in str(trouble)
+    assert "SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE" in str(trouble)
     owner = opened(mysql.url_of(database))
     version = owner.swap(name, b"", None)
     mysql.sql(f"REVOKE ALL, GRANT OPTION FROM {user}")
-    mysql.sql(f"GRANT SELECT, INSERT, UPDATE ON {database}.politics_cells TO {user}")
-    assert register.swap(name, b"mine", version) is not None
+    documented = re.search(r"GRANT ([A-Z, ]+) ON app\.politics_cells", (ROOT / "docs/stores.md").read_text())[1]
+    mysql.sql(f"GRANT {documented} ON {database}.politics_cells TO {user}")
+    assert register.remove([(name, register.swap(name, b"mine", version))]) == 1
     assert register.swap(name + "new", b"", None) is not None
     assert register.identity() == owner.identity()
-    assert list(register.names()) == [name, name + "new"]  # type: ignore[arg-type]
+    assert list(register.names()) == [name + "new"]  # type: ignore[arg-type]
 
 
 def test_a_password(mysql: MySQLServer, opened: Opened, database: str) -> None:
@@ -540,3 +542,25 @@ def test_a_later_leader_waits_for_an_effect(mysql: MySQLServer, database: str) -
         one.commit()
         guard.check(two, 8)
         two.commit()
+
+
+def test_a_stall_leaves_no_aborted_handshakes(mysql, opened):
+    """MySQL blocks a host after too many of them. Pending ones are limited, too."""
+
+    def aborted():
+        return mysql.sql("SHOW GLOBAL STATUS LIKE 'Aborted_connects'")
+
+    def pending():
+        return sum(thread.name == "handshake" for thread in threading.enumerate())
+
+    register, before = opened(f"mysql://root@127.0.0.1:{mysql.port}/politics?timeout=0.05"), aborted()
+    mysql.freeze()
+    try:
+        for _ in range(12):
+            assert not refused(register).permanent
+        assert 0 < pending() < 12
+    finally:
+        mysql.thaw()
+    until(lambda: not pending())
+    assert aborted() == before
+    assert opened(mysql.url).read("x") is None

@@ -15,6 +15,7 @@ from election.errors import StoreUnavailable
 from election.forks import no_fork
 from election.stores.access import Files, StoreRefused
 from election.stores.ensemble import EnsembleSettings
+from election.stores.mysql.handshakes import wait_for_greeting, wait_for_turn
 from election.stores.urls import OTHER_HOST
 
 Row = tuple[Any, ...]
@@ -26,7 +27,8 @@ _PERMANENT = {
 }  # fmt: skip
 _LOCKED = "somebody has locked politics_cells, as mysqldump does without --single-transaction"
 _ADVICE = {
-    1142: "it takes SELECT, INSERT and UPDATE on politics_cells, and CREATE while it is missing",
+    1129: "flush the server's host cache, and raise max_connect_errors or set skip_name_resolve",
+    1142: "it takes SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE while it is missing",
     1205: f"{_LOCKED}: let that transaction end",
     1665: "set binlog_format to ROW or MIXED",
     3159: "add ca=/path/ca.pem or ssl=true to the URL",
@@ -138,7 +140,10 @@ def open_connection(
             host=place[0], port=place[1], **login, ssl=context, ssl_disabled=tls == "DISABLED",
             program_name="politics", defer_connect=True, **options,
         )  # fmt: skip
+    wait_for_turn(place, settings.timeout)
     made = _connected(place, path, settings.timeout)
+    if not path:  # MySQL does not count errors on a Unix socket
+        wait_for_greeting(connection, made, place, options["read_timeout"])
     fileno = made.fileno()  # which stays the same with TLS
     connection.connect(made)
     if context and made.fileno() >= 0:  # PyMySQL before 1.2 goes on without, and has left this socket as it was
