@@ -105,7 +105,8 @@ with Queue({url!r}, "interrupted") as queue:
     with python(code) as program:
         program.line("put")
         with proxy.holding(proxy.answers):
-            until(lambda: proxy.sent(b"INSERT INTO politics_jobs ") > len(program.lines), "a job without an answer")
+            per_put = {b"INSERT INTO politics_jobs ": 1, b"SELECT @@read_only": 2}  # the second on MySQL only
+            until(lambda: any(proxy.sent(sql) > n * len(program.lines) for sql, n in per_put.items()), "a hung request")
             program.popen.send_signal(signal.SIGINT)
             status, said = program.result()
     assert (status, "KeyboardInterrupt" in said) == (-signal.SIGINT, True)
