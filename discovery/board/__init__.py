@@ -31,6 +31,7 @@ with it, and the stores send no hints of these.
 
 from __future__ import annotations
 
+import atexit
 import logging
 import os
 import random
@@ -59,6 +60,8 @@ LATE = 2
 """Heartbeats within which a process begins that is not in haste, at a random moment."""
 PATIENCE = 3
 """After how many failures in a row the log says that the store does not answer: some tenths of a second."""
+EXIT_TIMEOUT_SECONDS = 1.0
+"""How long interpreter exit waits for this process's announcements to be deleted."""
 
 
 _Hear: TypeAlias = Callable[[str, Properties | None], object]
@@ -149,6 +152,7 @@ class Board:
                 self._left += [voice.store] if voice.closes else []
             if not self._voices and not self._ended.is_set():
                 _boards.pop(self._key, None)  # the next voice begins another board
+                _closing[self._thread] = os.getpid()
                 self._ended.set()
         self._wake.set()
         if self._ended.is_set():
@@ -191,9 +195,10 @@ class Board:
             if self._own.are_there:
                 self._own.remove(self._board())
         except Exception as exc:  # noqa: BLE001 - the store is away, or was closed
-            log.info("what this process has announced in the store is left to expire: %s", exc)
+            log.info("leaving our announcements for another process to delete: %s", exc)
         for store in self._left:
             store.close()
+        _closing.pop(self._thread, None)
 
     def _pause(self) -> float:
         """Return the seconds until the next look."""
@@ -290,6 +295,16 @@ class Board:
 
 _boards: dict[_Key, Board] = {}
 """By pid, since a forked child has none of its parent's threads; by store; and by the seconds of a heartbeat."""
+_closing: dict[threading.Thread, int] = {}
+"""Threads that are deleting their board's keys, with their process ID."""
+
+
+@atexit.register  # at import, so it runs after the exit handlers that stop workers and registries
+def _wait_for_closing_boards() -> None:
+    deadline = uptime() + EXIT_TIMEOUT_SECONDS
+    for thread, pid in list(_closing.items()):
+        if pid == os.getpid():
+            join_thread(thread, max(0.0, deadline - uptime()))
 
 
 def _named(kind: str, notices: Notices) -> dict[str, Properties]:

@@ -20,7 +20,7 @@ from discovery.board.cells import (
     read_sheet,
     sheet_of,
 )
-from discovery.board.own import OwnCells, enroll, remove
+from discovery.board.own import OwnCells, remove
 from election.clock import uptime
 from election.register import Cell, FullRegister
 
@@ -34,7 +34,6 @@ class Other:
 
     life: str  # of the last roster that had it
     sheet: Sheet
-    version: Any  # of its sheet
     pulse: Any  # the version of its pulse
     since: float  # when that was new, or when we began to watch it
     lives: bool  # whether we believe in it, and in what it announces
@@ -115,10 +114,9 @@ class Others:
 
     def remove(self, store: FullRegister, dead: Mapping[str, Other]) -> None:
         """Remove the dead from the board."""
-        enroll(store, {}, dead.keys())
-        for key, other in dead.items():
+        remove(store, dead.keys())
+        for key in dead:
             self.known.pop(key, None)
-            remove(store, key, other.version, other.pulse)
 
     def _around(self, keys: Iterable[str]) -> list[str]:
         """Return the ids of the others, in the order of a ring that begins with our neighbours."""
@@ -126,11 +124,11 @@ class Others:
 
     def _take(self, key: str, cell: Cell | None, pulse: Cell | None) -> None:
         """Take in the sheet of a process that is new here, or announces something new."""
-        sheet, version = read_sheet(cell.data) if cell else None, cell and cell.version
+        sheet = read_sheet(cell.data) if cell else None
         if key not in self.known:
             sheet = sheet or Sheet(-1, self._period, {})  # it is lost, and written again if its process lives
             lives = is_recent(pulse.data if pulse else b"", time.time(), self.lifetime(sheet.period))
-            self.known[key] = Other("", sheet, version, pulse and pulse.version, uptime(), lives)
+            self.known[key] = Other("", sheet, pulse and pulse.version, uptime(), lives)
         elif sheet:
             other = self.known[key]
-            other.sheet, other.version, other.since, other.lives = sheet, version, uptime(), True
+            other.sheet, other.since, other.lives = sheet, uptime(), True

@@ -1,12 +1,16 @@
 """What processes announce in a store: the store loses it, goes away, and is full of dead and of strange cells."""
 
 import json
+import math
 import secrets
+import sqlite3
+import subprocess
+import sys
 import threading
 import time
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
@@ -15,12 +19,13 @@ from discovery.beacon import new_name
 from discovery.board import Board, Notices, Voice
 from discovery.board.cells import ROSTER, read_roster
 from discovery.board.others import NEAR
+from discovery.board.own import OwnCells
 from discovery.errors import BadAnnouncement, ServiceNotFound, ServiceTaken
 from discovery.registry import Service
 from discovery.registry.offer import Offer
 from discovery.registry.store_transport import StoreTransport
 from discovery.registry.transport import is_for_others
-from election import Register, open_register
+from election import Register, StoreUnavailable, open_register
 from election.stores.memory import MemoryRegister
 from tests.memcached import Memcached
 from tests.processes import free_port
@@ -102,7 +107,7 @@ def test_a_process_writes_one_cell_a_heartbeat_and_a_reader_none(speak: Speak) -
     begun, pulses = len(store.written), 10
     until(lambda: len(store.written) >= begun + pulses)
     assert {name.startswith("\t") for name in store.written[begun:]} == {True}
-    assert sum(name.startswith("\t") for name in store.written) == len(store.written) - 2
+    assert sum(name.startswith("\t") for name in store.written) == len(store.written) - 3
     speaker.leave()
     until(lambda: not listener.heard)
     assert list(store.names()) == []
@@ -308,3 +313,73 @@ def test_a_service_behind_a_published_port(own_memcached: Memcached) -> None:
 def test_nobody_is_sent_to_a_loopback_of_his_own(host: str, place: list[str], told: bool) -> None:
     """A machine without a network has no other address."""
     assert is_for_others({"name": "Stock", "lender": f"remote://{host}:7650/id"}, place) is told
+
+
+class Crashing(Counting):
+    """Kills its caller after a number of writes."""
+
+    def __init__(self, writes):
+        super().__init__()
+        self.writes_left = writes
+
+    def count(self):
+        self.writes_left -= 1
+        if self.writes_left < 0:
+            raise SystemExit
+
+    def swap(self, *args):
+        self.count()
+        return super().swap(*args)
+
+    def remove(self, cells):
+        if cells:
+            self.count()
+        return super().remove(cells)
+
+
+@pytest.mark.parametrize("writes", range(1, 6))
+def test_keys_are_collected_wherever_a_process_is_killed(speak, writes):
+    store, killed = Crashing(writes), OwnCells(BEAT)
+    with suppress(SystemExit):
+        killed.write(store, {"thing a": {}}, None, read_roster(b""), due=True)
+        killed.remove(store)
+    store.writes_left = math.inf
+    speak(store, {"survivor": {}})
+    until(lambda: killed.id not in listed(store))
+    assert [name for name in store.written if killed.id in name and store.read(name)] == []
+
+
+def test_missing_delete_permission_is_reported(speak, caplog):
+    class NoDelete(MemoryRegister):
+        def remove(self, cells):
+            if cells:
+                raise StoreUnavailable("grant DELETE", permanent=True)
+            return 0
+
+    store = NoDelete()
+    speaker = speak(store, {"a": {}})
+    speaker.board.settle(DEADLINE)
+    speaker.leave()
+    assert not listed(store)
+    assert [record.levelname for record in caplog.records if "grant DELETE" in record.message] == ["WARNING"]
+
+
+STOP_AND_EXIT = """
+import sys, time
+from discovery import board
+from election import open_register
+
+board.EXIT_TIMEOUT_SECONDS = 60
+store = open_register(sys.argv[1])
+remove, store.remove = store.remove, lambda cells: time.sleep(0.1) or remove(cells)  # a distant store
+voice = board.Voice("thing", store, lambda: {"a": {}}, lambda *_: None)
+joined = board.join(voice, 3.0)
+joined.settle(60)
+joined.leave(voice)
+"""
+
+
+def test_exit_waits_until_keys_are_deleted(old_store):
+    subprocess.run([sys.executable, "-c", STOP_AND_EXIT, old_store], check=True, timeout=DEADLINE)
+    with closing(sqlite3.connect(old_store.removeprefix("sqlite:///"))) as database:
+        assert database.execute("SELECT count(*) FROM cells").fetchone() == (1,)  # the empty roster

@@ -119,7 +119,7 @@ SHARED = {  # what a package may import of the other two; `politics` may import 
     "discovery": {"election/clock.py", "election/forks.py", "election/greenlets.py", "election/names.py",
                   "election/durations.py", "election/retries.py",
                   # A board is kept in the store of the leases.
-                  "election/record.py", "election/register.py", "election/stores/__init__.py",
+                  "election/errors.py", "election/record.py", "election/register.py", "election/stores/__init__.py",
                   "politics/neighbours.py"},
 }  # fmt: skip
 
