@@ -19,7 +19,10 @@ nav:
       - Leading in a program of your own: docs/asyncio.md
       - Celery, Django, RQ, Huey, Kubernetes: docs/recipes.md
   - Let all work:
-      - Sharing: docs/sharing.md
+      - Which one do I need?: docs/distributing-work.md
+      - Buckets: docs/buckets.md
+      - Feeds: docs/feeds.md
+      - Shared objects: docs/shared-objects.md
       - Shards: docs/shards.md
       - Jobs: docs/jobs.md
       - Tasks: docs/tasks.md
