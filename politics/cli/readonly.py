@@ -23,6 +23,9 @@ class _OnceCreated:
     def __init__(self, register: SQLiteRegister) -> None:
         self._register, self._missing = register, _Missing()
 
+    def __repr__(self) -> str:
+        return str(self._register.path)
+
     def __getattr__(self, name: str) -> Any:
         return getattr(self._missing if is_missing(self._register) else self._register, name)
 
