@@ -253,16 +253,20 @@ def test_two_killed(three: Three) -> None:
     assert all(isinstance(each, StoreUnavailable) for each in register.swap_many(swaps))
 
 
-def test_servers_that_close_idle_connections(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("delay", [0.0, quorum.REPAIR_LIMIT], ids=["prompt", "responses outstanding"])
+def test_servers_that_close_idle_connections(delay: float, three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
     """All of them have done so since the last use: the next look is answered, and the next swap lands."""
     monkeypatch.setattr(idle, "BRIEF", -1.0)
     with contextlib.ExitStack() as stack:
         proxies = [stack.enter_context(Proxy(server.port)) for server in three.servers]
         listed = ",".join(f"127.0.0.1:{proxy.port}" for proxy in proxies)
         register = stack.enter_context(client(f"quorum+memcached://{listed}"))
+        for proxy in proxies:
+            proxy.delay = delay  # the swap returns before the servers respond to its update of the name list
         version = register.swap("a", b"0", None)
         for number in range(1, 5):
             for proxy in proxies:
+                proxy.delay = 0.0
                 proxy.hang_up()
             if number % 2:
                 assert register.read("a").data == b"%d" % (number - 1)  # type: ignore[union-attr]

@@ -117,6 +117,9 @@ class Link:
 
     def begin_use(self) -> None:
         """Close the connection if it may have ended while nobody used it. If it owes answers, it is in use."""
+        # Late responses to an earlier round may be queued in front of the server's EOF.
+        while self.connected and self.owed and self._has_news():
+            self.receive()
         if self._last_use.is_over(self._has_news) and not self.owed:
             self.close()
 
