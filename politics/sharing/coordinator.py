@@ -208,7 +208,7 @@ class Coordinator:
         self._check_session(consumer, session_number)
         self._settle(consumer, ended)
         with self._lock:
-            change = self._change() if ended else 0
+            change = self._changes if ended else 0
         self._report_returns()
         if consumer == self._own:
             self._news.set()  # `run` may wait for that
@@ -222,13 +222,14 @@ class Coordinator:
                 over = self._table.over
                 change = self._changes if over else change  # what others have done may not be in the record yet
                 self._waiting[news] = None
+                closed = self._closed  # read with `over`: `run` also closes when the last item is done
             try:
                 if change:
                     self._record(change)
                     change = 0
                 if assignments or over or not wanted:
                     return None if over else assignments
-                if self._closed or given_up():
+                if closed or given_up():
                     raise LookupError("nothing is assigned here any more")
                 self._clock.wait(news, math.inf)  # `run` wakes us when it ends
             finally:
@@ -252,6 +253,7 @@ class Coordinator:
         with self._lock:
             for number, fence, outcome, _ in ended:
                 self._table.end(consumer, number, fence, Ending(outcome), self._clock.now())
+                self._change()  # under the same lock, so that the final write in `run` includes it
 
     def _change(self) -> int:
         """Return the number of a change that was made just now. The lock is held."""

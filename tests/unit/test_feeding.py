@@ -337,6 +337,44 @@ def test_a_stranger_cannot_make_an_item_disappear(number: Any) -> None:
         thread.join()
 
 
+@pytest.mark.parametrize("paused_after", ["_settle", "_record"])
+def test_last_result_is_acknowledged_when_the_coordinator_exits_first(paused_after, monkeypatch):
+    """The feed finishes while the consumer's last request is in progress. The result is recorded and acknowledged."""
+    exhausted, recorded = threading.Event(), []
+
+    def items():
+        yield "only"
+        exhausted.wait()
+
+    with Candidate(open_register("memory://last"), "numbers").campaign() as lead:
+        feeding = FeedCoordinator(
+            lead,
+            FeedState(),
+            as_source(items),
+            reduce=None,
+            record=lambda: recorded.append(feeding.state().progress.mark) or True,
+            clock=SystemClock(),
+            timeout=60.0,
+            near_timeout=30.0,
+            shelf=Shelf(open_register("memory://last"), "numbers"),
+        )
+        thread = threading.Thread(target=feeding.run)
+        thread.start()
+        feeding.join("a", "host:1", 0, {})
+        (item,) = feeding.exchange("a", [], 1)
+        step = getattr(feeding, paused_after)
+
+        def pause(*args):
+            step(*args)
+            if threading.current_thread() is not thread:
+                exhausted.set()
+                thread.join()
+
+        monkeypatch.setattr(feeding, paused_after, pause)
+        assert feeding.exchange("a", [(item.number, item.fence, "done", None)], 1) is None
+        assert recorded[-1] == 1
+
+
 @pytest.mark.parametrize(
     ("consumer", "ended"),
     [

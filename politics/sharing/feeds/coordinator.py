@@ -219,6 +219,7 @@ class FeedCoordinator(Coordinator):
             now = self._clock.now()
             for number, fence, outcome, _ in ended:
                 self._table.end(consumer, number, fence, Ending(outcome), now)
+                self._change()
                 if self._table.is_done(number):
                     self._drop(number)
                     if self._table.trials.pop(number, None):
@@ -265,6 +266,7 @@ class FeedCoordinator(Coordinator):
             self._shelf.keep(trial)
         with self._lock:
             self._table.settle(trial, self._clock.now())
+            self._change()
             if self._table.is_done(trial.number):
                 self._drop(trial.number)
         if trial.state is TrialState.ASIDE:
