@@ -58,6 +58,10 @@ TODAY = {
         '{line.partition(" ")[0] for line in example("ringydingy/logger")} == {"<Registration", "INFO", "Logger"}': (
             're.search("INFO process .* Logger is on ", " ".join(example("ringydingy/logger")))'
         ),
+        # Three unbuffered processes share stdout, so a "ready" message can end up inside another line.
+        'example("distribunaut/user_servers") if line not in ready]': (
+            r're.sub("|".join(ready), "", "\n".join(example("distribunaut/user_servers"))).splitlines() if line]'
+        ),
     },
     "f83f0f4": {
         **MORE,
@@ -68,6 +72,12 @@ TODAY = {
 }
 """What is written in a version's tests, and what they have to expect today."""
 
+STARTUP_TIMEOUTS = {
+    "timeout=5)": "timeout=30)",
+    'find("Logger", finger=finger)': 'find("Logger", finger=finger, timeout=30)',
+}
+"""The examples of 0b556fe give a child process 5 s to start and register a service, which a busy host can exceed."""
+
 
 def unpack_programs(commit: str, folder: Path) -> None:
     """Put a version's programs and their tests into a folder. This machine takes the place of all that they name."""
@@ -76,6 +86,9 @@ def unpack_programs(commit: str, folder: Path) -> None:
         text = re.sub(r"\b10\.0\.0\.[1-9]\d*\b", "127.0.0.1", path.read_text())
         for then, today in TODAY[commit].items() if path.is_relative_to(folder / "tests") else ():
             text = text.replace(then, today)
+        if commit == "0b556fe" and path.is_relative_to(folder / "examples"):
+            for short, generous in STARTUP_TIMEOUTS.items():
+                text = text.replace(short, generous)
         path.write_text(text)
 
 
