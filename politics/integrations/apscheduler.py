@@ -15,9 +15,12 @@ running end with it, as with a job store that is shared.
 """
 
 import contextlib
+import functools
+import itertools
 import logging
 import math
 import threading
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Unpack
 
@@ -74,6 +77,8 @@ class LeaderJobs:
         self._asked = math.inf  # when the job stores were asked that have not answered yet
         self._term: LeaseTerm | None = None
         """The term in which jobs may be submitted; None while there is none."""
+        self._abandoned: LeaseTerm | None = None
+        """The last term that was handed over while the scheduler was blocked in a job store."""
         self._process, scheduler._process_jobs = scheduler._process_jobs, self._process_jobs_if_leading
         self._add, scheduler._real_add_job = scheduler._real_add_job, self._add_job_with_what_is_due
         self._news = threading.Event()
@@ -116,7 +121,8 @@ class LeaderJobs:
                 store.get_next_run_time()
             if self._term is not term or not term.valid:
                 return None
-            wait: float | None = self._process()
+            with self._guarding_due_jobs(stores, term):
+                wait: float | None = self._process()
         except Exception as exc:  # noqa: BLE001 - this thread would end, and no process run jobs: this one leads on
             if self._scheduler.running and self._trouble.due("job store"):
                 why = str(exc).partition("\n")[0]
@@ -129,6 +135,19 @@ class LeaderJobs:
         if not shared:
             return wait
         return LOOK if wait is None else min(wait, LOOK)
+
+    @contextlib.contextmanager
+    def _guarding_due_jobs(self, stores: Iterable[Any], term: LeaseTerm) -> Iterator[None]:
+        """Make `stores` stop yielding due jobs once `term` is abandoned, because the next leader runs those jobs."""
+
+        def guarded(get_due_jobs: Callable[[datetime], Iterable[Any]], now: datetime) -> Iterator[Any]:
+            return itertools.takewhile(lambda _job: self._abandoned is not term, get_due_jobs(now))
+
+        with contextlib.ExitStack() as stack:
+            for store in stores:
+                stack.callback(setattr, store, "get_due_jobs", store.get_due_jobs)
+                store.get_due_jobs = functools.partial(guarded, store.get_due_jobs)
+            yield
 
     def _add_job_with_what_is_due(self, job: Any, alias: str, replace_existing: bool) -> None:
         """Add a job. If it replaces one whose time has come and nobody has run it yet, keep that time.
@@ -174,19 +193,29 @@ class LeaderJobs:
     def _govern(self, term: LeaseTerm) -> None:
         unsubscribe = term.lost.subscribe(self._news.set)
         try:
+            if not self._wait_for_scheduler():  # still blocked since an earlier term
+                return
             self._skip_what_was_submitted()
             self._term = term
             self._scheduler.wakeup()
             self._record_what_is_submitted(term)
             self._term = None
-            with self._scheduler._jobstores_lock:  # the scheduler has submitted what it had begun to
-                pass
+            if not self._wait_for_scheduler():
+                self._abandoned = term
             self._wait_for_jobs(term)
         finally:
             self._term = None
             unsubscribe()
         if not term.lost.is_set():
             raise LeadershipLost(f"{self._name}: not renewed in time: no more jobs are begun")
+
+    def _wait_for_scheduler(self) -> bool:
+        """Wait until the scheduler has finished submitting jobs. Return False if it stays blocked in a job store."""
+        lock = self._scheduler._jobstores_lock
+        if not lock.acquire(timeout=PATIENCE):
+            return False
+        lock.release()
+        return True
 
     def _skip_what_was_submitted(self) -> None:
         """Advance the jobs in memory past the times that earlier leaders have submitted."""

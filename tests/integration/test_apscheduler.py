@@ -331,29 +331,37 @@ def test_a_job_store_may_fail(old_store: str, caplog: pytest.LogCaptureFixture) 
     assert "while a job store fails: away" in caplog.text
 
 
-def test_a_job_store_may_be_silent(old_store: str, shared_jobs: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("query", ["get_next_run_time", "get_due_jobs"])
+def test_a_job_store_may_be_silent(
+    query: str, old_store: str, shared_jobs: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Another scheduler leads if one has a dead connection. What is due is run once, though the answer comes later."""
-    monkeypatch.setattr(apscheduler, "PATIENCE", 0.5)
     silent, answer, ran = threading.Event(), threading.Event(), list[datetime]()
+    stores = [SQLAlchemyJobStore(url=shared_jobs) for _ in range(2)]
+    respond = getattr(stores[0], query)
 
-    class Store(SQLAlchemyJobStore):
-        def get_next_run_time(self) -> Any:
-            if silent.is_set() and threading.current_thread() is one._thread:
-                answer.wait()
-            return super().get_next_run_time()
+    def respond_late(*args: Any) -> Any:
+        response = respond(*args)
+        if response and not answer.is_set():
+            silent.set()
+            answer.wait()
+        return response
 
+    monkeypatch.setattr(stores[0], query, respond_late)
     one, other = BackgroundScheduler(timezone=UTC), BackgroundScheduler(timezone=UTC)
     leaders = [run_on_leader(each, "jobs", store=old_store, lease_ttl=LONG) for each in (one, other)]
-    for each in (one, other):
-        each.add_jobstore(Store(url=shared_jobs))
+    one.add_job(print, id="once", misfire_grace_time=3600)
+    for each, store in zip((one, other), stores, strict=True):
+        each.add_jobstore(store)
         each.add_listener(lambda event: ran.append(event.scheduled_run_time), EVENT_JOB_EXECUTED)
         each.start()
         until(lambda: leaders[0].lead)
-    silent.set()
-    until(lambda: leaders[1].lead)
-    other.add_job(print, id="once", misfire_grace_time=3600)
-    until(lambda: ran)
+    until(silent.is_set)
+    monkeypatch.setattr(apscheduler, "PATIENCE", 0.5)  # only now, or a slow query could trigger an earlier handover
+    leaders[0]._news.set()
+    until(lambda: leaders[1].lead and ran and not other.get_jobs())
     answer.set()
+    until(lambda: leaders[0]._asked == math.inf)  # the late response has been processed
     for each in (one, other):
         each.shutdown()
     assert len(ran) == 1
