@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from discovery.addresses import chosen_interfaces
-from discovery.beacon.loop import BeaconLoop, running_loop
+from discovery.beacon.loop import available_loop
 from discovery.beacon.network import MdnsNetwork, multicast_errors
 from discovery.errors import BadAnnouncement, BadTime
 from election.durations import Duration, total_seconds
@@ -77,12 +77,12 @@ def browse(
     qualified, chosen = service_type(type_), chosen_interfaces(interfaces)
     if not 0 <= (seconds := total_seconds(timeout)) < math.inf:
         raise BadTime(f"timeout must be a finite, non-negative number of seconds, not {timeout!r}")
-    with multicast_errors(chosen), running_loop() as loop:
-        return asyncio.run_coroutine_threadsafe(_browse(loop, chosen, qualified, seconds), loop).result()
+    with multicast_errors(chosen), available_loop() as loop:
+        return asyncio.run_coroutine_threadsafe(_browse(chosen, qualified, seconds), loop).result()
 
 
-async def _browse(loop: BeaconLoop, chosen: Sequence[str] | None, qualified: str, seconds: float) -> list[DnsSdService]:
-    network = MdnsNetwork(loop, chosen)
+async def _browse(chosen: Sequence[str] | None, qualified: str, seconds: float) -> list[DnsSdService]:
+    network = MdnsNetwork(chosen)
     try:
         await network.refresh()
         wires = list(network.responders)

@@ -108,7 +108,7 @@ class Engine:
             loop = opened.enter_context(running_loop())
             engine = cls(loop, period)
             loop.set_exception_handler(engine.log_error)
-            network = MdnsNetwork(loop, interfaces, engine.cache.receive, engine.rename)
+            network = MdnsNetwork(interfaces, engine.cache.receive, engine.rename)
             asyncio.run_coroutine_threadsafe(engine.begin(network), loop).result()
             engine.opened = opened.pop_all()
             return engine

@@ -9,23 +9,34 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextvars import ContextVar
 from typing import Any
 
 THREAD_NAME = "beacon"
 _PATIENCE = 10.0  # seconds that the end of the thread may take
 
+transport_factory = ContextVar[Callable[[socket.socket, Any], asyncio.DatagramTransport]]("transport_factory")
+"""Makes the transports for the sockets that the current task, or a task it creates, opens."""
+
 
 class BeaconLoop(asyncio.SelectorEventLoop):
     """An event loop that wraps zeroconf's sockets in transports from `transport_factory`."""
 
-    transport_factory: Callable[[socket.socket, Any], asyncio.DatagramTransport]
-
     async def create_datagram_endpoint(self, protocol_factory: Any, *_: Any, **options: Any) -> Any:
         """Connect a new protocol to the socket in `sock=`."""
         protocol = protocol_factory()
-        transport = self.transport_factory(options["sock"], protocol)
+        transport = transport_factory.get()(options["sock"], protocol)
         protocol.connection_made(transport)
         return transport, protocol
+
+
+def available_loop() -> contextlib.AbstractContextManager[BeaconLoop]:
+    """Like `running_loop`, but reuse a beacon's loop under gevent or eventlet, where only one loop can run."""
+    with contextlib.suppress(RuntimeError):  # no loop is running
+        loop = asyncio.get_running_loop()
+        if isinstance(loop, BeaconLoop) and threading.current_thread().name != THREAD_NAME:
+            return contextlib.nullcontext(loop)
+    return running_loop()
 
 
 @contextlib.contextmanager

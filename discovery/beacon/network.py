@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
 from discovery.beacon.format import ServiceRecords
-from discovery.beacon.loop import BeaconLoop
 from discovery.beacon.remedy import REMEDIES, explain
 from discovery.beacon.wires import Wire, announced, wires
 from discovery.errors import MulticastUnavailable
@@ -46,12 +45,11 @@ class MdnsNetwork:
 
     def __init__(
         self,
-        loop: BeaconLoop,
         chosen: Sequence[str] | None,
         on_text: TextHandler = lambda text, source, *, ended: None,
         on_conflict: Callable[[str], object] = lambda key: None,
     ) -> None:
-        self._loop, self._chosen = loop, chosen
+        self._chosen = chosen
         self._on_text, self._on_conflict = on_text, on_conflict
         self.responders: dict[Wire, Responder] = {}
         self.addresses: list[str] = []  # of all interfaces, for the TXT record
@@ -114,7 +112,7 @@ class MdnsNetwork:
 
         responder = Responder(wire, self._receive, self._on_conflict, self._log_error)
         try:
-            await responder.open(self._loop)
+            await responder.open()
         except OSError as exc:
             return exc.with_traceback(None)  # the traceback keeps zeroconf's sockets open
         self.responders[wire] = responder

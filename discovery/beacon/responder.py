@@ -27,7 +27,7 @@ from zeroconf import (  # type: ignore[attr-defined]  # the DNS* classes are pub
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from discovery.beacon.format import SIGNAL_TYPE, TYPE, ServiceRecords
-from discovery.beacon.loop import THREAD_NAME, BeaconLoop
+from discovery.beacon.loop import THREAD_NAME, transport_factory
 from discovery.beacon.pace import MAX_REPLY_DELAY_SECONDS
 from discovery.beacon.transport import FilteredTransport
 from discovery.beacon.wires import Wire
@@ -65,13 +65,13 @@ class Responder(RecordUpdateListener):
         self._parsed: dict[bytes, list[tuple[str, bytes, bool]]] = {}  # key, data and "TTL is 0" of each TXT record
         self._texts: list[tuple[str, bytes, bool]] = []  # of the packet that zeroconf is parsing
 
-    async def open(self, loop: BeaconLoop) -> None:
-        """Open the sockets. Only one responder per loop may be opening at a time.
+    async def open(self) -> None:
+        """Open the sockets.
 
         Raises:
             OSError: the interface is unusable, or zeroconf bypassed the packet filter.
         """
-        loop.transport_factory = self._make_transport
+        transport_factory.set(self._make_transport)
         try:
             self._aiozc = AsyncZeroconf(self.wire.voices if self.wire.version == 4 else [self.wire.number])
         except RuntimeError as exc:  # the interface has just disappeared

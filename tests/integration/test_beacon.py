@@ -19,7 +19,7 @@ from discovery.beacon.loop import BeaconLoop, running_loop
 from discovery.errors import BadAnnouncement, MulticastUnavailable
 from tests import warm
 from tests.processes import python, running
-from tests.waiting import DEADLINE
+from tests.waiting import DEADLINE, until
 
 LOOPBACK = ["127.0.0.1"]
 SOON = 10.0
@@ -68,9 +68,11 @@ with Beacon(["127.0.0.1"]) as beacon:
 GREEN = """
 import sys, time
 from discovery import Beacon
+from discovery.beacon.dnssd import browse
 with Beacon(["127.0.0.1"]) as beacon:
     beacon.browse(sys.argv[1], lambda _, sighting: print("discovered", sighting.properties["by"]))
     beacon.announce(sys.argv[1], {"by": "green"})
+    print("browsed", browse("_unused._tcp", 0, ["127.0.0.1"]))  # on the beacon's loop, since no second one can run
     time.sleep(600)
 """
 NO_LOOP = """
@@ -405,5 +407,5 @@ def test_monkey_patched_beacon_discovers_and_is_discovered(beacon, kind, patch):
     beacon.announce(kind, {"by": "plain"})
     assert next_event(SOON)[0] == "added"
     with running("env", sys.executable, "-uc", patch + GREEN, kind) as process:
-        process.line("discovered plain")
+        until(lambda: {"discovered plain", "browsed []"} <= set(process.lines))
         assert next_event(SOON)[1].properties == {"by": "green"}
