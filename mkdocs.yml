@@ -17,7 +17,7 @@ nav:
       - Cron: docs/cron.md
       - Locks: docs/locks.md
       - Leading in a program of your own: docs/asyncio.md
-      - Celery, Django, RQ, Huey, Kubernetes: docs/recipes.md
+      - Celery, Django, RQ, Huey: docs/recipes.md
   - Let all work:
       - Which one do I need?: docs/distributing-work.md
       - Buckets: docs/buckets.md
@@ -32,6 +32,7 @@ nav:
       - Rings: docs/rings.md
   - Run it:
       - Stores: docs/stores.md
+      - Deployment: docs/deployment.md
       - Peer discovery: docs/peers.md
       - When something is wrong: docs/troubleshooting.md
       - Monitoring: docs/monitoring.md

@@ -16,7 +16,7 @@ app.conf.beat_schedule = {
     "poll-bank": {"task": "poll_bank", "schedule": 1.0},
     "send-invoices": {"task": "send_invoices", "schedule": crontab(hour="3", minute="0")},
 }
-app.conf.politics_lease_ttl = 2.0  # a beat that fell silent is replaced after this time
+app.conf.politics_lease_ttl = 2.0  # seconds before an unresponsive beat is replaced
 
 
 @app.task(name="poll_bank", bind=True)
