@@ -28,6 +28,10 @@ nav:
       - Tasks: docs/tasks.md
       - RabbitMQ: docs/rabbitmq.md
       - Services by name: docs/registry.md
+      - Borrowing: docs/borrowing.md
+      - Networks without multicast: docs/no-multicast.md
+      - mDNS and DNS-SD: docs/mdns.md
+      - Remote objects: docs/remote-objects.md
       - Tuples: docs/tuples.md
       - Rings: docs/rings.md
   - Run it:
