@@ -329,7 +329,7 @@ def test_a_line_for_cron_runs_once_and_the_others_have_nothing_to_mail(locks: Lo
         (locks.folder / name).write_text("#!/bin/sh\necho reported\n")
         (locks.folder / name).chmod(0o700)
     line = line.replace("/srv/venv/bin", str(POLITICS.parent)).replace("/srv", str(locks.folder))
-    line = line.replace("--servers 10.0.0.5:11211", f"--store {locks.url}")
+    line = re.sub(r"--servers \S+", f"--store {locks.url}", line)
     assert locks.url in line, "the test must not ask the server of the example"
     ended = []
     for machine in ("first", "second"):
