@@ -23,18 +23,18 @@ def tutorial(tmp_path: Path, old_store: str, monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_when_the_leader_is_killed_the_other_worker_goes_on() -> None:
-    """Step 1: two workers, one leads, and the other one after it."""
+    """Steps 2 and 3: two workers, one leads, and the other one after it."""
     Path("billing.py").write_text(STEPS[0])
     with running(*QUICK) as first:
-        first.line("writing bills, slot 1")
+        first.line("writing bills, iteration 1")
         with running(*QUICK) as second:
             second.line("waiting to be elected")
             first.kill()
-            second.line("writing bills, slot ")
+            second.line("writing bills, iteration ")
 
 
 def test_a_tick_can_be_run_without_waiting_for_it() -> None:
-    """Step 2: the next minutes are shown, and `politics trigger` has one billed now."""
+    """Step 4: the next minutes are shown, and `politics trigger` has one billed now."""
     Path("billing.py").write_text(STEPS[1])
     assert politics("next", "billing.py:Billing", "-n", 3).out.count("CE") == 3
     with running(*RUN) as worker:
@@ -44,7 +44,7 @@ def test_a_tick_can_be_run_without_waiting_for_it() -> None:
 
 
 def test_the_bill_of_a_leader_that_was_paused_is_refused() -> None:
-    """Step 4: paused in its work, the first leader wakes up beside the second one, and writes nothing."""
+    """Step 5: paused in its work, the first leader wakes up beside the second one, and writes nothing."""
     Path("billing.py").write_text(STEPS[2])
     with running(*QUICK, "--schedule", "* * * * * *") as first:
         first.line("writing the bill of")
