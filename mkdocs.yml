@@ -1,54 +1,61 @@
-# The documentation as a site: `make docs`. Pages have their paths in this repository; docs/pages.py says how.
+# Built by `make docs`. Page paths are relative to the repository root; see docs/pages.py.
 # Material for MkDocs is maintained until May 2027. Its successor, Zensical, reads this file, too.
 site_name: politics
-site_description: Leader election and cluster coordination for Python daemons
-use_directory_urls: false  # so that you can also read it from the disk
+site_description: Leader election and service discovery for Python
+use_directory_urls: false  # so the site also works from file://
 strict: true
 hooks: [docs/pages.py]
 
 nav:
-  - Start: README.md
-  - Tutorial: docs/quickstart.md
-  - Run work once:
-      - Do I need something else?: docs/comparison.md
-      - One daemon works: docs/token-worker.md
+  - Getting started:
+      - Introduction: README.md
+      - Installation: docs/installation.md
+      - Quickstart: docs/quickstart.md
+      - Concepts: docs/concepts.md
+      - Comparison: docs/comparison.md
+  - Leader election:
+      - TokenWorker: docs/token-worker.md
       - Schedules: docs/schedules.md
-      - Many jobs: docs/scheduler.md
-      - Cron: docs/cron.md
+      - Scheduler: docs/scheduler.md
+      - Cron jobs: docs/cron.md
       - Locks: docs/locks.md
-      - Leading in a program of your own: docs/asyncio.md
-      - Celery, Django, RQ, Huey: docs/recipes.md
-  - Let all work:
-      - Which one do I need?: docs/distributing-work.md
-      - Buckets: docs/buckets.md
-      - Feeds: docs/feeds.md
-      - Shared objects: docs/shared-objects.md
-      - Shards: docs/shards.md
-      - Jobs: docs/jobs.md
-      - Tasks: docs/tasks.md
-      - RabbitMQ: docs/rabbitmq.md
-      - Services by name: docs/registry.md
+      - asyncio: docs/asyncio.md
+      - Leases: docs/leases.md
+      - Fencing and idempotency: docs/fencing.md
+      - Testing: docs/testing.md
+  - Service discovery:
+      - Peer discovery: docs/peers.md
+      - Service registry: docs/registry.md
       - Borrowing: docs/borrowing.md
       - Networks without multicast: docs/no-multicast.md
       - mDNS and DNS-SD: docs/mdns.md
       - Remote objects: docs/remote-objects.md
-      - Tuples: docs/tuples.md
+      - Tuple spaces: docs/tuples.md
       - Rings: docs/rings.md
-  - Run it:
+  - Distributing work:
+      - Which one do I need?: docs/distributing-work.md
+      - Shards: docs/shards.md
+      - Buckets: docs/buckets.md
+      - Feeds: docs/feeds.md
+      - Job queue: docs/jobs.md
+      - Tasks: docs/tasks.md
+      - Shared objects: docs/shared-objects.md
+  - Integrations:
+      - Celery, Django, RQ, Huey and logging: docs/recipes.md
+      - Web servers: docs/web-servers.md
+      - APScheduler: docs/apscheduler.md
+      - RabbitMQ: docs/rabbitmq.md
+  - Operations:
       - Stores: docs/stores.md
       - Deployment: docs/deployment.md
-      - Peer discovery: docs/peers.md
-      - When something is wrong: docs/troubleshooting.md
       - Monitoring: docs/monitoring.md
-      - The live page: docs/dashboard.md
+      - Dashboard: docs/dashboard.md
+      - Troubleshooting: docs/troubleshooting.md
       - Upgrades: docs/upgrades.md
-      - Costs: docs/performance.md
-      - Platforms: docs/platforms.md
       - Security: docs/security.md
-      - Testing: docs/testing.md
-      - Examples: examples/README.md
+      - Platforms: docs/platforms.md
+      - Performance: docs/performance.md
   - Reference:
-      - The command line: docs/cli.md
       - docs/reference/politics.md
       - docs/reference/politics.leading.md
       - docs/reference/politics.sharing.feeds.md
@@ -64,16 +71,18 @@ nav:
       - docs/reference/discovery.registry.md
       - docs/reference/discovery.beacon.md
       - docs/reference/discovery.errors.md
-  - Explanation:
-      - What a lease promises: docs/leases.md
-      - Why there are never two leaders: docs/proof.md
-      - How we try to break the promise: docs/safety.md
-      - How we attack what others reach: tests/security/README.md
-      - The design: docs/design.md
-      - Coming from Ruby: docs/coming-from-ruby.md
-      - Changes: CHANGELOG.md
+      - Command line: docs/cli.md
+      - Examples: examples/README.md
+  - Internals:
+      - Design: docs/design.md
+      - Proof: docs/proof.md
+      - Safety testing: docs/safety.md
+      - Security testing: tests/security/README.md
       - Contributing: CONTRIBUTING.md
-      - Reporting a vulnerability: SECURITY.md
+  - Project:
+      - Changelog: CHANGELOG.md
+      - Security policy: SECURITY.md
+      - Coming from Ruby: docs/coming-from-ruby.md
 
 validation:
   nav: {omitted_files: warn, not_found: warn, absolute_links: warn}
@@ -81,7 +90,7 @@ validation:
 
 theme:
   name: material
-  font: false  # those of the reader's machine: the site loads nothing from elsewhere
+  font: false  # system fonts: the site makes no external requests
   icon: {logo: material/vote}
   features:
     - navigation.tabs
@@ -101,19 +110,19 @@ theme:
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
       primary: indigo
-      toggle: {icon: material/brightness-4, name: Use the colours of the system}
+      toggle: {icon: material/brightness-4, name: Use the system colours}
 
 extra_css: [wide.css]
 
 extra:
-  polyfills: [iframe-worker.js]  # the search, where the site is read from the disk
+  polyfills: [iframe-worker.js]  # makes search work from file://
 
 markdown_extensions:
   - tables
   - sane_lists
   - toc:
       permalink: true
-      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # the anchors of other viewers
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # same anchors as GitHub
   - pymdownx.highlight
   - pymdownx.superfences
 
@@ -127,7 +136,7 @@ plugins:
           paths: [.]
           options:
             preload_modules: [election, discovery, politics]
-            extensions: [unpack_typeddict]
+            extensions: [unpack_typeddict, docs/api.py]
             filters: public
             inherited_members: true
             members_order: [__all__, source]

@@ -179,10 +179,11 @@ def test_relative_links_lead_somewhere(page: Path) -> None:
 
 
 def test_every_page_can_be_found() -> None:
-    """The site has each page in its navigation, and the README says what each is for but those of the reference."""
-    site, readme = (ROOT / "mkdocs.yml").read_text().split(), (ROOT / "README.md").read_text()
-    assert [page for page in map(name_of, PAGES) if page not in site] == []
-    assert [page for page in map(name_of, ROOT.glob("docs/*.md")) if f"]({page})" not in readme] == []
+    """Every page is in the site's navigation, and the README lists every section."""
+    site, readme = (ROOT / "mkdocs.yml").read_text(), (ROOT / "README.md").read_text()
+    assert [page for page in map(name_of, PAGES) if page not in site.split()] == []
+    sections = re.findall(r"^  - ([A-Z][\w ]+):$", site, re.MULTILINE)
+    assert sections == re.findall(r"^\| ([\w ]+) \| \[", readme, re.MULTILINE) != []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)

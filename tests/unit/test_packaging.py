@@ -72,9 +72,9 @@ def test_each_dependency_has_a_lowest_version() -> None:
 
 
 def test_the_extra_that_is_promised_exists() -> None:
-    """The README lists each extra for users. The pages install theirs from a checkout, where the project comes from."""
+    """The installation page lists every user-facing extra, and the guides install them from a checkout."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    listed = (ROOT / "README.md").read_text().partition("## Extras")[2]
+    listed = (ROOT / "docs/installation.md").read_text().partition("## Extras")[2]
     for extra in project["optional-dependencies"].keys() - FOR_US:
         assert f"`{extra}`" in listed
     for extra, other in {"metrics": "monitoring", "celery": "recipes", "amqp": "rabbitmq", "jobs": "jobs"}.items():
