@@ -21,11 +21,11 @@ mysql: tools .venv/dev  ## leases and jobs with MySQL instead of MariaDB; microm
 		$(BIN)/python -m pytest --processes $(or $(PROCESSES),4) -k mysql tests/contract tests/jobs
 
 minimum: tools .venv/minimum  ## a part of the tests with the lowest versions of our dependencies that pyproject.toml allows
-	@.venv/minimum/bin/python -m pytest --processes $(or $(PROCESSES),4) tests/unit tests/contract tests/integration/test_cli.py \
-		tests/integration/test_terminal.py tests/integration/test_registry_cli.py tests/integration/test_metrics.py \
-		tests/integration/test_apscheduler.py tests/jobs/test_queue.py tests/security/test_dashboard.py \
-		tests/integration/test_beacon.py tests/integration/test_dnssd.py tests/security/test_announcements.py \
-		tests/hosts/test_browsers.py tests/hosts/test_moving.py
+	@.venv/minimum/bin/python -m pytest --processes $(or $(PROCESSES),4) tests/unit tests/contract tests/integration/politics/cli/test_cli.py \
+		tests/integration/politics/cli/test_terminal.py tests/integration/politics/cli/test_services.py tests/integration/politics/cli/test_metrics.py \
+		tests/integration/politics/integrations/test_apscheduler.py tests/jobs/test_queue.py tests/security/test_dashboard.py \
+		tests/integration/discovery/test_beacon.py tests/integration/discovery/test_dnssd.py tests/security/test_announcements.py \
+		tests/hosts/test_browsers.py tests/hosts/test_address_changes.py
 
 pythons: tools .venv/pythons  ## a part of the tests with each other Python that we promise; others with ARGS=tests/jobs
 	@for python in .venv/3.*; do echo "with $$python:"; \
@@ -33,10 +33,10 @@ pythons: tools .venv/pythons  ## a part of the tests with each other Python that
 	done; [ -z "$$failed" ]
 
 release: .venv/dev  ## wheel and sdist into dist/, installed and tried with each Python that we promise
-	@$(BIN)/python -m tests.release
+	@$(BIN)/python -m tests.tools.release
 
 repeat: tools .venv/dev  ## the suite many times, and a count of what failed: RUNS=10 BUSY=1
-	@$(BIN)/python -m tests.repeat --runs $(or $(RUNS),10) $(if $(BUSY),--busy)
+	@$(BIN)/python -m tests.tools.repeat --runs $(or $(RUNS),10) $(if $(BUSY),--busy)
 
 check: .venv/types  ## ruff, mypy strict, and what a user's strict pyright says of the examples
 	@$(BIN)/ruff check .
@@ -74,15 +74,15 @@ clean:  ## remove the virtual environment, dist/, site/ and every cache
 	@$(PIP) --editable '.[dev]'
 	@touch $@
 
-.venv/minimum: .venv/dev tests/minimum.py
+.venv/minimum: .venv/dev tests/tools/minimum.py
 	@echo "installing the lowest versions into .venv/minimum ..."
-	@$(BIN)/python -m tests.minimum > .venv/constraints.txt
+	@$(BIN)/python -m tests.tools.minimum > .venv/constraints.txt
 	@$(BIN)/python -m venv --clear .venv/minimum
 	@.venv/minimum/bin/python -m pip install --quiet --disable-pip-version-check --constraint .venv/constraints.txt --editable '.[dev]'
 	@touch $@
 
-.venv/pythons: .venv/dev tests/pythons.py
-	@$(BIN)/python -m tests.pythons
+.venv/pythons: .venv/dev tests/tools/pythons.py
+	@$(BIN)/python -m tests.tools.pythons
 	@touch $@
 
 .venv/types: .venv/dev
@@ -107,4 +107,4 @@ docs: .venv/docs  ## the documentation as a site, in the folder site; a dead lin
 	@touch $@
 
 tools:
-	@sh tests/install_tools.sh
+	@sh tests/tools/install.sh

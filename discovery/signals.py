@@ -8,7 +8,7 @@ import socket
 from typing import Any
 
 from election.clock import uptime
-from election.forks import call_in_children
+from election.runtime.forks import call_in_children
 
 _inside: list["SignalQueue"] = []
 """The queues that handle signals now, in the order in which their blocks began."""

@@ -15,14 +15,14 @@ from election.clock import Clock, SystemClock, wall_ms
 from election.durations import Duration, total_seconds
 from election.errors import BadRecord, NotElected, StoreUnavailable
 from election.events import Event, EventKind, OnEvent, tell
-from election.forks import fork_detector
 from election.lease import Lease, LeasePolicy
-from election.names import late_names
 from election.record import MAX_NUMBER, Record, State, check_name, no_room
 from election.register import Register, completed
 from election.renewer import renew_in_background
 from election.retries import Silence
 from election.rules import Adopt, Ask, Post, Take, View, Wait, after_hint, is_own_takeover, next_look, next_step
+from election.runtime.forks import fork_detector
+from election.runtime.lazy_imports import late_names
 from election.term import ASKED, LeaseTerm, Note, metadata_at
 
 log = logging.getLogger("election")

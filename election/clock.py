@@ -11,7 +11,7 @@ from functools import partial
 from typing import Protocol
 
 from election.durations import Duration, total_seconds
-from election.machine import handed_in, machine_of_test
+from election.runtime.overrides import handed_in, machine_of_test
 
 # time.monotonic() stands still on Linux and macOS while a laptop or a virtual machine sleeps: a leader would wake up
 # and believe in a lease that others took over long ago. macOS has no CLOCK_BOOTTIME. Its CLOCK_MONOTONIC counts through

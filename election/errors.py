@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from election.names import late_names
+from election.runtime.lazy_imports import late_names
 
 
 class ElectionError(Exception):

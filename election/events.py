@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from election.names import late_names
+from election.runtime.lazy_imports import late_names
 
 log = logging.getLogger("election")
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from election.errors import BadPolicy, StoreUnavailable
-from election.names import late_names
 from election.record import check_name
+from election.runtime.lazy_imports import late_names
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class Register(Protocol):
 
     Nothing connects before the first call. After a `fork` the child makes connections of its own, and none of the locks
     that other threads of its parent held keeps it waiting. This includes locks on files, which a child inherits with
-    the open file: `close_at_forks` in `election/stores/sqlite_forks.py` closes such a file before each fork.
+    the open file: `close_at_forks` in `election/stores/sqlite/forks.py` closes such a file before each fork.
 
     An adapter subclasses this. It inherits `version`, `versions` and `swap_many`, and may replace them by something
     quicker. It also inherits `generation` and `watch`, and replaces them if the store has generations or sends hints.

@@ -30,11 +30,11 @@ from typing import Any
 from election.clock import Clock, SystemClock
 from election.errors import BadRecord, ElectionError, StoreUnavailable
 from election.events import Event, EventKind
-from election.forks import fork_detector, warn_of_threads
-from election.greenlets import RealThreads, end_thread, process_ends, real_threads, start_real_thread
-from election.machine import new_thread
 from election.register import Hints, Register
 from election.rules import FEWER, after_hint
+from election.runtime.forks import fork_detector, warn_of_threads
+from election.runtime.greenlets import RealThreads, end_thread, process_ends, real_threads, start_real_thread
+from election.runtime.overrides import new_thread
 from election.term import LeaseTerm, Renewal
 
 log = logging.getLogger("election")

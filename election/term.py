@@ -19,12 +19,12 @@ from election.cell import LeaseCell, read_record
 from election.clock import Clock, LostEvent
 from election.errors import BadPolicy, BadRecord, ElectionError, LeadershipLost, StoreUnavailable
 from election.events import Event, EventKind, OnEvent, tell
-from election.forks import fork_detector
 from election.lease import Lease, LeasePolicy
-from election.names import late_names
 from election.record import Record, State, carry_on
 from election.register import Register, Swap
 from election.rules import Lost, expired, reconcile, renewed
+from election.runtime.forks import fork_detector
+from election.runtime.lazy_imports import late_names
 
 log = logging.getLogger("election")
 

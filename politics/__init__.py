@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from election import BadPolicy, BadStoreURL, ElectionError, Event, LeadershipLost, StoreUnavailable
-    from politics.group.peers import Peer
     from politics.leading import lead, run_while_leading
     from politics.leading.shared import Shared
+    from politics.peers.peer import Peer
+    from politics.scheduling.scheduler import Scheduler
     from politics.sharding.shard_worker import ShardWorker
     from politics.sharing.feeds.feed import feed
     from politics.sharing.feeds.items import items
     from politics.sharing.feeds.lines import lines
     from politics.sharing.feeds.rows import rows
     from politics.sharing.static_queue import StaticQueueWorker
-    from politics.worker.scheduler import Scheduler
     from politics.worker.term import Term
     from politics.worker.token_worker import TokenWorker
 
@@ -61,8 +61,8 @@ _HOMES = {
     "ElectionError": "election",
     "Event": "election",
     "LeadershipLost": "election",
-    "Peer": "politics.group.peers",
-    "Scheduler": "politics.worker.scheduler",
+    "Peer": "politics.peers.peer",
+    "Scheduler": "politics.scheduling.scheduler",
     "ShardWorker": "politics.sharding.shard_worker",
     "Shared": "politics.leading.shared",
     "StaticQueueWorker": "politics.sharing.static_queue",
@@ -88,10 +88,12 @@ def __getattr__(name: str) -> Any:
     """
     if name not in _HOMES and name not in _MOVED:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from politics.neighbours import check_neighbours
+    from politics.name_clash import check_neighbours
 
     check_neighbours()
-    from election.names import late_names  # here, since `import politics` has to work beside another `election`
+    from election.runtime.lazy_imports import (
+        late_names,  # here, since `import politics` has to work beside another `election`
+    )
 
     return late_names(__name__, _HOMES, stacklevel=3, **_MOVED)(name)
 

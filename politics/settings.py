@@ -4,7 +4,7 @@ import os
 
 from election import BadPolicy
 from election.durations import parse_duration
-from election.stores.choice import choose_store, default_store, find_store, open_store, unnamed
+from election.stores.default_store import choose_store, default_store, find_store, open_store, unnamed
 
 __all__ = [
     "HEARTBEAT",

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.memcached import Memcached
+from tests.support.servers.memcached import Memcached
 
 # Whatever a test starts announces itself to this machine only.
 os.environ["POLITICS_INTERFACES"] = "127.0.0.1"

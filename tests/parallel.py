@@ -41,7 +41,7 @@ def pytest_runtestloop(session: pytest.Session) -> bool | None:
     batches, missing = in_batches(session.items), {item.nodeid: item for item in session.items}
     config._tmp_path_factory.getbasetemp()  # in which each process makes a folder
     config.get_terminal_writer().flush()
-    if warm := sys.modules.get("tests.warm"):
+    if warm := sys.modules.get("tests.support.warm"):
         warm.interpreter()  # for all of them
     results: list[Any] = []
     with tempfile.TemporaryFile(buffering=0) as queue:  # each process reads on where another one has stopped

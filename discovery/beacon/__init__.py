@@ -23,10 +23,10 @@ from discovery.beacon.dnssd import service_type
 from discovery.beacon.engine import Engine, Own
 from discovery.beacon.format import MAX_SIZE, TYPE, Change, Sighting, head, pack, parse
 from discovery.beacon.network import multicast_errors
-from discovery.beacon.pace import ANSWERED, LIFETIME, LONGEST, PERIOD, PERIODS, SHORTEST
+from discovery.beacon.timing import ANSWERED, LIFETIME, LONGEST, PERIOD, PERIODS, SHORTEST
 from discovery.errors import BadAnnouncement, BadTime, MulticastUnavailable
 from election.durations import Duration, total_seconds
-from election.forks import fork_detector
+from election.runtime.forks import fork_detector
 
 __all__ = [
     "ANSWERED",

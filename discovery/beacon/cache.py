@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from discovery.beacon.format import Change, Sighting, goodbye, name_in, parse, with_period
-from discovery.beacon.pace import MAX_REPLY_DELAY_SECONDS, PERIODS
+from discovery.beacon.timing import MAX_REPLY_DELAY_SECONDS, PERIODS
 
 MAX_HEARD = 10_000
 """The most announcements in the cache. It ignores others, so a flood of names costs bounded memory."""

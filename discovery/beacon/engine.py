@@ -26,11 +26,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from discovery.beacon.cache import ASK, TICKS, Callback, SightingCache
+from discovery.beacon.error_hints import explain
 from discovery.beacon.format import TYPE, ServiceRecords, goodbye, head, instance, service_key
 from discovery.beacon.loop import running_loop
 from discovery.beacon.network import MdnsNetwork
-from discovery.beacon.pace import CROWD, MAX_REPLY_DELAY_SECONDS, next_pace, rest, seconds_to_live, spread
-from discovery.beacon.remedy import explain
+from discovery.beacon.timing import CROWD, MAX_REPLY_DELAY_SECONDS, next_pace, rest, seconds_to_live, spread
 
 PATIENCE = 1 / 3
 """The part of a period after which a beacon that is in no hurry has asked."""

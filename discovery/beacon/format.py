@@ -17,7 +17,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
-from discovery.beacon.pace import LONGEST, PERIOD, SHORTEST
+from discovery.beacon.timing import LONGEST, PERIOD, SHORTEST
 from discovery.errors import BadAnnouncement
 
 MAX_SIZE = 1100

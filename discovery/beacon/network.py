@@ -12,9 +12,9 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
+from discovery.beacon.error_hints import REMEDIES, explain
 from discovery.beacon.format import ServiceRecords
-from discovery.beacon.remedy import REMEDIES, explain
-from discovery.beacon.wires import Wire, announced, wires
+from discovery.beacon.links import Wire, announced, wires
 from discovery.errors import MulticastUnavailable
 from discovery.interfaces import Interface, interfaces, shown
 

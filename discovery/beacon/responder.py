@@ -27,10 +27,10 @@ from zeroconf import (  # type: ignore[attr-defined]  # the DNS* classes are pub
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from discovery.beacon.format import SIGNAL_TYPE, TYPE, ServiceRecords
+from discovery.beacon.links import Wire
 from discovery.beacon.loop import THREAD_NAME, transport_factory
-from discovery.beacon.pace import MAX_REPLY_DELAY_SECONDS
-from discovery.beacon.transport import FilteredTransport
-from discovery.beacon.wires import Wire
+from discovery.beacon.packet_filter import FilteredTransport
+from discovery.beacon.timing import MAX_REPLY_DELAY_SECONDS
 
 MAX_PARSED_PACKETS = 2048
 PACKET_BYTES = 1232

@@ -42,12 +42,12 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from discovery.board.cells import ROSTER, Notices, Properties, Sheet, pulse_of, sheet_of
-from discovery.board.others import Others
-from discovery.board.own import OwnCells
+from discovery.board.reader import Others
+from discovery.board.writer import OwnCells
 from election.clock import uptime
-from election.greenlets import join_thread
 from election.register import FullRegister, Hints, Register, completed
 from election.retries import keep_trying
+from election.runtime.greenlets import join_thread
 from election.stores import address_of
 
 __all__ = ["Board", "Notices", "Properties", "Voice", "join"]

@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from discovery.beacon.pace import CROWD, LONGEST, PERIODS
+from discovery.beacon.timing import CROWD, LONGEST, PERIODS
 from discovery.errors import BadAnnouncement
 from election.record import MAX_CELL
 

@@ -9,7 +9,7 @@ import threading
 from typing import Any, TypeVar
 
 from discovery.registry.registry import Registry
-from election.forks import call_in_children
+from election.runtime.forks import call_in_children
 
 T = TypeVar("T", bound=type)
 _registry: Registry | None = None

@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from discovery.errors import BadTime, DiscoveryError, LoanLost, RequestCanceled, ServiceNotFound, ServiceOnLoan
 from discovery.remote.address import Address
-from discovery.remote.answers import Stream
 from discovery.remote.client import RemoteStream
+from discovery.remote.deferred import Stream
 from discovery.remote.proxy import Proxy, address_of
 from discovery.remote.server import Server
 from discovery.tuples.entry import seconds_or_forever
 from election.clock import uptime
-from election.forks import fork_detector
+from election.runtime.forks import fork_detector
 
 TTL = 10.0
 """Seconds that a loan lasts after it was renewed, unless the borrower asks for another time."""

@@ -30,13 +30,13 @@ from discovery.addresses import chosen_interfaces
 from discovery.beacon import dnssd
 from discovery.errors import BadTime, DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry import offer, url
+from discovery.registry.dnssd import StandardPublisher
 from discovery.registry.finder import Finder
 from discovery.registry.loan import TTL, Loan
 from discovery.registry.offer import Refused, Service
-from discovery.registry.offering import Offering
+from discovery.registry.publisher import Offering
 from discovery.registry.ring_transport import RingTransport
 from discovery.registry.settings import check_endpoint, reject_unexpanded, signing_secret
-from discovery.registry.standard import StandardPublisher
 from discovery.registry.transport import MulticastTransport, Properties, Transport
 from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceView, Watch
@@ -49,7 +49,7 @@ from discovery.tuples.entry import Expiry
 from discovery.tuples.template import Fields
 from election.clock import uptime
 from election.durations import Duration, to_seconds, total_seconds
-from election.forks import call_in_children
+from election.runtime.forks import call_in_children
 
 if TYPE_CHECKING:
     from election.register import Register

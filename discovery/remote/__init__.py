@@ -13,9 +13,9 @@ words by value and by reference, are DRb's.
 """
 
 from discovery.remote.address import Address
-from discovery.remote.answers import Pending, Stream
 from discovery.remote.client import Client, RemoteStream
 from discovery.remote.defaults import connect, default_client, default_server, serve
+from discovery.remote.deferred import Pending, Stream
 from discovery.remote.encoding import Unknown, by_value
 from discovery.remote.objects import by_reference, readable
 from discovery.remote.proxy import Proxy, address_of, within

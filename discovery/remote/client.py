@@ -12,12 +12,12 @@ from discovery.errors import BadMessage, CallTimeout, CannotTravel, ConnectionLo
 from discovery.remote import objects
 from discovery.remote.address import Address
 from discovery.remote.encoding import Codec
+from discovery.remote.framing import MessageSocket
 from discovery.remote.listener import own_side
 from discovery.remote.pool import ConnectionPool
 from discovery.remote.protocol import MAX_MESSAGE, Kind
 from discovery.remote.proxy import Proxy, address_of
 from discovery.remote.security import TLS
-from discovery.remote.wire import MessageSocket
 from election.durations import Duration, total_seconds
 
 __all__ = ["PATIENCE", "Call", "Client", "Lender", "RemoteStream"]

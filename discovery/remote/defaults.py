@@ -7,7 +7,7 @@ from discovery.remote.address import Address
 from discovery.remote.client import Client
 from discovery.remote.proxy import Proxy
 from discovery.remote.server import Server
-from election.forks import call_in_children
+from election.runtime.forks import call_in_children
 
 __all__ = ["connect", "default_client", "default_server", "serve"]
 

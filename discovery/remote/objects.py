@@ -11,7 +11,7 @@ from discovery.addresses import own_interfaces
 from discovery.errors import NoSuchMethod, NoSuchObject
 from discovery.remote.address import Address
 from discovery.remote.proxy import TRUTH
-from election.forks import call_in_children
+from election.runtime.forks import call_in_children
 
 __all__ = ["ObjectTable", "address_of", "by_reference", "found_at", "goes_by_reference", "method", "readable"]
 

@@ -15,10 +15,10 @@ from operator import itemgetter
 from discovery.addresses import best_first, own_interfaces
 from discovery.errors import BadMessage, ConnectionLost
 from discovery.remote.address import Address
+from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import Role
-from discovery.remote.wire import MessageSocket
 from election.clock import uptime
-from election.forks import call_in_children
+from election.runtime.forks import call_in_children
 
 __all__ = ["ConnectionPool"]
 

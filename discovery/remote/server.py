@@ -14,17 +14,17 @@ from discovery.addresses import ANYWHERE, chosen_interfaces, is_address, is_to_t
 from discovery.errors import BadAddress
 from discovery.remote import objects
 from discovery.remote.address import Address, published
-from discovery.remote.awaiting import Loops
+from discovery.remote.async_results import Loops
 from discovery.remote.client import Client
-from discovery.remote.conversation import Conversation
 from discovery.remote.encoding import Codec
+from discovery.remote.framing import MessageSocket
+from discovery.remote.handler import Conversation
 from discovery.remote.listener import Listener, RareWarnings, own_side
 from discovery.remote.protocol import MAX_MESSAGE, ConversationState, Role
 from discovery.remote.security import TLS, Access, client_tls
-from discovery.remote.wire import MessageSocket
 from election.clock import uptime
 from election.durations import Duration, total_seconds
-from election.forks import call_in_children
+from election.runtime.forks import call_in_children
 
 __all__ = ["Server"]
 

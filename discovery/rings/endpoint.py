@@ -5,7 +5,7 @@ import threading
 from typing import Any
 
 from discovery.errors import RequestCanceled, RequestExpired
-from discovery.remote.answers import Pending, Stream
+from discovery.remote.deferred import Pending, Stream
 from discovery.tuples.entry import Entry
 from discovery.tuples.requests import BatchRequest, EventStream, Holding, Request, TupleEventKind
 from discovery.tuples.space import TupleSpace

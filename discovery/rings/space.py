@@ -6,11 +6,11 @@ from types import TracebackType
 from typing import Any
 
 from discovery.errors import BadMessage, BadTemplate, CannotTravel, ConnectionLost, RequestCanceled, RequestExpired
-from discovery.patterns import ForeignPattern
 from discovery.remote.address import Address
 from discovery.remote.client import PATIENCE, Call, Client, RemoteStream
 from discovery.remote.objects import by_reference
 from discovery.rings.endpoint import plain
+from discovery.safe_regex import ForeignPattern
 from discovery.tuples.entry import Expiry, answer
 from discovery.tuples.requests import TupleEvent, TupleEventKind
 from discovery.tuples.template import PLAIN, Fields, Stored, freeze

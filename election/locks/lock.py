@@ -16,15 +16,15 @@ from typing import ParamSpec, TypeVar
 from election.candidate import Plan
 from election.durations import Duration, total_seconds
 from election.errors import BadPolicy, NotElected
-from election.greenlets import runs_event_loop
 from election.lease import LeasePolicy
-from election.locks import blocks
-from election.locks.sharing import LockCandidate, SharedCandidate, turn_of
+from election.locks import with_blocks
+from election.locks.shared_lease import LockCandidate, SharedCandidate, turn_of
 from election.locks.waiting import IN_COROUTINES, Acquisition, Waiting, keep_date
 from election.record import check_name
 from election.register import Register
 from election.rules import View
-from election.stores.choice import choose_store, share_store
+from election.runtime.greenlets import runs_event_loop
+from election.stores.default_store import choose_store, share_store
 from election.term import LeaseTerm
 
 MAX_PERMITS = 1000
@@ -95,7 +95,7 @@ class Lock:
     ) -> LeaseTerm:
         """Do what `acquire` does, for a program that waits in its own way: see `Acquisition`."""
         register = self._register()
-        if not self._reentrant and blocks.would_wait_for_itself(register.shard(self.name), self.name):
+        if not self._reentrant and with_blocks.would_wait_for_itself(register.shard(self.name), self.name):
             remedy = f": {IN_COROUTINES}" if runs_event_loop() else ""
             raise NotElected(f"{self.name}: this thread holds it already, and would wait for itself{remedy}")
         return Acquisition(register, self.name, self._leases, self._policy, self._kind, self._seen, plan, waiting).run(
@@ -105,22 +105,22 @@ class Lock:
     def __enter__(self) -> LeaseTerm:
         term = self.acquire()
         try:
-            blocks.begin(self, term, sys._getframe(1))
+            with_blocks.begin(self, term, sys._getframe(1))
             return term
         except BaseException:  # Ctrl-C: the block does not begin, so `__exit__` is never called
-            blocks.end(term)
+            with_blocks.end(term)
             term.resign()
             raise
 
     def __exit__(self, *exc: object) -> None:
-        term = blocks.ending(self, sys._getframe(1))
+        term = with_blocks.ending(self, sys._getframe(1))
         if term is None:
             raise RuntimeError(
                 f"{self.name}: this block began in another thread, and others hold this lock too, so nobody can tell "
                 "which one ends, and it is still held: use what `acquire()` returns, which may end in any thread"
             )
         try:
-            blocks.end(term)
+            with_blocks.end(term)
         finally:
             term.__exit__(*exc)
 

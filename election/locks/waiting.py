@@ -18,16 +18,16 @@ from collections.abc import Sequence
 from election.candidate import Candidate, Plan
 from election.clock import SystemClock, wall_ms
 from election.errors import ElectionError, NotElected, StoreUnavailable
-from election.greenlets import runs_event_loop
 from election.lease import LeasePolicy
-from election.locks.outer import refuse_to_wait
+from election.locks.parent_lock import refuse_to_wait
 from election.locks.rules import carried, seems_held
-from election.locks.sharing import LockCandidate, turn_of
+from election.locks.shared_lease import LockCandidate, turn_of
 from election.record import State
 from election.register import Hints, Register
 from election.renewer import renew_in_background
 from election.retries import LogThrottle, backoff
 from election.rules import View, after_hint, next_look
+from election.runtime.greenlets import runs_event_loop
 from election.term import LeaseTerm, Note
 
 log = logging.getLogger("election")

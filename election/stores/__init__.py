@@ -9,9 +9,9 @@ from urllib.parse import SplitResult, parse_qsl, urlencode, urlsplit
 from weakref import finalize
 
 from election.errors import BadStoreURL
-from election.forks import no_fork
 from election.register import Register
-from election.stores.extras import installing
+from election.runtime.forks import no_fork
+from election.stores.install_hints import installing
 from election.stores.passwords import fault as fault
 from election.stores.passwords import redacted as redacted
 from election.stores.placeholders import warn_of_placeholders, warn_once

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pymemcache.client.base import Client
 from pymemcache.exceptions import MemcacheClientError, MemcacheError, MemcacheServerError, MemcacheUnknownCommandError
 
-from election.forks import no_fork
+from election.runtime.forks import no_fork
 
 LONGEST = 1 << 21
 """The most bytes of an answer. The largest item that memcached takes by default has half of that."""

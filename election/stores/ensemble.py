@@ -12,9 +12,9 @@ from typing import Any, Generic, Protocol, TypeVar
 from urllib.parse import SplitResult, unquote
 
 from election.errors import StoreUnavailable
-from election.forks import fork_detector
 from election.register import BatchRegister
-from election.stores.hints import HintListener, HintStream, Watching
+from election.runtime.forks import fork_detector
+from election.stores.notifications import HintListener, HintStream, Watching
 from election.stores.urls import address, pop_files, pop_timeout
 
 

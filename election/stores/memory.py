@@ -7,8 +7,8 @@ import uuid
 from collections.abc import Callable, Iterable, Sequence
 from urllib.parse import SplitResult
 
-from election.forks import fork_detector
 from election.register import Cell, FullRegister, names_of
+from election.runtime.forks import fork_detector
 
 
 class MemoryRegister(FullRegister):

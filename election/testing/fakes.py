@@ -14,8 +14,8 @@ from typing import Any
 from election.clock import Clock
 from election.durations import Duration, total_seconds
 from election.errors import StoreUnavailable
-from election.forks import fork_detector
 from election.register import Cell, FullRegister, Swap
+from election.runtime.forks import fork_detector
 
 
 class FakeClock:

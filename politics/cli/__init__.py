@@ -20,7 +20,7 @@ from politics.cli.usage import Checkable, Command, Group, NumbersAreArguments, t
 __all__ = ["COMMANDS", "app", "load", "main"]
 
 OUTLASTED = 124
-"""The exit status if work has not returned in time: see `politics.worker.daemon`."""
+"""The exit status if work has not returned in time: see `politics.runtime.daemon`."""
 LAST_WORD = 5.0
 """Seconds that a process with this status has to end by itself."""
 

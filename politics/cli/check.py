@@ -16,9 +16,9 @@ import typer
 from election import BadPolicy, BadStoreURL, ElectionError
 from election.clock import SystemClock
 from politics.cli.common import printable
-from politics.overview.groups import Rows
-from politics.overview.history import History
-from politics.overview.verdict import Status, line, ours, verdict, verdict_on_runs
+from politics.ops.overview.groups import Rows
+from politics.ops.overview.health_check import Status, line, ours, verdict, verdict_on_runs
+from politics.ops.overview.timeline import History
 
 LIMIT = 7.0
 """Seconds after which there counts as no answer. Nagios kills a plugin after ten, and Python needs some to start."""

@@ -11,12 +11,12 @@ import typer
 
 from discovery.signals import SignalQueue
 from election import BadStoreURL
-from election.stores.extras import installing
+from election.stores.install_hints import installing
 from politics.cli.common import ServersOption, StoreOption, name_of_store, out, why_not_bound
 from politics.cli.logs import LogLevel, configure
 from politics.cli.readonly import existing_register
+from politics.runtime.daemon import ServiceManager
 from politics.settings import service_manager
-from politics.worker.daemon import ServiceManager
 
 if TYPE_CHECKING:
     from politics.jobs.admin import JobAdmin
@@ -73,11 +73,11 @@ def dashboard(
     Example: politics dashboard --servers 10.0.0.5:11211
     """
     try:
-        from politics.dashboard import sources
-        from politics.dashboard.actions import Actions
-        from politics.dashboard.app import Dashboard
-        from politics.dashboard.parts import PageParts
-        from politics.dashboard.server import serving
+        from politics.ops.dashboard import sources
+        from politics.ops.dashboard.actions import Actions
+        from politics.ops.dashboard.app import Dashboard
+        from politics.ops.dashboard.parts import PageParts
+        from politics.ops.dashboard.server import serving
     except ModuleNotFoundError as exc:
         raise typer.BadParameter(f"the dashboard needs a library: {installing('dashboard')} ({exc})") from exc
     if token and (len(token) < SHORTEST_TOKEN or not token.isascii() or not token.isprintable()):

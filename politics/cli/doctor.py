@@ -19,13 +19,13 @@ from election import LeasePolicy, Register
 from election.stores import address_of
 from politics.cli.common import ServersOption, StoreOption, err, out, register_of, styled, wrapped
 from politics.cli.durations import DURATION, duration
-from politics.doctor import clocks, findings, links, probe
-from politics.doctor.checks import of_store
-from politics.doctor.findings import Finding, Level
-from politics.doctor.machine import of_machine
-from politics.doctor.network import of_network
-from politics.group.directory import listening
-from politics.group.peers import Peer
+from politics.ops.doctor import clocks, findings, network_probe, probe
+from politics.ops.doctor.checks import of_store
+from politics.ops.doctor.findings import Finding, Level
+from politics.ops.doctor.host import of_machine
+from politics.ops.doctor.network import of_network
+from politics.peers.directory import listening
+from politics.peers.peer import Peer
 from politics.settings import interfaces
 
 COLOURS = {Level.FINE: "green", Level.ADVICE: "yellow", Level.DANGER: "red"}
@@ -61,7 +61,7 @@ def doctor(
         (heard, trouble), (peers, _) = network(), noting()
         before = probe.looks(register, peers)
         near, known = ({peer.host for peer in each} - {socket.gethostname()} for each in (heard, peers))
-        measured = links.network(address_of(register), len(near), len(known - near), services=services.is_set())
+        measured = network_probe.network(address_of(register), len(near), len(known - near), services=services.is_set())
         found = [*of_machine(probe.machine()), *of_network(measured)]
         found += of_store(register, named, ttl, peers)
         found += clocks.of_clocks([*clocks.compare(before, probe.looks(register, peers))])

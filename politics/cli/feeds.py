@@ -13,9 +13,9 @@ from politics.cli import SETTINGS
 from politics.cli.common import ServersOption, StoreOption, aligned, complain, out, register_of, styled
 from politics.cli.readonly import existing_register
 from politics.cli.usage import Command, Group, texts_of
-from politics.sharing.feeds.shelf import Shelf
+from politics.sharing.feeds.attempts import TrialState
+from politics.sharing.feeds.failure_store import Shelf
 from politics.sharing.feeds.state import AGAIN
-from politics.sharing.feeds.trials import TrialState
 
 FeedArgument = Annotated[str, typer.Argument(metavar="FEED", help="The name of the feed.")]
 

@@ -16,12 +16,12 @@ from election.register import completed
 from election.removal import find_removable, remove
 from politics.cli.common import ServersOption, StoreOption, complain, out, register_of, same_store, say, span
 from politics.cli.durations import DURATION, duration
-from politics.command.leases import is_unused
-from politics.overview.orders import give_orders, meant, retire
-from politics.overview.row import lease_left
+from politics.ops.command.leases import is_unused
+from politics.ops.overview.control import give_orders, meant, retire
+from politics.ops.overview.row import lease_left
 from politics.worker.agenda import VOID, text_of
+from politics.worker.cron.ticks import EARLIEST, Tick, ahead, read_note
 from politics.worker.slots import read_note as read_slot
-from politics.worker.ticks import EARLIEST, Tick, ahead, read_note
 
 LEAST = 86_400
 """The least of `--unused-for`, in seconds. A fence goes back only if a clock is behind by more than that."""

@@ -21,14 +21,14 @@ from election import (
 )
 from election.clock import SystemClock, wall_ms
 from election.locks.lock import MAX_PERMITS
-from election.locks.outer import WaitsForItself, variable_within
+from election.locks.parent_lock import WaitsForItself, variable_within
 from election.locks.rules import HELD
 from election.locks.waiting import Waiting
 from election.rules import View
 from politics.cli.common import ServersOption, StoreOption, complain, pause, register_of, span
 from politics.cli.durations import DURATION, duration
-from politics.cli.guarded import collected, need_a_guard, run_while, telling_a_service_manager
-from politics.command.leases import LONGEST, ON_TIME, SLACK, after_success, carried_on, held_since, ran_within
+from politics.cli.leased_command import collected, need_a_guard, run_while, telling_a_service_manager
+from politics.ops.command.leases import LONGEST, ON_TIME, SLACK, after_success, carried_on, held_since, ran_within
 
 # Exit statuses: 69 and 75 are from sysexits.h, and 77 says in test suites that a test was skipped.
 STORE_UNAVAILABLE, NOT_ACQUIRED, SKIPPED = 69, 75, 77

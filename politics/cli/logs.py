@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from election.logs import OURS
+from election.runtime.loggers import OURS
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

@@ -6,7 +6,7 @@ from typing import Any, NoReturn, cast
 
 from election import Register, StoreUnavailable
 from election.stores.memory import MemoryRegister
-from election.stores.sqlite import SQLiteRegister
+from election.stores.sqlite.register import SQLiteRegister
 from politics.cli.common import complain, register_of
 
 

@@ -19,7 +19,7 @@ from politics.cli.common import (
     when_the_store_answers,
 )
 from politics.cli.durations import DURATION, duration
-from politics.overview.orders import meant
+from politics.ops.overview.control import meant
 
 LOOK = 0.1
 """Seconds between two looks at the record."""

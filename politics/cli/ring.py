@@ -18,7 +18,7 @@ from discovery.rings.registration import services_in
 from discovery.signals import SignalQueue
 from discovery.tuples.requests import EventStream
 from politics.cli.common import complain, out, say, why_not_bound
-from politics.cli.guarded import telling_a_service_manager
+from politics.cli.leased_command import telling_a_service_manager
 
 
 def pem(text: str) -> Any:

@@ -12,14 +12,14 @@ import typer
 from election import ElectionError, Event
 from election.events import OnEvent
 from politics import Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
+from politics._compat.subclasses import extends
 from politics.cli.common import ServersOption, StoreOption, as_typed, complain
 from politics.cli.durations import DURATION, duration
 from politics.cli.importing import import_place
 from politics.cli.logs import LogLevel, configure
+from politics.runtime.validation import without_our_frames
 from politics.sharding.balance import lease_of
 from politics.worker import process_all
-from politics.worker.mistakes import without_our_frames
-from politics.worker.subclasses import extends
 from politics.worker.token_worker import ON_COMMAND_LINE, GroupWorker, WorkerOptions
 
 log = logging.getLogger("politics")

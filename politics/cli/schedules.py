@@ -35,13 +35,13 @@ from politics.cli.common import (
 )
 from politics.cli.durations import DURATION, duration
 from politics.cli.run import load, saying_whose_error
-from politics.overview.orders import give_orders
-from politics.overview.row import lease_left
+from politics.ops.overview.control import give_orders
+from politics.ops.overview.row import lease_left
 from politics.sharding.shard_worker import ShardWorker
 from politics.worker import Scheduler
 from politics.worker.agenda import PAUSED, TRIGGER, text_of
-from politics.worker.schedule import YEAR_9999, Cron, as_time
-from politics.worker.ticks import FAILED, INTERRUPTED, RAN, RUNNING, Rules, read_note
+from politics.worker.cron.schedule import YEAR_9999, Cron, as_time
+from politics.worker.cron.ticks import FAILED, INTERRUPTED, RAN, RUNNING, Rules, read_note
 
 LOOK = 0.1
 """Seconds between two looks at the record."""

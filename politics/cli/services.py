@@ -21,10 +21,10 @@ from discovery.signals import SignalQueue
 from politics.cli.common import ServersOption, complain, out, say
 from politics.cli.dnssd import list_type
 from politics.cli.durations import DURATION, duration
-from politics.cli.guarded import LEASE_LOST, collected, need_a_guard, run_while, telling_a_service_manager
+from politics.cli.leased_command import LEASE_LOST, collected, need_a_guard, run_while, telling_a_service_manager
 from politics.cli.lock import NOT_ACQUIRED
 from politics.cli.readonly import existing_register
-from politics.overview.services import describe_service
+from politics.ops.overview.services import describe_service
 from politics.settings import interfaces
 
 LISTEN = 1.0

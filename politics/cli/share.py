@@ -11,12 +11,12 @@ import typer
 
 from politics.cli.common import ServersOption, StoreOption, as_typed
 from politics.cli.durations import DURATION, duration
-from politics.cli.guarded import telling_a_service_manager
 from politics.cli.importing import import_place
+from politics.cli.leased_command import telling_a_service_manager
 from politics.cli.logs import LogLevel, configure
 from politics.cli.run import LogLevelOption, saying_whose_error
 from politics.leading.shared import Shared
-from politics.worker.mistakes import refuse_what_a_call_does_not_run
+from politics.runtime.validation import refuse_what_a_call_does_not_run
 
 
 def share(

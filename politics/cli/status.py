@@ -27,15 +27,15 @@ from politics.cli.common import (
 )
 from politics.cli.durations import DURATION
 from politics.cli.lock import seconds
-from politics.cli.picture import fitting, picture
 from politics.cli.readonly import existing_register, without_creating
-from politics.group.directory import listening
-from politics.group.peers import Peer
-from politics.overview.announced import STORE, from_announcements, is_announced
-from politics.overview.groups import FEW, Rows
-from politics.overview.history import History
-from politics.overview.row import TIMES
-from politics.overview.verdict import Status
+from politics.cli.status_view import fitting, picture
+from politics.ops.overview.announced import STORE, from_announcements, is_announced
+from politics.ops.overview.groups import FEW, Rows
+from politics.ops.overview.health_check import Status
+from politics.ops.overview.row import TIMES
+from politics.ops.overview.timeline import History
+from politics.peers.directory import listening
+from politics.peers.peer import Peer
 from politics.settings import default_store, unnamed
 
 NOTHING_FOUND = "Nothing matching was found over mDNS. If your network has no multicast, add --store URL."

@@ -105,7 +105,7 @@ class Checkable(Command):
             if not checks or not hasattr(exc, "format_message"):  # --help ends with an exception, too
                 raise
             from politics.cli.check import end
-            from politics.overview.verdict import Status
+            from politics.ops.overview.health_check import Status
 
             end(Status.UNKNOWN, exc.format_message())
 

@@ -28,12 +28,12 @@ from election.clock import SystemClock
 from election.durations import Duration
 from election.retries import LogThrottle, retrying
 from politics.integrations.amqp_connection import beating, closing, hear
-from politics.integrations.amqp_effort import Efforts, queue_of
+from politics.integrations.amqp_retry import Efforts, queue_of
 from politics.leading import Options, Standing
+from politics.runtime.daemon import Daemon, begun_once, process
+from politics.runtime.ignored_settings import warn_of_class_settings
+from politics.runtime.validation import refuse_event_loop, refuse_what_a_call_does_not_run
 from politics.settings import find_store
-from politics.worker.daemon import Daemon, begun_once, process
-from politics.worker.ignored import warn_of_class_settings
-from politics.worker.mistakes import refuse_event_loop, refuse_what_a_call_does_not_run
 
 __all__ = ["ElectedConsumer", "LeaseTerm", "Message", "Queue"]
 

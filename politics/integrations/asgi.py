@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Unpack
 
 from politics.leading import AsyncTerm, Options, Standing, work_while_leading
-from politics.leading.awaited import refuse_sync
+from politics.leading.async_lead import refuse_sync
 from politics.settings import find_store
 
 __all__ = ["AsyncTerm", "Lifespan", "leading"]

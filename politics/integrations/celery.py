@@ -50,9 +50,9 @@ from election.rules import View
 from election.term import Note
 from politics.integrations.beat_agenda import YEAR, BeatAgenda, microseconds, moment
 from politics.integrations.beat_record import Position, last_of_interval
+from politics.runtime.time_limits import whereabouts
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
-from politics.worker.overtime import whereabouts
 
 log = logging.getLogger("politics")
 

@@ -20,9 +20,9 @@ from typing import Any, TypedDict, Unpack
 from discovery import DiscoveryError, Registry
 from discovery.remote import TLS
 from election.clock import SystemClock
-from election.forks import fork_detector
 from election.register import Register
 from election.retries import LogThrottle, keep_trying
+from election.runtime.forks import fork_detector
 
 __all__ = ["LogCollector", "LogNetwork", "RemoteLogHandler"]
 

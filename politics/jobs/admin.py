@@ -25,8 +25,8 @@ from sqlalchemy import (
 )
 
 from politics.jobs.database import Change, Database, Prepared
-from politics.jobs.jobtable import FOREVER
 from politics.jobs.tables import BATCH, JobState, jobs, queues
+from politics.jobs.transitions import FOREVER
 
 c = jobs.c
 

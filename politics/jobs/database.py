@@ -33,16 +33,16 @@ from sqlalchemy.sql.elements import ColumnElement
 
 from election.errors import BadStoreURL, StoreUnavailable, StoreUnusable
 from election.stores import fault, redacted
-from election.stores.extras import installing
+from election.stores.install_hints import installing
 from election.stores.placeholders import check_path
-from election.stores.sqlite import refuse_old_versions
+from election.stores.sqlite.register import refuse_old_versions
 from election.stores.urls import split_url, unquoted
-from politics.jobs.causes import explained
-from politics.jobs.lent import DjangoConnection, Lent, check_file, check_server, connection_of
-from politics.jobs.servers import DatabaseServer
+from politics.jobs.error_hints import explained
+from politics.jobs.server_pool import DatabaseServer
 from politics.jobs.sqlite import BUSY, STEADY, SQLiteFile
 from politics.jobs.statements import Change, Prepared, changed
 from politics.jobs.tables import VERSION, about, metadata
+from politics.jobs.user_connection import DjangoConnection, Lent, check_file, check_server, connection_of
 
 __all__ = ["Change", "Database", "Prepared"]
 

@@ -15,16 +15,16 @@ from tenacity import retry_if_exception
 
 from election.clock import SystemClock
 from election.errors import StoreUnavailable
-from election.forks import fork_detector
 from election.retries import backoff, retrying
-from politics.jobs.data import encoded, legible
+from election.runtime.forks import fork_detector
 from politics.jobs.errors import BadJob, JobLost
-from politics.jobs.holds import Holds, JobHold
-from politics.jobs.jobtable import JobTable
-from politics.jobs.lent import Lent, is_open
+from politics.jobs.lease_renewer import Holds, JobHold
 from politics.jobs.status import OnDead, tell_of_death
 from politics.jobs.tables import JobState
-from politics.jobs.values import loads
+from politics.jobs.transitions import JobTable
+from politics.jobs.typed_json import loads
+from politics.jobs.user_connection import Lent, is_open
+from politics.jobs.validation import encoded, legible
 
 log = logging.getLogger("politics")
 

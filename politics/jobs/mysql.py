@@ -22,7 +22,7 @@ from sqlalchemy import Connection, Double, literal_column
 from election.errors import StoreUnavailable, StoreUnusable
 from election.stores.mysql import access
 from election.stores.mysql.session import open_connection
-from politics.jobs.servers import BUSY, LOOK, DatabaseServer
+from politics.jobs.server_pool import BUSY, LOOK, DatabaseServer
 
 NOW = literal_column("(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)", Double)
 """Seconds since 1970, whatever the time zone of the session."""

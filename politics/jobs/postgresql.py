@@ -16,9 +16,9 @@ from urllib.parse import SplitResult, parse_qsl, urlencode
 
 from sqlalchemy import Connection, func, select
 
-from election.stores.idle import is_readable
+from election.stores.idle_connection import is_readable
 from election.stores.postgresql.session import PatientConnection, parse
-from politics.jobs.servers import BUSY, LOOK, SLOW, DatabaseServer
+from politics.jobs.server_pool import BUSY, LOOK, SLOW, DatabaseServer
 from politics.jobs.tables import metadata
 
 CHANNEL = "politics_jobs"

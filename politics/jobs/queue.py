@@ -14,20 +14,20 @@ from sqlalchemy import func, select
 from election.clock import SystemClock
 from election.durations import Duration, total_seconds
 from election.errors import StoreUnavailable
-from election.forks import fork_detector
 from election.retries import backoff
+from election.runtime.forks import fork_detector
 from politics.jobs.admin import JobAdmin, QueueStats, sizes
-from politics.jobs.data import checked_key, checked_priority, checked_time, encoded
 from politics.jobs.database import Database, Prepared
 from politics.jobs.errors import BadJob, JobLost
-from politics.jobs.holds import Holds, JobHold
 from politics.jobs.job import Job
-from politics.jobs.jobtable import Claimed, JobTable, Mark, When
-from politics.jobs.lent import Lent, database_of
-from politics.jobs.marks import rest
-from politics.jobs.news import News
+from politics.jobs.lease_renewer import Holds, JobHold
+from politics.jobs.notifier import News
+from politics.jobs.scan_cursor import rest
 from politics.jobs.status import JobStatus, OnDead, newest, status, tell_of_death
 from politics.jobs.tables import JobState
+from politics.jobs.transitions import Claimed, JobTable, Mark, When
+from politics.jobs.user_connection import Lent, database_of
+from politics.jobs.validation import checked_key, checked_priority, checked_time, encoded
 
 log = logging.getLogger("politics")
 

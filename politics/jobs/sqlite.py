@@ -17,10 +17,10 @@ from sqlalchemy.pool import NullPool
 
 from election.errors import StoreUnavailable
 from election.fence import sync
-from election.forks import fork_detector
-from election.stores.sqlite import reach_the_disk
-from election.stores.sqlite_forks import close_at_forks
-from politics.jobs.own import is_open_here
+from election.runtime.forks import fork_detector
+from election.stores.sqlite.forks import close_at_forks
+from election.stores.sqlite.register import reach_the_disk
+from politics.jobs.self_deadlock import is_open_here
 from politics.jobs.tables import metadata
 
 BUSY = 10.0

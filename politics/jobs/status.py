@@ -8,11 +8,11 @@ from typing import Any, Literal, NamedTuple
 
 from sqlalchemy import bindparam, func, select
 
-from politics.jobs.data import cause, decoded
 from politics.jobs.database import Database
-from politics.jobs.jobtable import Claimed
 from politics.jobs.tables import JobState, jobs
-from politics.jobs.values import loads
+from politics.jobs.transitions import Claimed
+from politics.jobs.typed_json import loads
+from politics.jobs.validation import cause, decoded
 
 log = logging.getLogger("politics")
 

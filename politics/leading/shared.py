@@ -24,13 +24,13 @@ from election.durations import Duration
 from election.record import State
 from election.retries import LogThrottle
 from election.rules import View
-from politics.leading.calling import Place, SharedCalls
-from politics.leading.reached import LeaseServer, address_in, written
-from politics.leading.serving import Serving, SharedEndpoint
-from politics.leading.standing import Options, Standing
-from politics.worker.daemon import process
-from politics.worker.mistakes import refuse_what_a_call_does_not_run
-from politics.worker.run import end
+from politics.leading.leader_loop import Options, Standing
+from politics.leading.lease_server import LeaseServer, address_in, written
+from politics.leading.shared_client import Place, SharedCalls
+from politics.leading.shared_server import Serving, SharedEndpoint
+from politics.runtime.daemon import process
+from politics.runtime.run import end
+from politics.runtime.validation import refuse_what_a_call_does_not_run
 
 log = logging.getLogger("politics")
 

@@ -8,13 +8,12 @@ from election import BadPolicy, Candidate, Event, LeasePolicy, Register
 from election.durations import Duration
 from election.events import OnEvent
 from election.record import check_name
-from politics.group.member import Member, check_member, names_options, set_options
-from politics.settings import choose_store, open_store
-from politics.sharding.balance import lease_of
-from politics.sharding.pool import ShardPool, ShardWork
-from politics.worker.daemon import Daemon, begun_once, process
-from politics.worker.ignored import warn_ignored
-from politics.worker.mistakes import (
+from politics._compat.subclasses import may_be_application_name
+from politics.peers.member import Member, check_member, names_options, set_options
+from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
+from politics.runtime.daemon import Daemon, begun_once, process
+from politics.runtime.ignored_settings import warn_ignored
+from politics.runtime.validation import (
     as_seconds,
     check_duration,
     refuse_event_loop,
@@ -24,8 +23,9 @@ from politics.worker.mistakes import (
     time_limit_of,
     warn_of_older_code,
 )
-from politics.worker.results import awaiting_result, preload_asyncio
-from politics.worker.subclasses import may_be_application_name
+from politics.settings import choose_store, open_store
+from politics.sharding.balance import lease_of
+from politics.sharding.run import ShardPool, ShardWork
 from politics.worker.term import Term
 
 METHODS = ("perform", "on_assigned", "on_revoked", "on_event")

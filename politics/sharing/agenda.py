@@ -9,7 +9,7 @@ from typing import Any
 from election.record import Record, State
 from election.rules import View, is_own_takeover
 from election.term import Note, metadata_at
-from politics.leading.reached import OTHERS, address_in, written
+from politics.leading.lease_server import OTHERS, address_in, written
 from politics.sharing.consumer import Notice
 from politics.sharing.progress import Progress, read
 from politics.worker.agenda import Agenda, Assignment

@@ -12,13 +12,13 @@ from discovery.remote.address import Address
 from discovery.remote.client import Call, Client, RemoteStream
 from election import LeasePolicy
 from election.clock import Clock
-from politics.leading.reached import LeaseServer, address_in
+from politics.leading.lease_server import LeaseServer, address_in
 from politics.sharing.agenda import COORDINATOR, PROGRESS
+from politics.sharing.assignment_table import ItemAssignment, Session
 from politics.sharing.consumer import LAST_WORD, CoordinatorLost
 from politics.sharing.coordinator import Coordinator, Ended, Endpoint, shown
+from politics.sharing.item_term import Proof, SessionProof, session_trusted
 from politics.sharing.progress import read
-from politics.sharing.table import ItemAssignment, Session
-from politics.sharing.term import Proof, SessionProof, session_trusted
 
 
 @contextlib.contextmanager

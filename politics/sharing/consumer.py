@@ -20,9 +20,9 @@ from typing import NamedTuple, Protocol
 from election import LeasePolicy
 from election.clock import Clock
 from election.retries import LogThrottle, backoff
+from politics.sharing.assignment_table import AT_ONCE, Ending, ItemAssignment, batch
 from politics.sharing.coordinator import Ended
-from politics.sharing.table import AT_ONCE, Ending, ItemAssignment, batch
-from politics.sharing.term import ItemTerm, Proof
+from politics.sharing.item_term import ItemTerm, Proof
 
 log = logging.getLogger("politics")
 

@@ -14,13 +14,13 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from discovery.remote.answers import Stream
+from discovery.remote.deferred import Stream
 from election.clock import Clock
-from election.machine import new_lock
+from election.runtime.overrides import new_lock
 from election.term import LeaseTerm
-from politics.group.peers import known_as
+from politics.peers.peer import known_as
+from politics.sharing.assignment_table import Ending, ItemAssignment, Return, Session, Table
 from politics.sharing.progress import WINDOW
-from politics.sharing.table import Ending, ItemAssignment, Return, Session, Table
 
 log = logging.getLogger("politics")
 

@@ -16,18 +16,18 @@ from election import Event, LeasePolicy
 from election.clock import Clock
 from election.events import EventKind, tell
 from election.retries import LogThrottle
+from politics.runtime.run import OUTLASTED
+from politics.runtime.time_limits import TIME_OVER, WorkWatch
 from politics.sharing.agenda import ItemAgenda
+from politics.sharing.assignment_table import Ending, Return, Table, first_fence
 from politics.sharing.connections import LocalConnection, Network
 from politics.sharing.consumer import Connection, Consumer, CoordinatorLost, Notice
 from politics.sharing.coordinator import Coordinator, Endpoint
-from politics.sharing.table import Ending, Return, Table, first_fence
-from politics.sharing.term import ItemTerm, session_distrusted
+from politics.sharing.item_term import ItemTerm, session_distrusted
 from politics.worker.agenda import Agenda, Assignment, text_of
 from politics.worker.campaign import TokenRun, Worker, log
-from politics.worker.duty import Performer, Work, record
-from politics.worker.overtime import TIME_OVER, WorkWatch
-from politics.worker.run import OUTLASTED
-from politics.worker.schedule import as_time
+from politics.worker.cron.schedule import as_time
+from politics.worker.executor import Performer, Work, record
 from politics.worker.slots import lets_others_try, stands_back
 from politics.worker.term import Term
 

@@ -5,11 +5,11 @@ from typing import Unpack
 
 from election import BadPolicy
 from election.stores import address_of
+from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
+from politics.runtime.validation import refuse_other_arguments
 from politics.sharing.progress import WINDOW
 from politics.sharing.run import SharedRun
 from politics.worker.campaign import TokenRun
-from politics.worker.mistakes import refuse_other_arguments
-from politics.worker.results import awaiting_result, preload_asyncio
 from politics.worker.term import Term
 from politics.worker.token_worker import GroupWorker, WorkerOptions
 

@@ -8,11 +8,11 @@ from typing import Any
 
 from election import LeasePolicy
 from election.clock import Clock
+from politics.sharing.assignment_table import ItemAssignment
 from politics.sharing.connections import LocalConnection
 from politics.sharing.consumer import CoordinatorLost
 from politics.sharing.coordinator import Ended, Endpoint
-from politics.sharing.table import ItemAssignment
-from politics.sharing.term import SessionProof, session_trusted
+from politics.sharing.item_term import SessionProof, session_trusted
 from politics.testing.turns import WorkerClock
 
 

@@ -1,6 +1,6 @@
 """`Rehearsal`: within its block, the workers of this process have a clock and a store that a test controls.
 
-The clock, the threads and the store are handed in by way of `election.machine`. Arguments would not do: the class of a
+The clock, the threads and the store are handed in by way of `election.runtime.overrides`. Arguments would not do: the class of a
 user may have a constructor of its own, and a `Scheduler` is often made when its module is imported.
 """
 
@@ -16,16 +16,16 @@ from typing import Any, TypeVar, overload
 from unittest.mock import patch
 
 from election import BadStoreURL, StoreUnavailable
-from election.machine import hand_in
+from election.runtime.overrides import hand_in
 from election.testing import FaultyRegister, FaultyStore
+from politics.runtime import run as runs
+from politics.runtime.daemon import Daemon
+from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
 from politics.sharing.run import SharedRun
 from politics.testing.loops import ClockLoop
 from politics.testing.network import InProcessNetwork
 from politics.testing.turns import TurnLock, TurnThread, WorkerClock
-from politics.worker import run as runs
-from politics.worker.daemon import Daemon
-from politics.worker.scheduler import Scheduler
 from politics.worker.token_worker import GroupWorker
 
 D = TypeVar("D", bound=Daemon)
@@ -96,7 +96,7 @@ class TwoWorkers:
 
 
 class RehearsalMachine:
-    """The machine of all workers of a test: see `election.machine.StandIn`."""
+    """The machine of all workers of a test: see `election.runtime.overrides.StandIn`."""
 
     def __init__(self, clock: WorkerClock, store: WorkerStore) -> None:
         self._clock, self._store = clock, store

@@ -15,7 +15,7 @@ from typing import Any
 
 from election.durations import Duration, total_seconds
 from election.testing import FakeClock
-from politics.worker.frames import frame_of
+from politics.runtime.stack import frame_of
 
 BEGIN = datetime(2030, 1, 1, tzinfo=UTC)
 """When each test begins."""

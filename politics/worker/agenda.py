@@ -21,9 +21,9 @@ from election.record import State
 from election.retries import LogThrottle
 from election.rules import View, is_own_takeover
 from election.term import Note
-from politics.worker import ticks
 from politics.worker.attempts import implies_crash
-from politics.worker.schedule import as_time
+from politics.worker.cron import ticks
+from politics.worker.cron.schedule import as_time
 from politics.worker.slots import Slot, Turn, learn, may_be_lost, next_turn
 
 log = logging.getLogger("politics")

@@ -17,14 +17,14 @@ from election.record import Record, State
 from election.retries import LogThrottle, backoff, retrying
 from election.rules import View, is_own_takeover
 from election.term import Note
-from politics.group.peers import Peer
+from politics.peers.peer import Peer
+from politics.runtime.run import Run
+from politics.runtime.time_limits import WorkWatch
+from politics.runtime.user_code import tend_connections
 from politics.worker.agenda import Agenda, Assignment
-from politics.worker.duty import Duty, Work
-from politics.worker.overtime import WorkWatch
-from politics.worker.run import Run
+from politics.worker.executor import Duty, Work
 from politics.worker.slots import TOLERATED, Rivals, lets_others_try, stands_back
 from politics.worker.term import Term
-from politics.worker.work import tend_connections
 
 log = logging.getLogger("politics")
 

@@ -13,14 +13,12 @@ from election import BadPolicy, Candidate, Event, LeasePolicy, Register
 from election.durations import Duration
 from election.events import OnEvent
 from election.stores import address_of
-from politics.group.member import Member, check_member, names_options, set_options
-from politics.settings import choose_store, open_store
-from politics.worker.agenda import Agenda, SlotAgenda, TickAgenda
-from politics.worker.campaign import TokenRun
-from politics.worker.daemon import Daemon, begun_once, process
-from politics.worker.duty import Work
-from politics.worker.ignored import log_warning, snapshot, warn_ignored
-from politics.worker.mistakes import (
+from politics._compat.subclasses import SCHEDULE_OPTIONS, extends, is_application_attribute, may_be_application_name
+from politics.peers.member import Member, check_member, names_options, set_options
+from politics.runtime.awaitable_results import awaiting_result
+from politics.runtime.daemon import Daemon, begun_once, process
+from politics.runtime.ignored_settings import log_warning, snapshot, warn_ignored
+from politics.runtime.validation import (
     METHODS,
     as_seconds,
     check_duration,
@@ -32,11 +30,13 @@ from politics.worker.mistakes import (
     time_limit_of,
     warn_of_older_code,
 )
-from politics.worker.results import awaiting_result
-from politics.worker.schedule import Cron
-from politics.worker.subclasses import SCHEDULE_OPTIONS, extends, is_application_attribute, may_be_application_name
+from politics.settings import choose_store, open_store
+from politics.worker.agenda import Agenda, SlotAgenda, TickAgenda
+from politics.worker.campaign import TokenRun
+from politics.worker.cron.schedule import Cron
+from politics.worker.cron.ticks import Rules, make_rules
+from politics.worker.executor import Work
 from politics.worker.term import Term
-from politics.worker.ticks import Rules, make_rules
 
 log = logging.getLogger("politics")
 

@@ -11,8 +11,8 @@ import time
 from collections.abc import Iterator
 
 from discovery.beacon import PERIOD, new_name
-from discovery.beacon.pace import next_pace, rest, spread
-from tests.packets import GROUP, announcement, packet, sender
+from discovery.beacon.timing import next_pace, rest, spread
+from tests.support.packets import GROUP, announcement, packet, sender
 
 CHUNK, GAP = 6, 0.03
 """Announcements in one packet, and seconds between two packets, as a beacon sends them."""

@@ -11,9 +11,9 @@ import sys
 import threading
 from typing import Any
 
-import politics.group.membership  # noqa: F401
+import politics.peers.membership  # noqa: F401
 from election.clock import SystemClock
-from election.stores.memcached import connect  # noqa: F401
+from election.stores.memcached.register import connect  # noqa: F401
 from politics import TokenWorker
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 
 from sqlalchemy import text
 
-from tests.postgresql_server import PostgreSQLServer
+from tests.support.servers.postgresql import PostgreSQLServer
 
 JOBS = 150
 """Jobs for each process."""

@@ -15,8 +15,8 @@ import time
 from pathlib import Path
 
 from tests.hosts.network import INSIDE, Network, require
-from tests.processes import ROOT
 from tests.released import unpack
+from tests.support.processes import ROOT
 
 BASELINE = "5d01fb4"
 WORKER_COUNTS = [int(count) for count in os.environ.get("BENCH_MDNS_WORKERS", "50,200").split(",")]
@@ -43,7 +43,7 @@ with Beacon() as beacon:
 """
 WORKERS = """
 import logging, os, sys, time
-import politics.group.membership
+import politics.peers.membership
 from politics import TokenWorker
 logging.disable()  # each worker has its own store, and would warn about it
 count, seconds = int(sys.argv[1]), float(sys.argv[2])

@@ -12,7 +12,7 @@ from functools import partial
 from election import Register, look, open_register
 from politics import ShardWorker, Term
 from politics.sharding.balance import lease_of
-from politics.sharding.survey import describe, survey
+from politics.sharding.ownership import describe, survey
 from tests.bench.election import Row, free, memcached
 
 MEMBERS, SHARDS, KILLS = 10, 256, 5

@@ -12,12 +12,12 @@ from discovery.remote import Address, Client
 from election import LeasePolicy, look, open_register
 from election.clock import SystemClock
 from politics.sharing.agenda import COORDINATOR
+from politics.sharing.assignment_table import Ending, ItemAssignment
 from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint
-from politics.sharing.table import Ending, ItemAssignment
 from tests.bench.rings import ECHO, ROUND, ROUNDS, _alternately, _child, _raw_trip, _shown
-from tests.memcached import Memcached
-from tests.waiting import until
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import until
 
 TTL = 4.0
 BUCKETS = ROUND * ROUNDS + 10

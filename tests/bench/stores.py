@@ -24,7 +24,7 @@ from election.stores import open_register
 from tests.bench._cores import layouts, pinned
 from tests.bench.election import Row, free, interleaved, takeover, unkept
 from tests.hosts.kinds import KINDS, Kind
-from tests.proxy import Proxy
+from tests.support.servers.proxy import Proxy
 
 BATCH = 20
 AWAY = 0.0005

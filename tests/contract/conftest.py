@@ -19,11 +19,11 @@ from election.stores.quorum import register as quorum
 from election.stores.quorum.cells import Sight
 from election.stores.quorum.rules import is_consistent
 from election.testing import FaultyStore
-from tests.memcached import VERSIONS, Memcached, MemcachedStores
-from tests.old_sqlite import OldConnection
 from tests.released.public import SNAPSHOT
-from tests.stores import KINDS, Kind, StoreServer
-from tests.waiting import SOON
+from tests.support.old_sqlite import OldConnection
+from tests.support.servers.memcached import VERSIONS, Memcached, MemcachedStores
+from tests.support.stores import KINDS, Kind, StoreServer
+from tests.support.waiting import SOON
 
 
 def kinds(wanted: Callable[[Kind], object]) -> list[Any]:

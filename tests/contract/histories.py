@@ -12,7 +12,7 @@ from typing import Any
 
 from election import Register, StoreUnavailable, open_register
 from tests.contract.linearizability import NEVER, Operation, Read, Span, Swap, flaw
-from tests.waiting import until
+from tests.support.waiting import until
 
 PAUSE = 0.1
 """Seconds that a client rests after the store did not answer, so that an outage is not all that is recorded."""

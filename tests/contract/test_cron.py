@@ -9,7 +9,7 @@ from election import Lock
 from election.clock import wall_ms
 from election.locks.rules import RAN
 from tests.contract.conftest import Stores, each_store
-from tests.waiting import DEADLINE
+from tests.support.waiting import DEADLINE
 
 
 @each_store(lambda kind: kind.shared)

@@ -18,10 +18,10 @@ from election.stores.etcd.generation import Generation, MemberState, restored
 from election.stores.etcd.operations import all_below
 from tests.contract.conftest import client
 from tests.contract.test_faults import answered
-from tests.etcd_server import Etcd, cluster
-from tests.processes import free_port, python
-from tests.proxy import Proxy, certificate
-from tests.waiting import until
+from tests.support.processes import free_port, python
+from tests.support.servers.etcd import Etcd, cluster
+from tests.support.servers.proxy import Proxy, certificate
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.one_process("etcd")
 

@@ -16,15 +16,15 @@ from typing import TypeVar
 import pytest
 
 from election import LeadershipLost, Register, StoreUnavailable, exclusive
-from election.stores import idle
+from election.stores import idle_connection
 from election.stores.zookeeper import ZooKeeperRegister
 from politics.leading import lead
 from tests.contract.conftest import Stores, client, each_store, with_a_server
 from tests.contract.histories import Recorder
-from tests.proxy import Proxy
-from tests.stores import KINDS
-from tests.unit.fakes import World
-from tests.waiting import DEADLINE, SOON, until
+from tests.support.fakes import World
+from tests.support.servers.proxy import Proxy
+from tests.support.stores import KINDS
+from tests.support.waiting import DEADLINE, SOON, until
 
 CROWD = 200
 T = TypeVar("T")
@@ -105,7 +105,7 @@ def test_a_swap_whose_answer_is_lost_is_sent_once(stores: Stores, name: str) -> 
 @pytest.fixture
 def seldom(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each use of a connection counts as one after a long time."""
-    monkeypatch.setattr(idle, "BRIEF", -1.0)
+    monkeypatch.setattr(idle_connection, "BRIEF", -1.0)
 
 
 @pytest.mark.usefixtures("seldom")
@@ -155,7 +155,7 @@ def test_a_connection_that_a_firewall_has_forgotten(stores: Stores, name: str, m
     assert stores.server
     with Proxy(stores.server.port) as proxy, client(stores.through(proxy.port, SOON)) as register:
         assert register.swap(name, b"first", None) is not None
-        monkeypatch.setattr(idle, "LONG", -1.0)
+        monkeypatch.setattr(idle_connection, "LONG", -1.0)
         for _ in range(3):
             proxy.forget()
             assert register.read(name).data == b"first"  # type: ignore[union-attr]

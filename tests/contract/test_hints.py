@@ -10,7 +10,7 @@ from election import Register
 from election.register import Hints
 from tests.contract.conftest import Stores, each_store
 from tests.contract.test_register import in_fork
-from tests.waiting import until
+from tests.support.waiting import until
 
 with_hints = each_store(lambda kind: kind.hints, "faulty")
 without_hints = each_store(lambda kind: not kind.hints, "sharded")

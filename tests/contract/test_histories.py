@@ -6,8 +6,8 @@ import pytest
 
 from tests.contract.conftest import Stores, each_store, memcached_versions, with_a_server
 from tests.contract.histories import Recorder
-from tests.proxy import Proxy
-from tests.waiting import until
+from tests.support.servers.proxy import Proxy
+from tests.support.waiting import until
 
 
 @pytest.fixture

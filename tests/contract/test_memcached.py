@@ -15,16 +15,16 @@ import pytest
 
 from election import StoreUnavailable
 from election.register import Swap
-from election.stores.memcached import TRIES, MemcachedRegister
-from election.stores.memcached_server import LifeVersion
-from politics.doctor import probe
-from politics.doctor.findings import of_server
+from election.stores.memcached.connection import LifeVersion
+from election.stores.memcached.register import TRIES, MemcachedRegister
+from politics.ops.doctor import probe
+from politics.ops.doctor.findings import of_server
 from tests.contract.conftest import client
 from tests.contract.test_faults import answered, landed
-from tests.memcached import Memcached
-from tests.processes import python
-from tests.proxy import Proxy
-from tests.waiting import DEADLINE, until
+from tests.support.processes import python
+from tests.support.servers.memcached import Memcached
+from tests.support.servers.proxy import Proxy
+from tests.support.waiting import DEADLINE, until
 
 
 def test_a_restart_makes_versions_void(own_memcached: Memcached) -> None:

@@ -15,17 +15,17 @@ import pytest
 
 from election import BadStoreURL, StoreUnavailable, open_register
 from election.stores.access import ServerAccess
-from election.stores.memcached import MemcachedRegister
-from politics.doctor import findings, probe
-from tests.certificates import make_certificates
+from election.stores.memcached.register import MemcachedRegister
+from politics.ops.doctor import findings, probe
 from tests.contract.conftest import client
 from tests.contract.test_faults import answered, landed
 from tests.contract.test_register import in_fork
-from tests.memcached import Memcached
-from tests.memcached_proxy import MemcachedProxy
-from tests.processes import running
-from tests.proxy import Proxy
-from tests.waiting import SOON, until
+from tests.support.certificates import make_certificates
+from tests.support.processes import running
+from tests.support.servers.memcached import Memcached
+from tests.support.servers.memcached_proxy import MemcachedProxy
+from tests.support.servers.proxy import Proxy
+from tests.support.waiting import SOON, until
 
 PASSWORD, QUOTED = "p@ss/w:örd", "p%40ss%2Fw%3A%C3%B6rd"
 

@@ -7,11 +7,11 @@ import pytest
 from pymemcache.client.base import Client
 
 from election.register import Swap
-from election.stores.listed import PAGE_BYTES, pack_page, unpack_page
-from politics.doctor import findings, probe
+from election.stores.memcached.listed_names import PAGE_BYTES, pack_page, unpack_page
+from politics.ops.doctor import findings, probe
 from tests.contract.conftest import client
-from tests.memcached import Memcached
-from tests.waiting import SOON
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import SOON
 
 
 @pytest.mark.parametrize("size", [1, 3], ids=["single", "quorum"])

@@ -5,9 +5,9 @@ import socket
 
 import pytest
 
-from tests.memcached import Memcached
-from tests.memcached_proxy import MemcachedProxy
-from tests.waiting import SOON
+from tests.support.servers.memcached import Memcached
+from tests.support.servers.memcached_proxy import MemcachedProxy
+from tests.support.waiting import SOON
 
 
 def test_a_connection_outlasts_a_restart(own_memcached: Memcached) -> None:

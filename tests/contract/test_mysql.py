@@ -18,14 +18,14 @@ import pytest
 
 from election import BadStoreURL, FenceGuard, Register, StaleFence, StoreUnavailable, open_register
 from election.register import Cell, Swap
-from election.stores.idle import BRIEF
+from election.stores.idle_connection import BRIEF
 from election.stores.mysql import register as adapter
-from tests.certificates import make_certificates
-from tests.commands import politics
 from tests.contract.test_register import TIMES, increment, total
-from tests.mysql_server import MYSQLD, MySQLServer
-from tests.processes import ROOT
-from tests.waiting import until
+from tests.support.certificates import make_certificates
+from tests.support.commands import politics
+from tests.support.processes import ROOT
+from tests.support.servers.mysql import MYSQLD, MySQLServer
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.one_process("mysql")
 

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from election import look
-from tests.commands import politics
 from tests.contract.conftest import Stores, released_kinds
 from tests.contract.test_register import TIMES, increment, total
-from tests.processes import running
 from tests.released import RELEASED, ROOT, unpack
+from tests.support.commands import politics
+from tests.support.processes import running
 
 
 @pytest.mark.parametrize("stores", released_kinds(), indirect=True)

@@ -18,12 +18,12 @@ from election import BadStoreURL, Register, StoreUnavailable, open_register
 from election.register import Cell, Swap
 from election.stores.postgresql import notifications
 from election.stores.postgresql import register as adapter
-from tests import warm
-from tests.commands import politics
 from tests.contract.test_register import TIMES, increment, total
-from tests.postgresql_server import PostgreSQLServer, as_postgres, new_folder, program
-from tests.proxy import Proxy
-from tests.waiting import DEADLINE, until
+from tests.support import warm
+from tests.support.commands import politics
+from tests.support.servers.postgresql import PostgreSQLServer, as_postgres, new_folder, program
+from tests.support.servers.proxy import Proxy
+from tests.support.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.one_process("postgresql")
 

@@ -15,21 +15,22 @@ import pytest
 
 from election import BadStoreURL, StoreUnavailable, open_register
 from election.register import Register, Swap
-from election.stores import idle, memcached_commands
-from election.stores.memcached_commands import gets, items_in
+from election.stores import idle_connection
+from election.stores.memcached import protocol
+from election.stores.memcached.protocol import gets, items_in
 from election.stores.quorum import register as quorum
 from election.stores.quorum.cells import Ballot, Sight, decode
 from election.stores.quorum.parallel import end_of_round, prefix_of
 from election.stores.quorum.rules import Version
-from politics.doctor import probe
-from politics.doctor.quorums import of_quorum
-from tests import warm
+from politics.ops.doctor import probe
+from politics.ops.doctor.quorums import of_quorum
 from tests.contract.conftest import client
 from tests.contract.test_faults import answered, landed
-from tests.memcached import VERSIONS, Memcached
-from tests.memcached_proxy import Behind, MemcachedProxy
-from tests.proxy import Proxy
-from tests.waiting import until
+from tests.support import warm
+from tests.support.servers.memcached import VERSIONS, Memcached
+from tests.support.servers.memcached_proxy import Behind, MemcachedProxy
+from tests.support.servers.proxy import Proxy
+from tests.support.waiting import until
 
 Client = quorum.QuorumRegister
 
@@ -55,7 +56,7 @@ class Three:
 
     def key(self, name: str, server: Memcached) -> str:
         """The key of a cell on this server."""
-        return memcached_commands.key(name, prefix_of(server.address)).decode()
+        return protocol.key(name, prefix_of(server.address)).decode()
 
     def put(self, name: str, server: Memcached, item: bytes) -> None:
         """Write over the cell on this server."""
@@ -256,7 +257,7 @@ def test_two_killed(three: Three) -> None:
 @pytest.mark.parametrize("delay", [0.0, quorum.REPAIR_LIMIT], ids=["prompt", "responses outstanding"])
 def test_servers_that_close_idle_connections(delay: float, three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
     """All of them have done so since the last use: the next look is answered, and the next swap lands."""
-    monkeypatch.setattr(idle, "BRIEF", -1.0)
+    monkeypatch.setattr(idle_connection, "BRIEF", -1.0)
     with contextlib.ExitStack() as stack:
         proxies = [stack.enter_context(Proxy(server.port)) for server in three.servers]
         listed = ",".join(f"127.0.0.1:{proxy.port}" for proxy in proxies)
@@ -680,7 +681,7 @@ def test_names_are_listed_while_a_minority_is_lost(three: Three) -> None:
 def test_a_list_of_names_has_an_end(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
     """So that it costs little to add one."""
     monkeypatch.setattr(quorum, "LISTS", ["\0names"])
-    monkeypatch.setattr("election.stores.listed.PAGE_BYTES", 10)
+    monkeypatch.setattr("election.stores.memcached.listed_names.PAGE_BYTES", 10)
     register = three.client()
     for name in ("first", "second", "third"):
         assert register.swap(name, b"", None)

@@ -16,13 +16,13 @@ from redis.exceptions import RedisError
 from election import BadStoreURL, Register, StoreUnavailable, open_register
 from election.record import MAX_CELL
 from election.register import Cell, Swap
-from election.stores import redis as adapter
-from tests.certificates import make_certificates
+from election.stores.redis import register as adapter
 from tests.contract.conftest import client
-from tests.processes import ROOT, free_port, running
-from tests.proxy import Proxy
-from tests.redis_server import RedisServer
-from tests.waiting import SOON, until
+from tests.support.certificates import make_certificates
+from tests.support.processes import ROOT, free_port, running
+from tests.support.servers.proxy import Proxy
+from tests.support.servers.redis import RedisServer
+from tests.support.waiting import SOON, until
 
 pytestmark = pytest.mark.one_process("redis")
 

@@ -15,8 +15,8 @@ from election import Register, StoreUnavailable
 from election.register import Cell, Swap
 from election.stores import ADAPTERS
 from tests.contract.conftest import Stores, each_store, memcached_versions
-from tests.stores import KINDS
-from tests.waiting import DEADLINE, SOON, until
+from tests.support.stores import KINDS
+from tests.support.waiting import DEADLINE, SOON, until
 
 WORKERS, TIMES = 4, 10
 
@@ -76,7 +76,9 @@ def in_fork(work: Callable[[], bool]) -> bool:
 
 def test_each_adapter_is_tested() -> None:
     """The contract runs with each store that a URL can name."""
-    assert {*ADAPTERS.values()} ^ KINDS.keys() == set(), "add these to KINDS in tests/stores.py, or remove them there"
+    assert {*ADAPTERS.values()} ^ KINDS.keys() == set(), (
+        "add these to KINDS in tests/support/stores.py, or remove them there"
+    )
 
 
 def test_empty(stores: Stores, name: str) -> None:

@@ -10,9 +10,9 @@ import pytest
 
 from election import Candidate, FenceGuard, LeasePolicy, StaleFence, look
 from tests.contract.conftest import Stores, released_kinds
-from tests.postgresql_server import PostgreSQLServer
 from tests.released import RELEASED, run_released
-from tests.waiting import DEADLINE
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.waiting import DEADLINE
 
 FIRST, *LATER = RELEASED
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from election import Candidate, LeasePolicy, Lock, Register, StoreUnavailable, open_register
-from tests.processes import python
 from tests.released import RELEASED, run_released
-from tests.waiting import SOON
+from tests.support.processes import python
+from tests.support.waiting import SOON
 
 
 @pytest.fixture
@@ -213,7 +213,7 @@ def test_a_process_that_cannot_see_when_a_file_was_born(
 ) -> None:
     """It agrees with those that can, whoever was first; and it knows a copy by its inode."""
     first = generation(old, "a")
-    monkeypatch.setattr("election.stores.sqlite._birth_of", lambda _path: "")
+    monkeypatch.setattr("election.stores.sqlite.register._birth_of", lambda _path: "")
     with contextlib.closing(open_register(f"sqlite:///{path}")) as blind:
         assert generation(blind, "a") == generation(old, "a") == first
         edit(path, "DELETE FROM generation")
@@ -340,7 +340,7 @@ def test_no_place(tmp_path: Path) -> None:
 
 def test_a_locked_file(path: Path, register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
     """A file that somebody keeps locked is unavailable, and usable again afterwards."""
-    monkeypatch.setattr("election.stores.sqlite.BUSY", 0.1)
+    monkeypatch.setattr("election.stores.sqlite.register.BUSY", 0.1)
     register.read("a")
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN EXCLUSIVE")

@@ -12,10 +12,10 @@ from kazoo.client import KazooClient
 from election import BadStoreURL, Register, StoreUnavailable, open_register
 from election.register import Swap
 from tests.contract.conftest import client
-from tests.processes import free_port, python
-from tests.proxy import Proxy, certificate
-from tests.waiting import until
-from tests.zookeeper_server import ZooKeeper
+from tests.support.processes import free_port, python
+from tests.support.servers.proxy import Proxy, certificate
+from tests.support.servers.zookeeper import ZooKeeper
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.one_process("zookeeper")
 

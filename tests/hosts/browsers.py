@@ -8,9 +8,9 @@ import sys
 from pathlib import Path
 
 from tests.hosts.network import Host, Network
-from tests.integration.harness import ROOT
-from tests.integration.worker import now
-from tests.waiting import until
+from tests.support.harness import ROOT
+from tests.support.programs.token_worker import now
+from tests.support.waiting import until
 
 BUS = """<busconfig><type>system</type><listen>unix:path=/run/bus</listen><auth>EXTERNAL</auth>
 <policy context="default"><allow user="*"/><allow own="*"/><allow eavesdrop="true"/>

@@ -70,11 +70,11 @@ from tests.hosts.cluster import Cluster
 from tests.hosts.faults import faults
 from tests.hosts.kinds import KINDS
 from tests.hosts.network import INSIDE, require
-from tests.hosts.nursery import Nursery
+from tests.hosts.prefork import Nursery
 from tests.hosts.report import BOUND, SEVERAL, TTL, Injection, study
-from tests.integration.harness import ROOT
-from tests.integration.worker import Diary, now
-from tests.waiting import DEADLINE, SOON, until
+from tests.support.harness import ROOT
+from tests.support.programs.token_worker import Diary, now
+from tests.support.waiting import DEADLINE, SOON, until
 
 HOLD = 1.8 * TTL
 """Seconds that a single fault lasts which may cost the leader its lease."""

@@ -10,9 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.memcached import Memcached
-from tests.processes import ROOT
-from tests.waiting import until
+from tests.support.processes import ROOT
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import until
 
 HEARTBEAT = 0.5
 PROVIDER = f"""

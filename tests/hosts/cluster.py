@@ -13,15 +13,15 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests import warm
 from tests.hosts.kinds import Kind
 from tests.hosts.network import Network
-from tests.hosts.nursery import Nursery, enter
+from tests.hosts.prefork import Nursery, enter
 from tests.hosts.report import DRIFT, TTL
-from tests.integration.harness import ROOT
-from tests.integration.worker import now
-from tests.processes import read_of
-from tests.waiting import DEADLINE, until
+from tests.support import warm
+from tests.support.harness import ROOT
+from tests.support.processes import read_of
+from tests.support.programs.token_worker import now
+from tests.support.waiting import DEADLINE, until
 
 GROUP = "pork"
 RECENT = 0.15

@@ -13,8 +13,8 @@ from collections import Counter
 from pathlib import Path
 
 from tests.hosts.network import Host, Network
-from tests.processes import ROOT
-from tests.waiting import until
+from tests.support.processes import ROOT
+from tests.support.waiting import until
 
 COUNT, PAUSE, TTL = 600, 0.01, 1.0
 
@@ -30,7 +30,14 @@ def main() -> None:
         options = {"count": COUNT, "pause": PAUSE, "store": f"sqlite:///{folder}/store.db", "ttl": TTL}
 
         def begin(host: Host) -> "subprocess.Popen[bytes]":
-            command = [*host.within, sys.executable, "-m", "tests.integration.eater", str(diary), json.dumps(options)]
+            command = [
+                *host.within,
+                sys.executable,
+                "-m",
+                "tests.support.programs.feed_consumer",
+                str(diary),
+                json.dumps(options),
+            ]
             return subprocess.Popen(command, cwd=ROOT, env=os.environ | {"POLITICS_INTERFACES": host.address})
 
         def written(letter: str) -> list[tuple[int, int]]:

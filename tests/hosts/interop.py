@@ -21,7 +21,7 @@ DNSSD = """
 import sys
 from discovery import Beacon
 from discovery.beacon.dnssd import browse
-from tests.waiting import until
+from tests.support.waiting import until
 with Beacon() as beacon:
     beacon.publish("_http._tcp", "Shop", 8080, {"path": "/"})
     (printer,) = until(lambda: browse("_ipp._tcp"))

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from tests.memcached import Memcached
-from tests.processes import free_port
-from tests.waiting import DEADLINE, SOON, until
+from tests.support.processes import free_port
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import DEADLINE, SOON, until
 
 
 class Server(Protocol):
@@ -143,7 +143,7 @@ def program(name: str, *folders: str | Path) -> str:
         AssertionError: it is not installed.
     """
     found = shutil.which(name, path=os.pathsep.join([os.environ["PATH"], *map(str, folders)]))
-    assert found, f"{name} is not installed: sh tests/install_tools.sh"
+    assert found, f"{name} is not installed: sh tests/tools/install.sh"
     return found
 
 

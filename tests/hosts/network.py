@@ -19,7 +19,7 @@ import threading
 import time
 from dataclasses import dataclass
 
-from tests.processes import ROOT
+from tests.support.processes import ROOT
 
 INSIDE = ["unshare", *([] if os.getuid() == 0 else ["--user", "--map-root-user"]), "--net", "--mount", "--pid"]
 INSIDE += ["--mount-proc", "--fork", "--kill-child"]

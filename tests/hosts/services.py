@@ -6,14 +6,14 @@ import subprocess
 import sys
 
 from tests.hosts.network import Host, Network
-from tests.integration.harness import ROOT
-from tests.integration.worker import now
+from tests.support.harness import ROOT
+from tests.support.programs.token_worker import now
 
 HEARTBEAT = 1.0
 PROVIDER = f"""
 import sys, threading
 from discovery import Registry
-from tests.integration.worker import now
+from tests.support.programs.token_worker import now
 class Echo:
     def echo(self, value): return value
 registry = Registry("hosts", heartbeat={HEARTBEAT})
@@ -24,7 +24,7 @@ threading.Event().wait()
 """
 LISTENER = """
 from discovery import Registry
-from tests.integration.worker import now
+from tests.support.programs.token_worker import now
 watch = Registry().watch(("hosts", "Echo", None, None))
 print("listening", flush=True)
 for change in watch:
@@ -32,7 +32,7 @@ for change in watch:
 """
 CALLER = """
 from discovery import Registry
-from tests.integration.worker import now
+from tests.support.programs.token_worker import now
 begun = now()
 with Registry() as registry:
     assert registry.lookup("distributed://hosts/Echo", timeout=10).echo("hi") == "hi"

@@ -11,9 +11,9 @@ from pathlib import Path
 
 from tests.hosts.kinds import memcached
 from tests.hosts.network import Host, Network
-from tests.integration.harness import Stage
-from tests.integration.worker import now
-from tests.waiting import until
+from tests.support.harness import Stage
+from tests.support.programs.token_worker import now
+from tests.support.waiting import until
 
 TTL, BUCKETS = 2.0, 8
 CUT = 2.5 * TTL
@@ -35,7 +35,9 @@ def run(folder: Path) -> dict[str, object]:
     server = memcached(store.within, store.address, outside, folder)
     server.start()
     url = f"memcached://{store.address}:{server.port}"
-    stage = Stage(folder, program="tests.integration.sharer", store=url, group="pork", buckets=BUCKETS, lease_ttl=TTL)
+    stage = Stage(
+        folder, program="tests.support.programs.bucket_worker", store=url, group="pork", buckets=BUCKETS, lease_ttl=TTL
+    )
     stage.options |= {"seconds": 0.1, "iteration_length": 1.0, "sticky": True, "grace": 2.0}
     where = {}
     for host in hosts:

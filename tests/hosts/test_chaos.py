@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests import warm
 from tests.hosts import network
-from tests.integration.harness import ROOT
-from tests.waiting import until
+from tests.support import warm
+from tests.support.harness import ROOT
+from tests.support.waiting import until
 
 
 def chaos(folder: Path, minutes: float, seed: int) -> "subprocess.Popen[str]":

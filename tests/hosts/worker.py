@@ -13,7 +13,7 @@ from pathlib import Path
 
 from election import FenceGuard, StaleFence
 from politics import Term
-from tests.integration.worker import STEP, WORKS, Diarist, Diary, DiaryHandler, now
+from tests.support.programs.token_worker import STEP, WORKS, Diarist, Diary, DiaryHandler, now
 
 
 def spend_with_a_fence(worker: Diarist, term: Term) -> None:

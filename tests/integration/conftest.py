@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from election import open_register
-from tests.integration.harness import Stage
-from tests.memcached import Memcached
-from tests.rabbitmq_server import RabbitMQ
-from tests.waiting import until
+from tests.support.harness import Stage
+from tests.support.servers.memcached import Memcached
+from tests.support.servers.rabbitmq import RabbitMQ
+from tests.support.waiting import until
 
 _groups = (f"group {os.getpid()}-{number}" for number in itertools.count(1))
 

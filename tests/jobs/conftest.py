@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from politics.jobs import Queue
-from tests.mysql_server import MySQLServer
-from tests.old_sqlite import old_sqlite
-from tests.pgbouncer import PgBouncer
-from tests.postgresql_server import PostgreSQLServer
+from tests.support.old_sqlite import old_sqlite
+from tests.support.servers.mysql import MySQLServer
+from tests.support.servers.pgbouncer import PgBouncer
+from tests.support.servers.postgresql import PostgreSQLServer
 
 __all__ = ["old_sqlite"]
 

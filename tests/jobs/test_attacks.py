@@ -19,13 +19,13 @@ from sqlalchemy import text
 from election.errors import BadStoreURL, StoreUnavailable, StoreUnusable
 from politics.jobs import Queue, database
 from politics.jobs.admin import waiting
-from tests import warm
 from tests.jobs.conftest import ON_MYSQL, ON_POSTGRESQL, Make
 from tests.jobs.test_queue import drained, taken
-from tests.mysql_server import MySQLServer
-from tests.postgresql_server import PostgreSQLServer
-from tests.processes import ROOT, python
-from tests.waiting import DEADLINE, until
+from tests.support import warm
+from tests.support.processes import ROOT, python
+from tests.support.servers.mysql import MySQLServer
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.waiting import DEADLINE, until
 
 
 def test_workers_are_killed(url: str) -> None:

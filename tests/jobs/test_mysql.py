@@ -14,8 +14,8 @@ from politics.jobs import Queue
 from politics.jobs.tables import metadata
 from tests.jobs.conftest import Make
 from tests.jobs.test_queue import drained, row, taken
-from tests.mysql_server import MYSQLD, MySQLServer
-from tests.waiting import until
+from tests.support.servers.mysql import MYSQLD, MySQLServer
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.one_process("jobs in mysql")
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from politics.jobs import Queue
-from tests.commands import Result, politics
-from tests.processes import running
-from tests.waiting import DEADLINE
+from tests.support.commands import Result, politics
+from tests.support.processes import running
+from tests.support.waiting import DEADLINE
 
 
 @pytest.fixture

@@ -12,12 +12,12 @@ from election import StoreUnavailable
 from politics.jobs import Jobs, JobWorker, Queue
 from politics.jobs.admin import JobAdmin
 from politics.jobs.tables import JobState
-from tests.commands import politics
 from tests.jobs.test_queue import drained, row, taken
 from tests.jobs.test_scheduled import term
-from tests.pgbouncer import PgBouncer
-from tests.postgresql_server import PostgreSQLServer
-from tests.waiting import DEADLINE, until
+from tests.support.commands import politics
+from tests.support.servers.pgbouncer import PgBouncer
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.one_process("jobs")
 

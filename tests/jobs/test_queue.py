@@ -19,11 +19,11 @@ from sqlalchemy.orm import Session
 
 from election import FenceGuard, StaleFence
 from election.errors import StoreUnavailable
-from politics.jobs import BadJob, Job, JobLost, Queue, many
+from politics.jobs import BadJob, Job, JobLost, Queue, bulk_insert
 from politics.jobs.tables import JobState
 from tests.jobs.conftest import Make
-from tests.processes import python, suspend
-from tests.waiting import DEADLINE, until
+from tests.support.processes import python, suspend
+from tests.support.waiting import DEADLINE, until
 
 SOON = datetime.timedelta(seconds=0.2)
 
@@ -80,7 +80,7 @@ def test_the_oldest_job_is_the_first(queue: Queue) -> None:
 
 def test_many_jobs_at_once(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     """All are there, in their order, however many statements that takes; if the data raise an error, there is none."""
-    monkeypatch.setattr(many, "BATCH", 2)
+    monkeypatch.setattr(bulk_insert, "BATCH", 2)
 
     def broken() -> Iterator[int]:
         yield 9

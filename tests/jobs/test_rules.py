@@ -12,8 +12,8 @@ import pytest
 from sqlalchemy import Double, literal, text
 
 from politics.jobs.database import Change, Database, Prepared
-from politics.jobs.jobtable import JobTable
 from politics.jobs.tables import JobState
+from politics.jobs.transitions import JobTable
 
 NOW, LEASE, RETRIES, ATTEMPTS = 1000.0, 2.0, 1, 3
 """More attempts are not looked at: only a worker that is stopped gives a job back without a failure."""

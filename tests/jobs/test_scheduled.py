@@ -15,8 +15,8 @@ from election import StaleFence
 from politics import Term
 from politics.jobs import BadJob, Jobs, JobWorker, NoResult
 from tests.jobs.planner import plan
-from tests.processes import running
-from tests.waiting import DEADLINE, until
+from tests.support.processes import running
+from tests.support.waiting import DEADLINE, until
 
 
 @pytest.fixture

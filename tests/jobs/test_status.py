@@ -11,8 +11,8 @@ import pytest
 from politics.jobs import BadJob, DeadLetter, JobLost, Jobs, JobWorker, Queue, current_job
 from tests.jobs.conftest import Make
 from tests.jobs.test_queue import taken
-from tests.processes import python
-from tests.waiting import DEADLINE, until
+from tests.support.processes import python
+from tests.support.waiting import DEADLINE, until
 
 SHOP = Jobs("sqlite:///shop.db")
 SHOP.task(len)

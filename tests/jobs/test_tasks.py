@@ -28,10 +28,10 @@ from election import BadStoreURL
 from election.errors import StoreUnavailable, StoreUnusable
 from politics.jobs import BadJob, Job, Jobs, JobWorker, NoResult, Queue, current_job
 from politics.jobs.admin import JobAdmin
-from politics.jobs.jobtable import JobTable
-from politics.jobs.values import Fields
-from tests.memcached import Memcached
-from tests.waiting import DEADLINE, until
+from politics.jobs.transitions import JobTable
+from politics.jobs.typed_json import Fields
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import DEADLINE, until
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import politics.jobs.tasks.worker
 from election import StaleFence
 from politics.jobs import Jobs, JobWorker, NoResult, current_job
 from tests.jobs.test_scheduled import term
-from tests.waiting import DEADLINE
+from tests.support.waiting import DEADLINE
 
 
 @pytest.fixture

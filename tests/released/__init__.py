@@ -10,7 +10,7 @@ import tarfile
 from io import BytesIO
 from pathlib import Path
 
-from tests.processes import ROOT
+from tests.support.processes import ROOT
 
 RELEASED = ("0b556fe", "f83f0f4", "5d01fb4")
 """The commits that count as released, the oldest first."""

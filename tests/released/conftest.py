@@ -3,9 +3,9 @@
 import pytest
 
 from tests.integration.conftest import make_stage, old_memcached, old_store
-from tests.integration.test_celery import broker, make_beats
-from tests.processes import ROOT
+from tests.integration.politics.integrations.test_celery import broker, make_beats
 from tests.released import RELEASED, unpack
+from tests.support.processes import ROOT
 
 __all__ = ["broker", "make_beats", "make_stage", "old_memcached", "old_store", "versions"]
 

@@ -2,7 +2,7 @@
 
     python -m member DIARY NAME '{"store": "memcached://…", "group": "pork", "seconds": 0.2}'
 
-It uses only what the first released version had. Its diary is that of `tests.integration.worker`.
+It uses only what the first released version had. Its diary is that of `tests.support.programs.token_worker`.
 """
 
 import json

@@ -30,10 +30,10 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from tests.processes import ROOT
 from tests.released import RELEASED, unpack
 from tests.released.losses import Public
 from tests.released.running import PROGRAMS, Stage
+from tests.support.processes import ROOT
 
 SNAPSHOT = Path(__file__).with_name("public.json")
 PARTS = ("names", "commands", "addresses", "installation", *PROGRAMS)

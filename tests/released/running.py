@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from tests import commands
-from tests.processes import Process, running
-from tests.waiting import until
+from tests.support import commands
+from tests.support.processes import Process, running
+from tests.support.waiting import until
 
 HOST = "127.0.0.1"
 HOSTS = re.compile(r":\d|\.\d")

@@ -34,9 +34,9 @@ from politics import Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorke
 from politics.integrations.apscheduler import run_on_leader
 from politics.integrations.celery import LeaderScheduler
 from politics.jobs import Jobs, JobWorker, NoResult, Queue
-from tests.commands import politics
 from tests.released import RELEASED
-from tests.waiting import DEADLINE, until
+from tests.support.commands import politics
+from tests.support.waiting import DEADLINE, until
 
 DATA = Path(__file__).parent / "data"
 BORN = "1797000000.000000000"
@@ -56,7 +56,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
     """
     folder = tmp_path / "data"
     shutil.copytree(DATA / request.param, folder)
-    monkeypatch.setattr("election.stores.sqlite._birth_of", lambda _path: BORN)
+    monkeypatch.setattr("election.stores.sqlite.register._birth_of", lambda _path: BORN)
     stat = (folder / "leases.db").stat()
     with contextlib.closing(sqlite3.connect(folder / "leases.db", isolation_level=None)) as db:
         if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'generation'").fetchone():

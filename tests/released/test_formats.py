@@ -12,13 +12,13 @@ from discovery.board.cells import ROSTER, is_recent, pulse_of, read_roster, read
 from discovery.registry import offer
 from election import Candidate, LeasePolicy, look, open_register
 from politics import feed, items, rows
-from politics.group import peers
 from politics.jobs import Jobs, NoResult, Queue
-from tests.commands import politics
-from tests.mysql_server import MySQLServer
+from politics.peers import peer
 from tests.released.test_data import TTL, place, store
 from tests.released.test_together import Idle
-from tests.waiting import DEADLINE, SOON, until
+from tests.support.commands import politics
+from tests.support.servers.mysql import MySQLServer
+from tests.support.waiting import DEADLINE, SOON, until
 
 __all__ = ["place", "store"]
 
@@ -55,7 +55,7 @@ def check_announcements(url):
         ids = read_roster(register.read(ROSTER).data).revisions
         sheets = [read_sheet(register.read(sheet_of(each)).data) for each in ids]
         notices = {name.split()[0]: (name.split()[1], each) for sheet in sheets for name, each in sheet.notices.items()}
-        assert peers.parse(notices[peers.KIND][1]).group == "announced"
+        assert peer.parse(notices[peer.KIND][1]).group == "announced"
         assert offer.parse(*notices[offer.KIND], secret=b"", now=0).service[:2] == ("shop", "Prices")
         assert all(is_recent(register.read(pulse_of(each)).data, now=0, lifetime=1) for each in ids)
         with Idle(group="announced", store=url):

@@ -18,9 +18,9 @@ from discovery.registry import Service, ServiceURL
 from discovery.remote import Address
 from discovery.tuples import SimpleRenewer, TupleEvent
 from election import BadStoreURL
-from tests.processes import ROOT
 from tests.released import RELEASED, run_released, unpack
-from tests.unit.test_documentation import runs
+from tests.support.processes import ROOT
+from tests.unit.project.test_documentation import runs
 
 PAGES = "unit/test_documentation"
 RUN = {

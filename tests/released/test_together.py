@@ -21,19 +21,19 @@ from discovery import Registry
 from election import Lock, look, open_register
 from politics import Term, TokenWorker
 from politics.jobs import Jobs, Receipt
-from tests.commands import politics
 from tests.integration.conftest import MakeStage
-from tests.integration.harness import Process as Member
-from tests.integration.harness import Stage
-from tests.integration.test_celery import MakeBeats
-from tests.integration.test_locks import most_together, sections
-from tests.integration.test_schedules import check_each_second
-from tests.integration.test_schedules import make as make_ticking
-from tests.integration.test_shards import Crowd
-from tests.memcached import Memcached
-from tests.processes import Process, running
+from tests.integration.election.test_locks import most_together, sections
+from tests.integration.politics.integrations.test_celery import MakeBeats
+from tests.integration.politics.sharding.test_shards import Crowd
+from tests.integration.politics.worker.test_schedules import check_each_second
+from tests.integration.politics.worker.test_schedules import make as make_ticking
 from tests.released import RELEASED
-from tests.waiting import DEADLINE, SOON, until
+from tests.support.commands import politics
+from tests.support.harness import Process as Member
+from tests.support.harness import Stage
+from tests.support.processes import Process, running
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import DEADLINE, SOON, until
 
 Versions = dict[str, tuple[str, ...]]
 """For each version the words before `python -m` that make it run: see the fixture."""
@@ -150,7 +150,7 @@ def test_each_shard_has_one_owner(
     make_stage: MakeStage, old_memcached: Memcached, recent: Versions, dice: random.Random
 ) -> None:
     """Members of both versions share out the shards, and those that are left have an even part each."""
-    options = {"program": "tests.integration.sharder", "shards": 12, "announce": False, "lease_ttl": 2.0}
+    options = {"program": "tests.support.programs.shard_worker", "shards": 12, "announce": False, "lease_ttl": 2.0}
     stage = make_stage(old_memcached.url, **options)
     left = replace_all(stage, recent, dice, work="owns")
     with contextlib.closing(open_register(f"{old_memcached.url}?timeout={SOON}")) as register:
@@ -163,7 +163,13 @@ def test_each_shard_has_one_owner(
 
 def test_each_bucket_is_dealt_to_one(make_stage: MakeStage, old_memcached: Memcached, recent: Versions) -> None:
     """Either version deals the buckets of a slot to both: all are done, and none by two at a time."""
-    options = {"program": "tests.integration.sharer", "buckets": 8, "seconds": 0.05, "lease_ttl": 2.0, "sticky": True}
+    options = {
+        "program": "tests.support.programs.bucket_worker",
+        "buckets": 8,
+        "seconds": 0.05,
+        "lease_ttl": 2.0,
+        "sticky": True,
+    }
     stage = make_stage(old_memcached.url, iteration_length=0.8, announce=False, **options)
     workers: dict[int, set[str]] = {}
 
@@ -203,7 +209,7 @@ def test_an_item_is_not_lost(tmp_path: Path, old_store: str, recent: Versions) -
     with contextlib.ExitStack() as stack:
 
         def start(version: str) -> int:
-            command = (*recent[version], sys.executable, "-m", "tests.integration.eater", diary, options)
+            command = (*recent[version], sys.executable, "-m", "tests.support.programs.feed_consumer", diary, options)
             process = stack.enter_context(running(*command))
             alive[process.popen.pid] = version, process
             return process.popen.pid
@@ -228,7 +234,7 @@ def test_a_lock_is_one_for_all(tmp_path: Path, old_memcached: Memcached, recent:
     """Readers of both versions are together, and nobody is with a writer. One of each dies while it holds the lock."""
     diary = tmp_path / "diary"
     diary.touch()
-    program = (sys.executable, "-m", "tests.integration.locker", diary, old_memcached.url)
+    program = (sys.executable, "-m", "tests.support.programs.locker", diary, old_memcached.url)
     with contextlib.ExitStack() as stack:
         others = set()
         for words in recent.values():

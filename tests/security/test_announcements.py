@@ -8,11 +8,11 @@ import time
 import pytest
 
 from discovery import Beacon, Registry
-from discovery.beacon.transport import UNICAST_PACKETS_PER_SECOND
-from tests.commands import politics
+from discovery.beacon.packet_filter import UNICAST_PACKETS_PER_SECOND
 from tests.hosts.network import inside
-from tests.packets import GROUP, sender
-from tests.waiting import DEADLINE, until
+from tests.support.commands import politics
+from tests.support.packets import GROUP, sender
+from tests.support.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
 
@@ -23,7 +23,7 @@ ASKING = b"\0\0\0\1\0\0\0\0\0\0\x09_politics\x04_tcp\x05local\0\0\x0c\0\1"
 
 def test_a_beacon_hears_only_the_networks_in_which_it_speaks() -> None:
     """Whoever is on the cable, whatever its address; nothing that was sent to an address, as from behind a router."""
-    heard = json.loads(inside("tests.hosts.strangers"))
+    heard = json.loads(inside("tests.hosts.forged_packets"))
     near = ["10.77.0.1 to 224.0.0.251", "10.99.0.1 to 224.0.0.251", "the last"]
     assert heard == {"all": near, "10.77.0.2": near, "127.0.0.1": ["the last"]}
 
@@ -106,8 +106,8 @@ BAD = [
 
 def test_no_announcement_ends_the_command_line(monkeypatch: pytest.MonkeyPatch) -> None:
     """A member that no worker could be is nobody; the others are shown."""
-    monkeypatch.setattr("politics.group.peers.LISTEN", DEADLINE)  # a busy machine may hold up an answer for so long
-    monkeypatch.setattr("politics.group.peers.QUIET", 1.0)
+    monkeypatch.setattr("politics.peers.peer.LISTEN", DEADLINE)  # a busy machine may hold up an answer for so long
+    monkeypatch.setattr("politics.peers.peer.QUIET", 1.0)
     groups, member = {f"group {secrets.token_hex(6)}": bad for bad in BAD}, {"host": "web1", "pid": "1", "fence": "5"}
     with Beacon(LOOPBACK) as stranger:
         for group, bad in groups.items():

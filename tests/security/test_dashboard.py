@@ -10,11 +10,11 @@ from collections.abc import Iterator, Mapping
 import pytest
 
 from election import open_register
-from politics.dashboard.actions import Actions
-from politics.dashboard.app import Dashboard
-from politics.dashboard.parts import PageParts
-from politics.dashboard.server import CONNECTIONS, serving
-from tests.waiting import DEADLINE, until
+from politics.ops.dashboard.actions import Actions
+from politics.ops.dashboard.app import Dashboard
+from politics.ops.dashboard.parts import PageParts
+from politics.ops.dashboard.server import CONNECTIONS, serving
+from tests.support.waiting import DEADLINE, until
 
 TOKEN = "an operator's token"
 PAUSE = json.dumps({"what": "pause", "name": "mailer"})

@@ -14,15 +14,15 @@ from typing import Any
 import pytest
 
 from discovery.errors import BadMessage, BadTemplate, CannotTravel, ConnectionLost, RemoteError
-from discovery.patterns import ForeignPattern
 from discovery.remote import Address, Client, Server, encoding
 from discovery.remote.encoding import _UNPACK, Codec
 from discovery.remote.encoding.budget import MAX_LISTS
 from discovery.remote.protocol import Kind
 from discovery.remote.proxy import Proxy
+from discovery.safe_regex import ForeignPattern
 from tests.security.budget import cpu
-from tests.security.strangers import stranger
-from tests.waiting import DEADLINE
+from tests.security.untrusted import stranger
+from tests.support.waiting import DEADLINE
 
 PRIME = 2**61 - 1  # every number is hashed modulo this one
 

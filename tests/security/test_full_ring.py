@@ -10,7 +10,7 @@ from discovery import Registry, RingFinger, RingServer
 from discovery.errors import CannotTravel
 from discovery.registry.offer import KIND
 from discovery.rings import RemoteSpace
-from tests.waiting import DEADLINE
+from tests.support.waiting import DEADLINE
 
 SMALL = 64 * 1024
 """The most bytes in a message of these rings, so that little is much. Nothing else about them is special."""

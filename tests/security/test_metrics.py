@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from politics.metrics import CONNECTIONS, Metrics, serve
-from tests.processes import running
-from tests.waiting import SOON, until
+from tests.support.processes import running
+from tests.support.waiting import SOON, until
 
 
 @pytest.fixture

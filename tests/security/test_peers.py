@@ -9,11 +9,11 @@ import pytest
 
 from discovery.beacon import new_name
 from politics import Peer, TokenWorker
-from politics.group.directory import of_this_process
-from politics.group.peers import KIND, MAX_PEERS
-from tests.memcached import Memcached
-from tests.packets import GROUP, announcement, packet, sender
-from tests.waiting import DEADLINE, until
+from politics.peers.directory import of_this_process
+from politics.peers.peer import KIND, MAX_PEERS
+from tests.support.packets import GROUP, announcement, packet, sender
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
 

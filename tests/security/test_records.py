@@ -21,10 +21,10 @@ from election.events import EventKind
 from election.record import MAX_NUMBER, Record, State, decode, find_fence
 from election.stores.memory import MemoryRegister
 from politics import StaticQueueWorker, TokenWorker
-from tests.commands import politics
-from tests.memcached import Memcached
-from tests.unit.fakes import NAME, World
-from tests.waiting import DEADLINE, until
+from tests.support.commands import politics
+from tests.support.fakes import NAME, World
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import DEADLINE, until
 
 OPEN = Record(fence=7, holder="x" * 32, seq=3, ttl_ms=10_000, state=State.OPEN, host="here", pid=42, at_ms=5)
 SLOT = {"slot": 2**53 - 2, "work": "running", "left_ms": -(2**53) + 1}

@@ -16,12 +16,12 @@ from discovery.remote.pool import ConnectionPool
 from discovery.remote.protocol import HEADER, MAGIC, MAX_MESSAGE, VERSION, ConversationState, Kind
 from discovery.rings import RemoteSpace, RingServer
 from election.clock import uptime
-from tests.integration.test_remote_security import certificates as certificates
-from tests.integration.test_remote_security import tls
-from tests.processes import python
+from tests.integration.discovery.test_remote_security import certificates as certificates
+from tests.integration.discovery.test_remote_security import tls
 from tests.security.budget import cpu
-from tests.security.strangers import stranger
-from tests.waiting import DEADLINE, until
+from tests.security.untrusted import stranger
+from tests.support.processes import python
+from tests.support.waiting import DEADLINE, until
 
 HEADER_OF_A_CALL = HEADER.pack(MAGIC, VERSION, Kind.CALL, 1000)
 

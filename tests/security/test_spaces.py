@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from discovery.errors import BadTemplate
-from discovery.patterns import BURST, ForeignPattern
 from discovery.remote import Address, Client
 from discovery.rings import RemoteSpace, RingServer
+from discovery.safe_regex import BURST, ForeignPattern
 from discovery.tuples.space import TupleSpace
 from tests.security.budget import cpu
-from tests.waiting import DEADLINE, until
+from tests.support.waiting import DEADLINE, until
 
 ENDLESS = [
     re.compile("(a|a)*$"),

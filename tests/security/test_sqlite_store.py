@@ -13,8 +13,8 @@ import pytest
 
 from election import FenceGuard, Register, StoreUnavailable, open_register
 from election.record import MAX_CELL
-from election.stores.sqlite import SQLiteRegister
-from politics.doctor import findings, probe
+from election.stores.sqlite.register import SQLiteRegister
+from politics.ops.doctor import findings, probe
 from tests.contract.test_register import in_fork
 
 NOBODY = 65534
@@ -173,7 +173,7 @@ def test_a_fork_within_an_answer_of_the_file_is_not_held_up_for_ever(
     register: SQLiteRegister, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A signal handler that forks while its own thread waits for the file forks all the same."""
-    monkeypatch.setattr("election.stores.sqlite_forks.LONGEST_WAIT", 0.05)
+    monkeypatch.setattr("election.stores.sqlite.forks.LONGEST_WAIT", 0.05)
     with register._open():
         assert in_fork(lambda: True)
     assert register.swap("b", b"", None) is not None

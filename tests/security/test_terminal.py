@@ -15,10 +15,10 @@ from election import open_register
 from election.clock import wall_ms
 from election.record import Record, State
 from politics.cli.common import err, out, styled
-from politics.group.peers import KIND, Peer, parse
-from tests.commands import politics
-from tests.terminal import terminal
-from tests.waiting import DEADLINE, until
+from politics.peers.peer import KIND, Peer, parse
+from tests.support.commands import politics
+from tests.support.terminal import terminal
+from tests.support.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
 
@@ -54,8 +54,8 @@ def announced(name: str, group: str) -> Iterator[None]:
 
 def test_status_doctor_and_resign_show_a_host_as_it_is(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The host of the record, and the store that a member names; none of them ends with an error of its own."""
-    monkeypatch.setattr("politics.group.peers.LISTEN", DEADLINE)  # a busy machine may hold up an answer for so long
-    monkeypatch.setattr("politics.group.peers.QUIET", 1.0)
+    monkeypatch.setattr("politics.peers.peer.LISTEN", DEADLINE)  # a busy machine may hold up an answer for so long
+    monkeypatch.setattr("politics.peers.peer.QUIET", 1.0)
     groups = {f"group {secrets.token_hex(4)} {host[:8]}": host for host in HOSTS}
     with contextlib.ExitStack() as stack:
         for group, host in groups.items():

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from tests.simulation import backups, breakages, broken_sharing, broken_ticks, crashes, proxy, shared, sick
+from tests.simulation import backups, breakages, broken_sharing, broken_ticks, crashes, failing_hosts, proxy, shared
 from tests.simulation.backups import RESTORES, BackupWorld
 from tests.simulation.batches import BatchWorld
 from tests.simulation.crashes import HANDOVERS, WIPES, CrashWorld, PauseWorld
@@ -16,7 +16,7 @@ from tests.simulation.ticks import LEAPS, TICKS, ChangeWorld, LeapWorld, TickWor
 from tests.simulation.world import EDITS, KINDS, World
 
 CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
-CAUGHT += sick.CAUGHT + proxy.CAUGHT + crashes.CAUGHT
+CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 SPOILT_TICKS = (*TICKS, *["spoil"] * 4)

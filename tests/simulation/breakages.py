@@ -15,7 +15,7 @@ import election.removal
 import election.rules
 import election.term
 import politics.worker.agenda
-import politics.worker.duty
+import politics.worker.executor
 from election import Candidate, LeaseTerm, StoreUnavailable
 from election.lease import Lease, LeasePolicy
 from election.record import State
@@ -350,7 +350,7 @@ CAUGHT = (
         "slots",
         "a slot that failed and is to be run again counts as done",
         50_000,
-        ((politics.worker.duty, "is_done", lambda failed, retry: True),),
+        ((politics.worker.executor, "is_done", lambda failed, retry: True),),
         FAILURES,
         first=4,
     ),

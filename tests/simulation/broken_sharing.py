@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-import politics.sharing.term
+import politics.sharing.item_term
 from politics.sharing.agenda import ItemAgenda
+from politics.sharing.assignment_table import Table
 from politics.sharing.connections import LocalConnection
 from politics.sharing.consumer import Connection, Consumer
 from politics.sharing.coordinator import Coordinator, SessionStream
-from politics.sharing.table import Table
-from politics.sharing.term import ItemTerm, SessionProof
+from politics.sharing.item_term import ItemTerm, SessionProof
 from politics.worker.agenda import Assignment
 from tests.simulation.batches import BatchWorld
 from tests.simulation.breakages import LONG, SHORT, Breakage
@@ -108,7 +108,7 @@ CAUGHT = (
         "a consumer counts its session from the answer",
         20_000,
         (SessionProof, "prolong", from_the_answer),
-        (politics.sharing.term, "SESSION_LEASES", 1.0),  # so that an answer can be late enough
+        (politics.sharing.item_term, "SESSION_LEASES", 1.0),  # so that an answer can be late enough
         first=511,
         kinds=SLOW,
         seconds=30.0,

@@ -8,10 +8,10 @@ import election.term
 from election import LeaseTerm
 from election.cell import LeaseCell
 from election.record import Record, State
-from politics.worker import ticks
 from politics.worker.agenda import Assignment, TickAgenda, TickNote
-from politics.worker.duty import Duty
-from politics.worker.ticks import RAN, RUNNING, Rules, Tick, TickTurn
+from politics.worker.cron import ticks
+from politics.worker.cron.ticks import RAN, RUNNING, Rules, Tick, TickTurn
+from politics.worker.executor import Duty
 from tests.simulation.breakages import LONG, SHORT, Breakage
 from tests.simulation.ticks import LEAPS, TICKS, ChangeWorld, TickWorld
 

@@ -8,8 +8,8 @@ import election.cell
 import politics.worker.agenda
 from election import Event
 from election.events import EventKind
-from politics.worker import ticks
 from politics.worker.attempts import MAX_CRASHES, Attempts
+from politics.worker.cron import ticks
 from tests.simulation.broken_ticks import of_ticks
 from tests.simulation.threads import Process
 from tests.simulation.ticks import STEP, TickWorld

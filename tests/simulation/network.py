@@ -12,8 +12,8 @@ from unittest.mock import patch
 
 import politics.sharing.connections
 from discovery.remote.address import Address
-from discovery.remote.answers import Stream
-from politics.leading import reached
+from discovery.remote.deferred import Stream
+from politics.leading import lease_server
 from tests.simulation import threads
 from tests.simulation.store import TTL
 from tests.simulation.threads import Process, Thread
@@ -250,7 +250,7 @@ class NetworkWorld(World):
     @contextlib.contextmanager
     def _reigning(self) -> Iterator[None]:
         calls = patch.object(politics.sharing.connections, "Call", SimCall)
-        with super()._reigning(), calls, patch.multiple(reached, Client=SimClient, Server=SimServer):
+        with super()._reigning(), calls, patch.multiple(lease_server, Client=SimClient, Server=SimServer):
             yield
 
     def apart(self, one: Process, other: Process) -> bool:

@@ -15,13 +15,13 @@ from unittest.mock import patch
 
 from pymemcache.client.base import Client
 
-import election.stores.memcached
+import election.stores.memcached.register
 from election.register import identity_of
-from election.stores import memcached_server
 from election.stores.access import ServerAccess
-from election.stores.memcached import LOSSES, MemcachedRegister
-from election.stores.memcached_commands import CachedItem, answer_to, key
-from election.stores.memcached_server import IDENTITY, number_of
+from election.stores.memcached import connection
+from election.stores.memcached.connection import IDENTITY, number_of
+from election.stores.memcached.protocol import CachedItem, answer_to, key
+from election.stores.memcached.register import LOSSES, MemcachedRegister
 from tests.simulation.breakages import Breakage
 from tests.simulation.store import TIMEOUT, TTL, Store
 from tests.simulation.threads import Process, Threading, simulate
@@ -85,7 +85,7 @@ class ProxyWorld(World):
 
     @contextlib.contextmanager
     def _reigning(self) -> Iterator[None]:
-        place = election.stores.memcached
+        place = election.stores.memcached.register
         with (
             super()._reigning(),
             patch.object(place, "threading", Threading()),
@@ -244,7 +244,7 @@ def broken(what: str, *patches: tuple[Any, str, Any]) -> Breakage:
 
 
 CAUGHT = (
-    broken("what a stray swap has written is believed", (memcached_server, "believed", strays_are_believed)),
+    broken("what a stray swap has written is believed", (connection, "believed", strays_are_believed)),
     broken(
         "a proxy spreads the keys, so the identity is that of another server",
         (RestartingStore, "lose", identity_of_another_server),

@@ -16,12 +16,12 @@ from unittest.mock import patch
 import politics.sharing.connections
 import politics.sharing.consumer
 import politics.sharing.coordinator
+import politics.sharing.item_term
 import politics.sharing.run
-import politics.sharing.term
 from election import Event
 from election.events import EventKind
 from politics import StaticQueueWorker
-from politics.sharing.term import ItemTerm
+from politics.sharing.item_term import ItemTerm
 from tests.simulation import threads
 from tests.simulation.network import NetworkWorld
 from tests.simulation.store import TTL
@@ -96,7 +96,7 @@ class SharingWorld(NetworkWorld):
             for module in (politics.sharing.coordinator, politics.sharing.consumer):
                 stack.enter_context(patch.object(module, "threading", Threading()))
             stack.enter_context(patch.object(politics.sharing.consumer, "ItemTerm", self.take))
-            stack.enter_context(simulate(politics.sharing.term, "fork_detector", self.fork_detector))
+            stack.enter_context(simulate(politics.sharing.item_term, "fork_detector", self.fork_detector))
             yield
 
     def take(self, *args: Any) -> ItemTerm:

@@ -28,14 +28,14 @@ from typing import Any
 from unittest.mock import patch
 
 import politics.worker.agenda
-import politics.worker.ticks
+import politics.worker.cron.ticks
 from election import Event
 from election.cell import order
 from election.events import EventKind
 from election.record import Record, State
 from politics.worker.agenda import PAUSED, TRIGGER
-from politics.worker.schedule import Every
-from politics.worker.ticks import FAILED, NONE, RAN, REASONS, RUNNING, Rules, Tick, read_note
+from politics.worker.cron.schedule import Every
+from politics.worker.cron.ticks import FAILED, NONE, RAN, REASONS, RUNNING, Rules, Tick, read_note
 from tests.simulation import threads
 from tests.simulation.store import TTL, Hand
 from tests.simulation.threads import Process, simulate
@@ -146,10 +146,10 @@ class TickWorld(World):
     @contextlib.contextmanager
     def _reigning(self) -> Iterator[None]:
         with super()._reigning(), simulate(politics.worker.agenda, "wall_ms", self.wall_ms):
-            if not politics.worker.ticks.DOUBT_MS:
+            if not politics.worker.cron.ticks.DOUBT_MS:
                 yield
                 return
-            with patch.object(politics.worker.ticks, "DOUBT_MS", 2 * SKEW):
+            with patch.object(politics.worker.cron.ticks, "DOUBT_MS", 2 * SKEW):
                 yield
 
     def prepare(self, process: Process, worker: Worker) -> None:

@@ -23,15 +23,15 @@ from greenlet import getcurrent
 import election.candidate
 import election.cell
 import election.clock
-import election.machine
 import election.record
 import election.removal
 import election.renewer
+import election.runtime.overrides
 import election.term
-import politics.worker.duty
-import politics.worker.overtime
-import politics.worker.run
-import politics.worker.work
+import politics.runtime.run
+import politics.runtime.time_limits
+import politics.runtime.user_code
+import politics.worker.executor
 from election import Candidate, LeaseTerm
 from election.errors import BadRecord
 from election.lease import LeasePolicy
@@ -205,14 +205,14 @@ class World:
         logging.disable(logging.CRITICAL)
         with contextlib.ExitStack() as stack:
             product = (election.term, election.candidate, election.renewer)
-            working = politics.worker.run, politics.worker.duty, politics.worker.overtime
-            for module in (*product, election.clock, election.machine, *working):
+            working = politics.runtime.run, politics.worker.executor, politics.runtime.time_limits
+            for module in (*product, election.clock, election.runtime.overrides, *working):
                 stack.enter_context(patch.object(module, "threading", Threading()))
             for module in (election.candidate, election.cell):
                 stack.enter_context(simulate(module, "wall_ms", wall_ms))
             # So that renewals which are due within a fifth of a lease go together, and not only by chance.
             stack.enter_context(patch.object(LeaseTerm, "ttl", 20 * TTL))
-            for module in (*product, politics.worker.work):
+            for module in (*product, politics.runtime.user_code):
                 stack.enter_context(simulate(module, "fork_detector", self.fork_detector))
             stack.enter_context(simulate(os, "getpid", lambda: self.current_process().pid))
             try:

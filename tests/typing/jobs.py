@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import assert_type
 
 from politics import Event, Scheduler, Term
-from politics.worker.dispatcher import ScheduledJob
+from politics.scheduling.dispatcher import ScheduledJob
 
 jobs = Scheduler("shop", servers=["10.0.0.5:11211"], lease_ttl=2, threads=4, on_event=print)
 

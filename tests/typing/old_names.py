@@ -2,27 +2,28 @@
 
 from typing import Any, assert_type
 
-import discovery
-from discovery import Event as OldTupleEvent
-from discovery import Loan, Proxy, Registry, ServiceNotFound, ServiceURL, Template, find
-from discovery.beacon import Beacon, Sighting, understand
 from discovery.registration import Registration, Service
-from discovery.remote import connect
 from discovery.ring import BROADCAST, RingFinger
 from discovery.template import Fields
 from discovery.waiting import Event
 from discovery.waiting import Kind as TupleKind
+from election.keeper import Keeper, keep
+from politics.term import Term as WorkTerm
+from politics.token_worker import TokenWorker as SameWorker
+
+import discovery
+from discovery import Event as OldTupleEvent
+from discovery import Loan, Proxy, Registry, ServiceNotFound, ServiceURL, Template, find
+from discovery.beacon import Beacon, Sighting, understand
+from discovery.remote import connect
 from election import BadAddress, Candidate, Kind, Note, Record, State, Term, View
 from election.candidate import ask_to_resign
-from election.keeper import Keeper, keep
 from election.register import open_register
 from election.testing import FakeClock
 from politics import BadAddress as AlsoBadAddress
 from politics import TokenWorker
 from politics.metrics import Metrics, serve
 from politics.peers import Peer
-from politics.term import Term as WorkTerm
-from politics.token_worker import TokenWorker as SameWorker
 
 
 def lead(term: Term, kind: Kind, view: View) -> Note | None:

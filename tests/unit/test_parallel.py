@@ -7,8 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.processes import ROOT, state
-from tests.waiting import DEADLINE, until
+from tests.support.processes import ROOT, state
+from tests.support.waiting import DEADLINE, until
 
 TESTS = """
 import os, signal, time

@@ -26,7 +26,6 @@ from numbers import Integral, Real
 from typing import Any, TypeVar
 
 from discovery.errors import BadMessage, CannotTravel
-from discovery.patterns import MAX_PATTERN, ForeignPattern
 from discovery.remote.encoding.budget import MAX_DEPTH, MAX_DIGITS, MAX_INT, MAX_LISTS, lists, spread, too_deep
 from discovery.remote.encoding.errors import pack_error, unpack_error
 from discovery.remote.encoding.foreign import IP, ROWS, apart, together
@@ -42,6 +41,7 @@ from discovery.remote.encoding.values import (
     parts,
     text_of,
 )
+from discovery.safe_regex import MAX_PATTERN, ForeignPattern
 
 __all__ = ["MAX_DEPTH", "Codec", "Unknown", "by_text", "by_value", "describe"]
 

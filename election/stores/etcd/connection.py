@@ -15,7 +15,7 @@ from requests import Session
 from requests.adapters import HTTPAdapter
 
 from election.errors import StoreUnavailable
-from election.forks import no_fork
+from election.runtime.forks import no_fork
 from election.stores.ensemble import EnsembleSettings, is_untrusted
 from election.stores.etcd.generation import Generation, MemberState
 from election.stores.etcd.operations import Json

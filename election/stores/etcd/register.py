@@ -24,8 +24,8 @@ from election.stores.etcd.operations import (
     revision,
     transaction,
 )
-from election.stores.hints import HintStream
-from election.stores.idle import LastUse
+from election.stores.idle_connection import LastUse
+from election.stores.notifications import HintStream
 
 NEVER = -1
 """A revision that no key has, so a comparison with it fails."""

@@ -17,12 +17,12 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
 from election.errors import StoreUnavailable
-from election.forks import call_in_children
 from election.record import MAX_CELL
 from election.register import Cell, Swap, identity_of, names_of
+from election.runtime.forks import call_in_children
 from election.stores.ensemble import EnsembleSettings
 from election.stores.mysql.session import MySQLSession, RolledBack, Row
-from election.stores.sessions import SessionRegister, Version
+from election.stores.sql_session import SessionRegister, Version
 
 TABLE = (
     "CREATE TABLE IF NOT EXISTS politics_cells "

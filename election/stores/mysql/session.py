@@ -12,7 +12,7 @@ import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import CLIENT, CR  # type: ignore[import-untyped]
 
 from election.errors import StoreUnavailable
-from election.forks import no_fork
+from election.runtime.forks import no_fork
 from election.stores.access import Files, StoreRefused
 from election.stores.ensemble import EnsembleSettings
 from election.stores.mysql.handshakes import wait_for_greeting, wait_for_turn

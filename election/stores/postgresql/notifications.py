@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from selectors import EVENT_READ
 
 from election.errors import StoreUnavailable
-from election.stores.idle import new_selector
+from election.stores.idle_connection import new_selector
 from election.stores.postgresql.session import PostgreSQLSession
 
 BEAT = 5.0

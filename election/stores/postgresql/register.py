@@ -22,10 +22,10 @@ from typing import TypeVar
 from election.errors import StoreUnavailable
 from election.record import MAX_CELL
 from election.register import Cell, Hints, Swap, identity_of, names_of
-from election.stores.hints import HintListener
+from election.stores.notifications import HintListener
 from election.stores.postgresql.notifications import Notifications, channel_of
 from election.stores.postgresql.session import PostgreSQLSession, Row, Settings, attempts, parse, place
-from election.stores.sessions import SessionRegister, Version
+from election.stores.sql_session import SessionRegister, Version
 
 TABLE = (
     "CREATE TABLE IF NOT EXISTS politics_cells (name bytea PRIMARY KEY, data bytea NOT NULL, version bytea NOT NULL)"

@@ -15,7 +15,7 @@ from psycopg import generators, pq
 from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo
 
 from election.errors import StoreUnavailable
-from election.stores.idle import new_selector
+from election.stores.idle_connection import new_selector
 from election.stores.urls import NO_OPTIONS, UNESCAPED
 
 Row = list[bytes | None]

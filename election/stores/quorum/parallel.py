@@ -16,9 +16,9 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from election.retries import backoff
-from election.stores import memcached_commands as commands
 from election.stores.access import LONGEST, StoreRefused
-from election.stores.idle import LastUse, is_readable
+from election.stores.idle_connection import LastUse, is_readable
+from election.stores.memcached import protocol as commands
 from election.stores.quorum.cells import REFUSED, SILENT, Answer, Read, Sight, Write, decode
 from election.stores.quorum.rules import Round
 

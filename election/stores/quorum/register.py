@@ -14,11 +14,11 @@ from typing import TypeVar
 from urllib.parse import SplitResult
 
 from election.errors import StoreUnavailable
-from election.forks import call_in_children, fork_detector
 from election.register import BatchRegister, Cell, Register, Swap, identity_of, names_of
 from election.retries import backoff
-from election.stores.listed import Listed, pack_page, unpack_page
-from election.stores.memcached import addresses_of, timeout_of
+from election.runtime.forks import call_in_children, fork_detector
+from election.stores.memcached.listed_names import Listed, pack_page, unpack_page
+from election.stores.memcached.register import addresses_of, timeout_of
 from election.stores.quorum import rules
 from election.stores.quorum.cells import REFUSED, SILENT, Answer, Ballot, Moved, NoChoice, TooFew
 from election.stores.quorum.parallel import Link, Links, Operation

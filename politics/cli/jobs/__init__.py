@@ -3,7 +3,7 @@
 import importlib
 
 from election import BadStoreURL
-from election.stores.extras import installing
+from election.stores.install_hints import installing
 
 
 def require_extra() -> None:

@@ -25,9 +25,9 @@ from politics.cli.usage import Command, Group, texts_of
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs.admin import JobAdmin, JobDetails, QueueStats
-    from politics.jobs.data import cause, shown
     from politics.jobs.database import Database
     from politics.jobs.tables import JobState
+    from politics.jobs.validation import cause, shown
 
 DatabaseOption = Annotated[
     str | None,

@@ -23,14 +23,14 @@ from politics.cli.importing import import_place
 from politics.cli.jobs import require_extra
 from politics.cli.logs import LogLevel, configure
 from politics.cli.run import LogLevelOption, MetricsHostOption, MetricsPortOption, saying_whose_error
-from politics.worker.daemon import Begin, process
+from politics.runtime.daemon import Begin, process
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs import BadJob, Jobs, JobWorker
     from politics.jobs.admin import JobAdmin
-    from politics.jobs.data import shown
     from politics.jobs.tasks.processes import WorkerProcesses
     from politics.jobs.tasks.worker import Ended
+    from politics.jobs.validation import shown
 
 if TYPE_CHECKING:
     from politics.metrics import JobMetrics

@@ -18,9 +18,9 @@ from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
 from politics.jobs.errors import BadJob, ObjectGone
-from politics.jobs.tasks.objects import apart, classes_of, extra_state, restored, together
-from politics.jobs.values import dumps
-from politics.worker.mistakes import refuse_what_a_call_does_not_run, signature
+from politics.jobs.tasks.typed_arguments import apart, classes_of, extra_state, restored, together
+from politics.jobs.typed_json import dumps
+from politics.runtime.validation import refuse_what_a_call_does_not_run, signature
 
 OURS = {"priority", "run_at", "key", "once", "on"}
 """The options of `later`, which are not passed to the task. So no task can have a parameter of these names."""

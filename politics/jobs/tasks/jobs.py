@@ -15,13 +15,13 @@ from election.durations import Duration, total_seconds
 from politics.jobs.admin import sizes
 from politics.jobs.database import Database
 from politics.jobs.errors import BadJob
-from politics.jobs.jobtable import When
-from politics.jobs.lent import Lent
 from politics.jobs.queue import Queue
 from politics.jobs.status import OnDead
 from politics.jobs.tasks.calls import Known, TaskOptions, refuse_unknown
 from politics.jobs.tasks.receipts import Receipt, ResultStore
-from politics.jobs.tasks.ticks import put_once
+from politics.jobs.tasks.scheduled import put_once
+from politics.jobs.transitions import When
+from politics.jobs.user_connection import Lent
 from politics.worker.term import Term
 
 P = ParamSpec("P")

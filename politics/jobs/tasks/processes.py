@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 
 from election.clock import SystemClock
 from election.retries import backoff
-from politics.worker.daemon import OUTLASTED
-from politics.worker.run import Run
+from politics.runtime.daemon import OUTLASTED
+from politics.runtime.run import Run
 
 log = logging.getLogger("politics")
 

@@ -17,13 +17,13 @@ from election.clock import SystemClock
 from election.durations import Duration, total_seconds
 from election.errors import BadStoreURL, StoreUnavailable
 from election.retries import retrying
-from election.stores.memcached import MemcachedRegister
-from politics.jobs.data import cause
+from election.stores.memcached.register import MemcachedRegister
 from politics.jobs.database import Database
 from politics.jobs.errors import NoResult
 from politics.jobs.status import JobStatus, fate, status
 from politics.jobs.tables import JobState
-from politics.jobs.values import dumps, loads
+from politics.jobs.typed_json import dumps, loads
+from politics.jobs.validation import cause
 
 log = logging.getLogger("politics")
 

@@ -18,16 +18,16 @@ from election.retries import LogThrottle, Silence
 from politics.jobs.admin import waiting
 from politics.jobs.errors import BadJob, ObjectGone
 from politics.jobs.job import Job
-from politics.jobs.news import News
+from politics.jobs.notifier import News
 from politics.jobs.tasks.calls import same_task
 from politics.jobs.tasks.jobs import Jobs, TaskCall
-from politics.jobs.tasks.limits import Outlasted, process_ends_after
 from politics.jobs.tasks.receipts import helper
-from politics.worker.daemon import Daemon, begun_once, process
-from politics.worker.ignored import warn_of_class_settings
-from politics.worker.mistakes import is_async, refuse_event_loop, without_our_frames
-from politics.worker.run import Run
-from politics.worker.work import REACHES_ALL, has_succeeded, run_work, was_killed
+from politics.jobs.tasks.timeouts import Outlasted, process_ends_after
+from politics.runtime.daemon import Daemon, begun_once, process
+from politics.runtime.ignored_settings import warn_of_class_settings
+from politics.runtime.run import Run
+from politics.runtime.user_code import REACHES_ALL, has_succeeded, run_work, was_killed
+from politics.runtime.validation import is_async, refuse_event_loop, without_our_frames
 
 log = logging.getLogger("politics")
 
@@ -293,7 +293,7 @@ class JobRun(Run):
         """Run a coroutine of a task in the event loop that all of them share."""
         import asyncio  # here, since only async tasks need it
 
-        from politics.worker.awaiting import loop_of
+        from politics.runtime.event_loop import loop_of
 
         async def limited() -> Any:
             try:

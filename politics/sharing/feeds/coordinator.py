@@ -24,16 +24,16 @@ from typing import Any
 from discovery.errors import CannotTravel
 from election import LeaseTerm, StoreUnavailable
 from election.clock import Clock
+from politics.runtime.user_code import tend_connections
+from politics.sharing.assignment_table import Ending, ItemAssignment, Return, Session, first_fence
 from politics.sharing.coordinator import Coordinator, Ended
+from politics.sharing.feeds.attempts import ATTEMPTS, MOST_ASIDE, Trial, TrialState, told
 from politics.sharing.feeds.encoding import keep, packed, unpack
-from politics.sharing.feeds.growing import GrowingTable
-from politics.sharing.feeds.shelf import Shelf
+from politics.sharing.feeds.failure_store import Shelf
 from politics.sharing.feeds.sources import POLL, Changed, Found, Source, is_hopeless
 from politics.sharing.feeds.state import FeedState
-from politics.sharing.feeds.trials import ATTEMPTS, MOST_ASIDE, Trial, TrialState, told
+from politics.sharing.feeds.streaming_table import GrowingTable
 from politics.sharing.progress import WINDOW
-from politics.sharing.table import Ending, ItemAssignment, Return, Session, first_fence
-from politics.worker.work import tend_connections
 
 log = logging.getLogger("politics")
 

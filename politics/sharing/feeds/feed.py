@@ -19,26 +19,26 @@ from discovery.addresses import hosts_of
 from discovery.errors import CannotTravel
 from election import BadPolicy, LeaseTerm
 from election.clock import SystemClock
-from election.forks import fork_detector
 from election.record import State
 from election.rules import View
+from election.runtime.forks import fork_detector
 from election.stores import address_of
 from election.term import Note
 from politics.leading import Options, Standing
+from politics.runtime.run import end
+from politics.runtime.validation import signature
 from politics.settings import find_store
 from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint
+from politics.sharing.feeds.attempts import ATTEMPTS
 from politics.sharing.feeds.coordinator import FeedCoordinator
-from politics.sharing.feeds.display import is_seen, showing
+from politics.sharing.feeds.failure_store import Shelf
 from politics.sharing.feeds.iterables import as_source
-from politics.sharing.feeds.shelf import Shelf
+from politics.sharing.feeds.progress_line import is_seen, showing
 from politics.sharing.feeds.sources import Source
 from politics.sharing.feeds.state import FeedState
-from politics.sharing.feeds.trials import ATTEMPTS
-from politics.sharing.term import session_distrusted
-from politics.worker.duty import record
-from politics.worker.mistakes import signature
-from politics.worker.run import end
+from politics.sharing.item_term import session_distrusted
+from politics.worker.executor import record
 
 log = logging.getLogger("politics")
 

@@ -12,25 +12,25 @@ from discovery.errors import CannotTravel
 from discovery.remote.client import Client
 from election import Candidate, ElectionError, LeasePolicy, NotElected
 from election.clock import SystemClock
-from election.forks import fork_detector
 from election.record import State, check_name
 from election.rules import View
+from election.runtime.forks import fork_detector
 from election.stores import address_of
-from politics.leading.reached import address_in
-from politics.leading.standing import OPTIONS, Options
+from politics.leading.leader_loop import OPTIONS, Options
+from politics.leading.lease_server import address_in
+from politics.runtime.user_code import tend_connections
 from politics.settings import find_store
 from politics.sharing.agenda import COORDINATOR
+from politics.sharing.assignment_table import Ending
 from politics.sharing.connections import RemoteConnection
 from politics.sharing.consumer import Connection, Consumer, Notice
+from politics.sharing.feeds.attempts import shortened, told
 from politics.sharing.feeds.encoding import opened, pack
 from politics.sharing.feeds.feed import Feed
-from politics.sharing.feeds.leaving import error_in, unowned
-from politics.sharing.feeds.near import NearConnection
+from politics.sharing.feeds.local_connection import NearConnection
+from politics.sharing.feeds.loop_exit import error_in, unowned
 from politics.sharing.feeds.state import FeedState
-from politics.sharing.feeds.trials import shortened, told
-from politics.sharing.table import Ending
-from politics.sharing.term import ItemTerm
-from politics.worker.work import tend_connections
+from politics.sharing.item_term import ItemTerm
 
 log = logging.getLogger("politics")
 

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from discovery.errors import CannotTravel
+from politics.sharing.feeds.attempts import told
 from politics.sharing.feeds.position import SignedPosition
 from politics.sharing.feeds.sources import Changed, Found, Source, first_of
-from politics.sharing.feeds.trials import told
 from politics.sharing.progress import WINDOW
 
 KEPT = 2 * WINDOW

@@ -12,10 +12,10 @@ from typing import Any
 
 from discovery.errors import CannotTravel
 from politics.sharing.feeds.encoding import MAX_ITEM, Joined, opened, pack
+from politics.sharing.feeds.partial_line import LastLine
 from politics.sharing.feeds.position import SignedPosition
 from politics.sharing.feeds.sources import POLL, Found, Source, check_number
 from politics.sharing.feeds.textfile import CHECKED, AnotherFile, TextFile
-from politics.sharing.feeds.unfinished import LastLine
 
 log = logging.getLogger("politics")
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from election.record import Record, State
-from politics.leading.reached import OTHERS, written
+from politics.leading.lease_server import OTHERS, written
 from politics.sharing.agenda import COORDINATOR, PROGRESS, ROOM
 from politics.sharing.feeds.position import SignedPosition
 from politics.sharing.progress import WINDOW, Progress, read

@@ -1,0 +1,139 @@
+"""A packet filter between zeroconf and its sockets.
+
+zeroconf accepts any packet that reaches port 5353 and does not tell its listeners who sent it. It does get its
+transports from the event loop, so the beacon's loop hands it a `FilteredTransport`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import struct
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from discovery.beacon.error_hints import PORT
+from discovery.beacon.links import GROUPS, Wire
+
+MAX_PACKET_BYTES = 9000  # RFC 6762, section 17
+RECEIVE_BUFFER_BYTES = 1 << 20  # the kernel may grant less
+READ_BATCH_PACKETS = 50
+UNICAST_PACKETS_PER_SECOND = 100
+"""Limit on unicast replies, so that queries with a spoofed source cannot flood a host."""
+
+_LINUX = sys.platform == "linux"
+_IP_PKTINFO, _IP_MULTICAST_ALL = 8, 49  # Linux options that the socket module does not define
+
+
+class FilteredTransport(asyncio.DatagramTransport):
+    """Accepts multicast from one interface and queries from on-link hosts, and never sends off-link.
+
+    No router forwards the mDNS group, so multicast is accepted from any source address (RFC 6762, section 11). That
+    takes the packet's destination, which we only get on Linux. Elsewhere every sender must be on-link.
+
+    Args:
+        on_packet: called with zeroconf's protocol, an accepted packet and its sender.
+        on_error: called when a send fails.
+    """
+
+    def __init__(
+        self,
+        sock: socket.socket,
+        protocol: asyncio.DatagramProtocol,
+        wire: Wire,
+        on_packet: Callable[[asyncio.DatagramProtocol, bytes, Any], object],
+        on_error: Callable[[OSError], object],
+    ) -> None:
+        super().__init__({"socket": sock})
+        self._sock, self._protocol, self._wire = sock, protocol, wire
+        self._on_packet, self._on_error = on_packet, on_error
+        self._loop = asyncio.get_running_loop()
+        self._reading = False
+        self._window_ends, self._unicast_budget = 0.0, 0
+        group, index = socket.inet_pton(sock.family, GROUPS[wire.version]), struct.pack("@i", wire.number)
+        # The first and last field of the in_pktinfo or in6_pktinfo of a multicast packet on this interface.
+        self._pktinfo = (index, group) if wire.version == 4 else (group, index)
+
+    def start(self) -> None:
+        """Configure the socket and start reading. Raises `OSError`."""
+        self._sock.setblocking(False)
+        self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+        if self._wire.version == 4:  # RFC 6762, section 11; zeroconf only sets this for multicast
+            self._sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, 255)
+        else:
+            self._sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, 255)
+        if _LINUX:
+            _pin_to_interface(self._sock, self._wire)
+        self._loop.add_reader(self._sock, self._read)
+        self._reading = True
+
+    def sendto(self, data: Any, addr: Any = None) -> None:
+        """Send a packet to the mDNS group or, within the rate limit, to an on-link host."""
+        if addr[0] != GROUPS[self._wire.version]:
+            if not (self._wire.is_on_link(addr[0]) and self._can_unicast()):
+                return
+            self._unicast_budget -= 1
+        try:
+            self._sock.sendto(data, addr)
+        except OSError as exc:
+            self._on_error(exc)
+
+    def close(self) -> None:
+        """Close the socket. Idempotent."""
+        if self._reading:
+            self._reading = False
+            self._loop.remove_reader(self._sock)
+        self._sock.close()
+
+    def _can_unicast(self) -> bool:
+        if (now := self._loop.time()) >= self._window_ends:
+            self._window_ends, self._unicast_budget = now + 1, UNICAST_PACKETS_PER_SECOND
+        return self._unicast_budget > 0
+
+    def _read(self) -> None:
+        for _ in range(READ_BATCH_PACKETS):
+            try:
+                data, sender, is_multicast = self._receive()
+            except OSError:  # drained, or the interface is gone
+                return
+            if self._accepts(data, sender, is_multicast):
+                self._on_packet(self._protocol, data, sender)
+
+    def _receive(self) -> tuple[bytes, Any, bool]:
+        """Return a packet, its sender, and whether it was multicast on this interface."""
+        if not _LINUX:
+            data, sender = self._sock.recvfrom(MAX_PACKET_BYTES)
+            return data, sender, self._wire.is_on_link(sender[0])
+        data, ancillary, _, sender = self._sock.recvmsg(MAX_PACKET_BYTES, 64)
+        pktinfo = ancillary[0][2] if ancillary else b""
+        return data, sender, pktinfo.startswith(self._pktinfo[0]) and pktinfo.endswith(self._pktinfo[1])
+
+    def _accepts(self, data: bytes, sender: Any, is_multicast: bool) -> bool:
+        flags = int.from_bytes(data[2:4])
+        if flags & 0x780F:  # a non-zero opcode or response code: RFC 6762, sections 18.3 and 18.11
+            return False
+        if flags & 0x8000:  # a response
+            return is_multicast
+        if sender[1] != PORT and not self._can_unicast():  # don't build a reply that would be dropped
+            return False
+        return is_multicast or self._wire.is_on_link(sender[0])
+
+
+def _pin_to_interface(sock: socket.socket, wire: Wire) -> None:
+    """Make Linux report each packet's destination, and deliver only the packets of this interface."""
+    if wire.version == 6:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+    else:
+        sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+    if sock.getsockname()[0] == "0.0.0.0":
+        # zeroconf joins the group by address, which picks the wrong interface when two share one.
+        with contextlib.suppress(OSError):  # normally already a member
+            membership = socket.inet_aton(GROUPS[4]) + struct.pack("@4xi", wire.number)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
+    # Never clear IP_MULTICAST_ALL on a socket that is not bound to a device: Linux would then hand its packets to any
+    # socket in the SO_REUSEPORT group.
+    with contextlib.suppress(OSError):  # needs CAP_NET_RAW before Linux 5.7
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, wire.name.encode())
+        sock.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)

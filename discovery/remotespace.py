@@ -1,7 +1,0 @@
-"""Its names are in `discovery.rings` now."""
-
-import warnings
-
-from discovery.rings import *  # noqa: F403
-
-warnings.warn("discovery.remotespace is now discovery.rings", DeprecationWarning, stacklevel=2)

@@ -1,0 +1,377 @@
+"""Cells in memcached, by its ordinary commands. Each server has one connection (`memcached_server`)."""
+
+import contextlib
+import hashlib
+import itertools
+import logging
+import math
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, TypeVar
+from urllib.parse import SplitResult, unquote
+
+from pymemcache.exceptions import MemcacheError, MemcacheServerError
+
+from election.errors import StoreUnavailable
+from election.register import BatchRegister, Cell, FullRegister, Register, Swap
+from election.runtime.forks import call_in_children, fork_detector
+from election.stores.access import Files, ServerAccess, StoreRefused
+from election.stores.idle_connection import LastUse, is_readable
+from election.stores.memcached.connection import MANY, ClosedAtStats, LifeVersion, ServerConnection
+from election.stores.memcached.listed_names import Listed
+from election.stores.memcached.protocol import unexpected
+from election.stores.urls import address, check_local_sockets, pop_timeout
+
+log = logging.getLogger("election")
+
+DEFAULT_PORT = 11211
+LONGEST_LOGIN = 255
+# The counters in `stats` that grow when memcached may have dropped a cell. Besides evictions and flushes, memcached
+# deletes an item if there is no memory for its new value (with -M, say), or if it is in use while its page is moved.
+LOSSES = {b"cmd_flush", b"evictions", b"store_no_memory", b"store_too_large", b"slab_reassign_busy_deletes"}
+
+AHEAD = 3
+"""The counter `uptime` is ahead of the server's age by less than so many seconds.
+
+It begins at 2. Each tick adds the difference of two times, both rounded down to whole seconds. A late tick, on a busy
+machine or after a pause, may fall into the next second. Then it adds one second more than have passed.
+"""
+
+TRIES = 6
+"""How many more connections tell whether there is another server behind the same address."""
+MAX_BALANCER_PROBES = 24
+"""Connections to open in total once two servers have responded, to tell a load balancer from a restart."""
+STATS_ATTEMPTS = 3
+"""A server that drops this many connections at `stats` without restarting does not support the command."""
+
+T = TypeVar("T")
+
+
+def has_returned(lives: Sequence[str]) -> bool:
+    """Return whether a life was seen again after another one. A server that restarts never has an earlier one again."""
+    return len([*itertools.groupby(lives)]) > len({*lives})
+
+
+class MemcachedRegister(BatchRegister):
+    """Cells in one memcached server."""
+
+    many = MANY
+
+    def __init__(self, host: str, port: int, timeout: float, access: ServerAccess | None = None) -> None:
+        self.host, self.port, self.timeout, self.access = host, port, timeout, access or ServerAccess()
+        self._begin()
+        call_in_children(self._begin)
+
+    def _begin(self) -> None:
+        self._forked, self._lock, self._last_use = fork_detector(), threading.Lock(), LastUse()
+        self._connection: ServerConnection | None = None
+        self._checked = False
+        self._listed = Listed()
+        self._loss_reason = ""
+        self._wait_logged_until = 0.0
+
+    @property
+    def address(self) -> str:
+        """`host:port`, or the path of the server's socket."""
+        return self.access.path or f"{self.host}:{self.port}"
+
+    @property
+    def servers(self) -> list["MemcachedRegister"]:
+        """Itself, as the only server of this store."""
+        return [self]
+
+    def _use(self, work: Callable[..., T], *args: Any) -> T:
+        """Return `work(connection, *args)`. One thread at a time does this."""
+        if self._forked():
+            # We are a forked child. The socket belongs to our parent, and its lock may be held for ever.
+            self._begin()
+        with self._lock:
+            try:
+                if self._last_use.is_over(self._has_news):
+                    self._drop()
+                connection = self._connection = self._connection or self._connect(self.host)
+                if not self._checked:
+                    connection = self._refuse_balancer(self._reject_unsupported_proxy(connection))
+                    self._checked = True
+                return work(connection, *args)
+            except BaseException as exc:
+                # Also after Ctrl-C: an answer that is still on its way must not be taken for that of the next command.
+                self._drop()
+                if not isinstance(exc, OSError | ValueError | MemcacheError):
+                    raise
+                said = isinstance(exc, MemcacheServerError) and exc.args  # pymemcache leaves out the first word
+                error = unexpected(b"SERVER_ERROR %b" % said[0]) if said else exc
+                refused = isinstance(error, StoreRefused)
+                trouble = "cannot be used" if refused else "did not answer"
+                why = str(error) or type(error).__name__
+                raise StoreUnavailable(f"memcached at {self.address} {trouble}: {why}", permanent=refused) from exc
+
+    def _connect(self, host: str) -> ServerConnection:
+        return ServerConnection(self.access, host, self.port, self.timeout)
+
+    def _reject_unsupported_proxy(self, connection: ServerConnection) -> ServerConnection:
+        """Raise `StoreRefused` for a proxy that shards keys or lacks `stats`. Return the connection to use."""
+        life = connection.life
+        for _ in range(STATS_ATTEMPTS):
+            try:
+                connection.refuse_many_servers()
+            except ClosedAtStats:
+                self._drop()
+                connection = self._connection = self._connect(self.host)
+                if connection.life != life:
+                    raise
+            else:
+                return connection
+        raise StoreRefused("proxies without `stats`, such as twemproxy, are unsupported: connect to memcached directly")
+
+    def _refuse_balancer(self, connection: ServerConnection) -> ServerConnection:
+        """Refuse a name or an address that leads to any of several servers: each of them would have a leader.
+
+        A service of Kubernetes with several pods does so. Return the connection to go on with. There is one at a time,
+        since a server has a limit, and many processes may start at the same moment.
+
+        Raises:
+            StoreRefused: it does so now. With two randomly chosen servers, one process in 64 does not notice it.
+        """
+        lives = [connection.life]
+        self._drop()
+        hosts = [self.host]
+        # A certificate may name the host alone, and `localhost` always means 127.0.0.1 to us.
+        if not (self.access.tls or self.access.path or self.host == "localhost"):
+            hosts = sorted(
+                {str(info[4][0]) for info in socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)}
+            )
+        silent = set[str]()
+        for probes, host in enumerate(itertools.islice(itertools.cycle(hosts), MAX_BALANCER_PROBES)):
+            if has_returned(lives) or (probes >= TRIES - 1 and len({*lives}) == 1):
+                break
+            if host not in silent:
+                try:
+                    with contextlib.closing(self._connect(host)) as other:
+                        lives.append(other.life)
+                except (OSError, ValueError, MemcacheError):
+                    silent.add(host)
+        connection = self._connection = self._connect(self.host)
+        if has_returned([*lives, connection.life]):
+            raise StoreRefused("several memcacheds answer there, and each would have a leader: run one, or name each")
+        return connection
+
+    def _has_news(self) -> bool:
+        """Return whether there is something to read, or the server has closed the connection."""
+        return self._connection is not None and is_readable(self._connection.socket)
+
+    def _drop(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+    def identity(self) -> str:
+        """Return a random name that the server keeps. After a restart it has another one."""
+        return self._use(ServerConnection.identity)
+
+    def read(self, name: str) -> Cell | None:
+        """Return the item, or None."""
+        return self._use(ServerConnection.read, name)
+
+    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
+        """Ask for all of them at once."""
+        return self._use(ServerConnection.read_some, names)
+
+    def versions_of_some(self, names: Sequence[str]) -> list[LifeVersion | None]:
+        """Ask for all of them at once."""
+        return self._use(ServerConnection.versions, names)
+
+    def swap_some(self, swaps: Sequence[Swap], answers: list[LifeVersion | None]) -> None:
+        """Send all commands in one write, and read all answers."""
+        begin = len(answers)
+        self._use(ServerConnection.swap, swaps, answers)
+        self._list([swap.name for swap, answer in zip(swaps, answers[begin:], strict=False) if answer])
+
+    def swap(self, name: str, data: bytes, expected: LifeVersion | None) -> LifeVersion | None:
+        """Do what `swap_many` does with this one swap, but more quickly."""
+        version = self._use(ServerConnection.swap_one, name, data, expected)
+        if version:
+            self._list([name])
+        return version
+
+    def _list(self, names: Iterable[str]) -> None:
+        """Have the server list these names, for `names`."""
+        if due := self._listed.due(name for name in names if name.isprintable()):
+            with contextlib.suppress(StoreUnavailable):  # the swap itself has landed
+                if not self._use(ServerConnection.add_names, due):
+                    self._listed.try_again(due)
+
+    def keep(self, name: str, data: bytes, seconds: float) -> None:
+        """Write data that are no lease over whatever is there. The server drops them after so many seconds."""
+        self._use(ServerConnection.keep, name, data, seconds)
+
+    def remembers(self, seconds: float) -> bool:
+        """Return whether the server has been up for longer, and has counted no loss since it started."""
+        self._loss_reason = reason = _loss_reason(self._use(ServerConnection.stats), seconds)
+        return not reason
+
+    def log_wait(self, name: str, seconds: float) -> None:
+        """Log why a candidate has to wait after `remembers` returned False. Concurrent waits share one line."""
+        if (now := time.monotonic()) >= self._wait_logged_until and (reason := self._loss_reason):
+            self._wait_logged_until = now + seconds + 1
+            log.info(
+                "%s: waiting up to %d s for any previous leader's lease to expire, because memcached at %s %s",
+                name,
+                math.ceil(seconds),
+                self.address,
+                reason,
+            )
+
+    def names(self) -> list[str]:
+        """Return the names of the cells that were written lately. memcached cannot list its keys, so we keep a list.
+
+        It lacks what only version 0.2.0 and earlier have written, and for up to an hour what the server has lost.
+        """
+        return self._use(ServerConnection.names)
+
+    def close(self) -> None:
+        """Close the socket, if this process opened it."""
+        if not self._forked():
+            with self._lock:
+                self._drop()
+
+
+def _loss_reason(stats: dict[bytes, Any], seconds: float) -> str:
+    """Return why a server with these counters may have lost a lease in the last `seconds`; "" if it cannot have."""
+    if any(name.startswith(b"proxy_") for name in stats):
+        return "is a proxy"  # the uptime is that of the proxy
+    if any(value for name, value in stats.items() if name in LOSSES or b"evict" in name):
+        return "has evicted or flushed items"
+    uptime = stats.get(b"uptime")
+    if not (stats.keys() >= LOSSES and isinstance(uptime, int)):
+        return "does not count the items that it drops (1.6.13 and later do)"
+    return "has just started" if uptime < seconds + AHEAD else ""
+
+
+class ShardedRegister(FullRegister):
+    """Several memcached servers, each of which keeps its share of the names.
+
+    A name belongs to the server for which the hash of both is the highest (rendezvous hashing). It stays there when
+    that server is down: no leader is better than two.
+    """
+
+    def __init__(self, servers: list[MemcachedRegister]) -> None:
+        self.servers = servers
+
+    def identity(self) -> str:
+        """Return the identities of all servers."""
+        return ",".join(sorted(server.identity() for server in self.servers))
+
+    def shard(self, name: str) -> MemcachedRegister:
+        """Return the server that keeps `name`. It depends on the address alone, not on TLS or a password."""
+        return max(self.servers, key=lambda s: hashlib.sha256(f"{s.address} {name}".encode()).digest())
+
+    def read(self, name: str) -> Cell | None:
+        """Ask the server that keeps `name`."""
+        return self.shard(name).read(name)
+
+    def version(self, name: str) -> Any | None:
+        """Ask the server that keeps `name`."""
+        return self.shard(name).version(name)
+
+    def read_many(self, names: Sequence[str]) -> list[Cell | None]:
+        """Ask each server for what it keeps."""
+        return self._ask_each(names, MemcachedRegister.read_many)
+
+    def versions(self, names: Sequence[str]) -> list[Any | None]:
+        """Ask each server for what it keeps."""
+        return self._ask_each(names, MemcachedRegister.versions)
+
+    def _ask_each(self, names: Sequence[str], ask: Callable[[MemcachedRegister, list[str]], list[T]]) -> list[T]:
+        found: dict[str, T] = {}
+        for server in self.servers:
+            mine = [name for name in names if self.shard(name) is server]
+            found |= zip(mine, ask(server, mine), strict=True)
+        return [found[name] for name in names]
+
+    def swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
+        """Swap on the server that keeps `name`."""
+        return self.shard(name).swap(name, data, expected)
+
+    def swap_many(self, swaps: Sequence[Swap]) -> list[Any | StoreUnavailable | None]:
+        """Swap on each server the cells that it keeps. If one does not answer, the others still do."""
+        answers: dict[int, Any] = {}
+        for server in self.servers:
+            mine = [number for number, swap in enumerate(swaps) if self.shard(swap.name) is server]
+            answers |= zip(mine, server.swap_many([swaps[number] for number in mine]), strict=True)
+        return [answers[number] for number in range(len(swaps))]
+
+    def remembers(self, seconds: float) -> bool:
+        """Return whether all servers remember that long."""
+        return all(server.remembers(seconds) for server in self.servers)
+
+    def names(self) -> list[str]:
+        """Return the names that all servers list."""
+        return sorted(name for server in self.servers for name in server.names())
+
+    def close(self) -> None:
+        """Close all sockets."""
+        for server in self.servers:
+            server.close()
+
+
+def connect(parts: SplitResult, options: dict[str, str]) -> Register:
+    """Return the register for `//[user:password@]host[:port][,host[:port]…]` or `//[user:password@]/path.sock`.
+
+    Each answer may take `timeout` seconds. `memcacheds` is TLS, with the files `ca`, `cert` and `key`.
+
+    Raises:
+        ValueError: an address or an option makes no sense; the message names it, without the password.
+    """
+    timeout = timeout_of(options)
+    login, hosts = _login(parts)
+    tls = None
+    if parts.scheme == "memcacheds":
+        tls = Files(*(options.pop(name, "") for name in ("ca", "cert", "key")))
+        if tls.key and not tls.cert:
+            raise ValueError("key= needs cert=, the certificate to which it belongs")
+    if not hosts and parts.path.strip("/"):
+        if tls:
+            raise ValueError("there is no TLS on a socket of this machine: write memcached://")
+        check_local_sockets()
+        return MemcachedRegister("", 0, timeout, ServerAccess(unquote(parts.path), login))
+    access = ServerAccess("", login, tls)
+    servers = [MemcachedRegister(*each, timeout, access) for each in addresses_of(hosts)]
+    return servers[0] if len(servers) == 1 else ShardedRegister(servers)
+
+
+def timeout_of(options: dict[str, str]) -> float:
+    """Take the option `timeout` and return it, or its default.
+
+    Raises:
+        ValueError: it makes no sense.
+    """
+    return pop_timeout(options, 0.5)
+
+
+def addresses_of(hosts: str) -> list[tuple[str, int]]:
+    """Return the servers that a URL names.
+
+    Raises:
+        ValueError: one of them makes no sense; the message names it.
+    """
+    return [address(part, DEFAULT_PORT) for part in hosts.split(",")]
+
+
+def _login(parts: SplitResult) -> tuple[bytes, str]:
+    """Return the login for `ServerAccess`, and the hosts."""
+    known, at, hosts = parts.netloc.rpartition("@")
+    if "@" in parts.path and not at:
+        raise ValueError("a / in a password is written %2F")
+    user, _, password = known.partition(":")
+    user, password = unquote(user), unquote(password)
+    if not at:
+        return b"", hosts
+    login = f"{user} {password}".encode()
+    if not all(each and each.isprintable() and " " not in each for each in (user, password)):
+        raise ValueError("a user and a password without spaces are wanted, as in memcached://user:password@host")
+    if len(login) > LONGEST_LOGIN:
+        raise ValueError(f"user and password have more than {LONGEST_LOGIN - 1} bytes")
+    return login, hosts

@@ -1,0 +1,154 @@
+"""What `politics status` shows to people: the groups with their leaders and members, and what is wrong."""
+
+import re
+import shlex
+from collections.abc import Sequence
+from typing import Any
+
+from rich.text import Text
+
+from politics.cli.common import BELOW, aligned, fits, lines_of, out, span, styled, wrapped
+from politics.ops.overview.announced import is_announced
+from politics.ops.overview.incidents import Trouble
+from politics.ops.overview.summaries import remarks, work_of
+
+REMARKED = ("unreadable", "shards", "split", "elsewhere", "paused")
+"""The kinds of trouble that `remarks` tells in its own words."""
+
+STATE_COLOURS = {
+    **dict.fromkeys(("led", "sharded", "running"), "green"),
+    **dict.fromkeys(("unknown", "vacant", "restored"), "yellow"),
+    **dict.fromkeys(("silent", "split", "no store", "unreachable", "unreadable"), "red"),
+}
+
+Row = dict[str, Any]
+
+
+def picture(rows: list[Row], hint: str = "", troubles: Sequence[Trouble] = (), *, wide: bool = False) -> Text:
+    """Return a line for each group, what is wrong and its members below it, the store, and the hint.
+
+    Nothing is cut off, however narrow the terminal is.
+    """
+    table = _table(rows, wide)
+    below = out.is_screen and not fits(table)
+    if below:  # the leaders have no room beside their groups: they are the first ones of the members
+        table = [row[:-1] for row in table]
+    lines = _with_title(table)
+    for row, line in zip(rows, lines[1:], strict=True):
+        wrong = [each.text for each in troubles if each.about == row["group"] and each.kind not in REMARKED]
+        alone = below and row["leader"] and not any(member["leads"] for member in row["members"])
+        reason = {"trouble": ""} if row["state"] == "unreachable" else {}  # it is the same for all, and comes last
+        told = [*wrong, *([f"{leader(row)} leads"] if alone else ()), *remarks(row | reason, wide)]
+        _colour_state(line, row, troubled=bool(wrong))
+        line.append_text(_below([*told, *_announced_store(row)]))
+    lines = lines if rows else [styled(("no groups", "bold"))]
+    about = dict.fromkeys(each.about for each in troubles if each.about)
+    if about and out.is_screen and sum(len(lines_of(line)) for line in lines) >= out.size.height:
+        lines.append(wrapped(styled(f"in trouble: {', '.join(about)}"), out))  # it may have scrolled away
+    return Text("\n").join([*lines, *_last(rows, hint)])
+
+
+def fitting(rows: list[Row], hint: str, troubles: Sequence[Trouble], *, wide: bool = False) -> Text:
+    """Return the picture. If the terminal has fewer lines, return what matters most, and say how many groups are left.
+
+    These are the leaders and what is wrong, of the groups in trouble first.
+    """
+    room = out.size.height - 1  # one is for the cursor
+    if len(whole := lines_of(picture(rows, hint, troubles, wide=wide))) <= room:
+        return Text("\n").join(whole)
+    wrong: dict[str, list[str]] = {}  # the worst first, as `troubles` are
+    for each in troubles:
+        wrong.setdefault(each.about, []).append(each.text)
+    rows = sorted(rows, key=lambda row: [*wrong, row["group"]].index(row["group"]))
+    table = _with_source(
+        [("group", "state", "leader"), *((row["group"] or "-", row["state"], leader(row)) for row in rows)], rows
+    )
+    title, *groups = _with_title(table)
+    lines, last, left = lines_of(title), lines_of(Text("\n").join(_last(rows, hint))), len(rows)
+    for row, line in zip(rows, groups, strict=True):
+        _colour_state(line, row, troubled=row["group"] in wrong)
+        more = lines_of(line.append_text(_below(wrong.get(row["group"], []))))
+        if len(lines) + len(more) + 2 + len(last) > room:
+            break
+        lines, left = [*lines, *more], left - 1
+    rest = [wrapped(Text(f"{left} more: make the terminal larger, or name the groups to watch"), out)] if left else []
+    return Text("\n").join([*lines, *rest, *last])
+
+
+def _table(rows: list[Row], wide: bool) -> list[tuple[str, ...]]:
+    """Return the titles and cells. Columns that only a store can fill are omitted if no row comes from one."""
+    titles = ("group", "state", "left", "slot", *(("fence", "renewed") if wide else ()), "leader")
+    table = [titles, *(cells(row, wide) for row in rows)]
+    if all(map(is_announced, rows)):
+        kept = [index for index, title in enumerate(titles) if title not in ("left", "slot", "renewed")]
+        table = [tuple(line[index] for index in kept) for line in table]
+    return _with_source(table, rows)
+
+
+def _with_source(table: list[tuple[str, ...]], rows: list[Row]) -> list[tuple[str, ...]]:
+    """Insert a source column before the leader if any row comes from announcements alone."""
+    if not any(map(is_announced, rows)):
+        return table
+    sources = ["source", *("mDNS" if is_announced(row) else "store" for row in rows)]
+    return [(*line[:-1], source, line[-1]) for line, source in zip(table, sources, strict=True)]
+
+
+def _colour_state(line: Text, row: Row, *, troubled: bool) -> None:
+    colour = "red" if row["split"] else STATE_COLOURS.get(row["state"], "")
+    if troubled and colour != "red":
+        colour = "yellow"
+    if (start := line.plain.find(row["state"], len(row["group"] or "-"))) >= 0:
+        line.stylize(colour, start, start + len(row["state"]))
+
+
+def _announced_store(row: Row) -> list[str]:
+    """Return the line with the store that a group announces. A split group shows one for each member instead."""
+    if not is_announced(row) or row["split"] or not row["store"]:
+        return []
+    local = re.match(r"(sqlite|memory):|[a-z+]+://(/|localhost\b|127\.|\[::1\])", row["store"])
+    hosts = [member["host"] for member in row["members"] if member["store_url"] == row["store"]]
+    return [f"store: {shlex.quote(row['store'])}" + (f" (local to {hosts[0]})" if local else "")]
+
+
+def _with_title(table: Sequence[Sequence[str]]) -> list[Text]:
+    title, *lines = aligned(table)
+    title.stylize("bold")
+    return [title, *lines]
+
+
+def _below(told: Sequence[str]) -> Text:
+    """Return lines that stand below that of their group."""
+    return Text().join(Text("\n").append_text(wrapped(styled(f"  {text}"), out, BELOW)) for text in told)
+
+
+def _last(rows: list[Row], hint: str) -> list[Text]:
+    """Return the last lines: the stores, why one does not answer, and the hint."""
+    places = dict.fromkeys(row["store"] for row in rows if row["store"] and not is_announced(row))
+    stores = [f"store: {shlex.quote(place)}" for place in places]
+    if any(map(is_announced, rows)):
+        stores.append("mDNS rows show what the workers announce. Add --store URL to read the leases.")
+    silent = dict.fromkeys(row["trouble"] for row in rows if row["state"] == "unreachable")
+    return [wrapped(styled(text), out) for text in [*stores, *silent, hint] if text]
+
+
+def cells(row: Row, wide: bool) -> tuple[str, ...]:
+    """Return the cells of a group's own line. The leader comes last, since it may be long."""
+    slot = [str(each) for each in (row.get("slot"), work_of(row)) if each]
+    if "tick" in row:
+        slot = ["tick", slot[-1]] if row["tick"] else []
+    if "shards" in row:
+        slot = [str(row["shards"]["count"]), "shards"]
+    renewed = f"{span(row['renewed'])} ago" if "renewed" in row else "-"
+    return (
+        row["group"] or "-",
+        row["state"],
+        f"{row['lease_left']:.1f} s" if row["leader"] and "lease_left" in row else "-",
+        " ".join(slot) or "-",
+        *((str(row.get("fence") or "-"), renewed) if wide else ()),
+        leader(row),
+    )
+
+
+def leader(row: Row) -> str:
+    """Return who leads a group, or has led it last."""
+    return "{host}:{pid}".format_map(row["leader"]) if row["leader"] else "-"

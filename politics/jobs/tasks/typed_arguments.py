@@ -1,0 +1,100 @@
+"""Dataclasses and enums as arguments of tasks.
+
+A job has their attributes alone. The worker makes an object of them only if the task names its class as the type of a
+parameter, or of a field of such a class: `def bill(order: Order)`. So nothing else can be made, whoever writes the job.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import enum
+import functools
+from collections.abc import Callable, Mapping
+from typing import Any, get_args, get_type_hints
+
+from discovery.errors import CannotTravel
+from discovery.remote.encoding.state import rebuild, state_of
+from politics.jobs.errors import BadJob
+from politics.jobs.typed_json import Fields, dumps
+
+
+@functools.lru_cache(maxsize=1000)
+def classes_of(*works: Callable[..., Any]) -> Mapping[str, type]:
+    """Return the dataclasses and enums that the annotations of functions and classes name, by their names."""
+    found = dict[str, type]()
+
+    def see(hint: Any) -> None:
+        if isinstance(hint, type) and (dataclasses.is_dataclass(hint) or issubclass(hint, enum.Enum)):
+            if hint.__name__ in found:
+                return
+            found[hint.__name__] = hint
+            see_all(hint)
+        for each in get_args(hint):  # Order | None, list[Order]
+            see(each)
+
+    def see_all(work: Any) -> None:
+        with contextlib.suppress(Exception):  # a name that only type checkers import, say
+            for hint in get_type_hints(work).values():
+                see(hint)
+
+    for work in works:
+        see_all(work)
+    return found
+
+
+def apart(value: Any, classes: Mapping[str, type]) -> Any:
+    """Return the value with `Fields` in the place of objects; raise BadJob if their class is none of these."""
+    if isinstance(value, dict):
+        return {key: apart(item, classes) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [apart(item, classes) for item in value]
+    if isinstance(value, enum.Enum) and not isinstance(value, str | int | float):  # these travel as what they are
+        parts = {"value": value.value}
+    elif dataclasses.is_dataclass(value) and not isinstance(value, type):
+        parts = {each.name: getattr(value, each.name) for each in dataclasses.fields(value) if each.init}
+    else:
+        return value
+    name = type(value).__name__
+    if classes.get(name) is not type(value):
+        raise BadJob(f"no {name} can travel, unless it is the type of a parameter: def task(name: {name})")
+    return Fields(name, apart(parts, classes), {} if isinstance(value, enum.Enum) else extra_state(value, classes))
+
+
+def extra_state(instance: Any, classes: Mapping[str, type]) -> dict[str, Any]:
+    """Return the attributes of a dataclass that its constructor does not take. Raise `BadJob` if one would be lost."""
+
+    def pack(value: Any) -> Any:
+        try:
+            dumps(packed := apart(value, classes))
+        except (BadJob, TypeError, ValueError) as error:
+            raise CannotTravel(str(error)) from None
+        return packed
+
+    try:
+        return state_of(instance, pack, lambda cls: cls in classes.values())
+    except CannotTravel as error:
+        raise BadJob(str(error)) from None
+
+
+def restored(cls: type, fields: dict[str, Any], state: dict[str, Any], classes: Mapping[str, type]) -> Any:
+    """Return an instance with the attributes it had when the job was enqueued."""
+
+    def unchanged(constructed: Any, stored: Any) -> bool:
+        try:
+            return dumps(apart(constructed, classes)) == dumps(apart(stored, classes))
+        except (BadJob, TypeError, ValueError):
+            return False
+
+    return rebuild(cls, fields, state, unchanged)
+
+
+def together(value: Any, classes: Mapping[str, type]) -> Any:
+    """Return what was passed to `apart`; raise BadJob if an object is of another class."""
+    if isinstance(value, Fields):
+        if not (made := classes.get(value.name)):
+            raise BadJob(f"no parameter of this task has the type {value.name}: upgrade the worker")
+        return restored(made, together(value.values, classes), together(value.state, classes), classes)
+    if isinstance(value, dict):
+        return {key: together(item, classes) for key, item in value.items()}
+    return [together(item, classes) for item in value] if isinstance(value, list) else value

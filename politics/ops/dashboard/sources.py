@@ -1,0 +1,183 @@
+"""The sources of the page: the store with the members on the network, the registry, and the database of the jobs.
+
+Each has one thread, which looks about once a second however many browsers there are. So a source that does not answer
+holds up no other.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from discovery import Registry
+from discovery.errors import MulticastUnavailable
+from election import ElectionError, Register
+from election.clock import SystemClock
+from election.retries import LogThrottle
+from politics.ops.dashboard.parts import PageParts
+from politics.ops.overview.groups import Rows
+from politics.ops.overview.incidents import BRIEF, Troubles
+from politics.ops.overview.services import describe_service
+from politics.ops.overview.timeline import History
+from politics.peers.directory import RETRY, listening
+from politics.peers.peer import Peer
+from politics.settings import interfaces
+
+if TYPE_CHECKING:
+    from politics.jobs.admin import JobAdmin, QueueStats
+
+log = logging.getLogger("politics")
+
+LOOK = 1.0
+"""Seconds between two looks."""
+SHORTEST = 0.2
+"""Seconds between two looks, at least, if a lease is short."""
+LONGEST = 30.0
+"""Seconds between two looks, at most, at a database that is slow."""
+LETTERS = 20
+"""How many dead letters the page shows. They are the latest ones."""
+
+now = SystemClock().now
+
+Look = Callable[[], float]
+"""A function that looks at a source once, and returns the seconds until the next look."""
+
+
+@contextlib.contextmanager
+def looking(*looks: Look) -> Iterator[None]:
+    """Inside the block, call each of these again and again, in a thread of its own."""
+    stop = threading.Event()
+    for look in looks:
+        threading.Thread(target=_repeat, args=(look, stop), name="politics-dashboard", daemon=True).start()
+    try:
+        yield
+    finally:
+        stop.set()  # we do not wait for the threads, since a store that does not answer may hold them up
+
+
+def _repeat(look: Look, stop: threading.Event) -> None:
+    pause, failure = 0.0, LogThrottle(log, SystemClock())
+    while not stop.wait(pause):
+        try:
+            pause = look()
+        except Exception as exc:  # the page shows how old it is
+            if not stop.is_set() and failure.due(repr(exc)):
+                log.exception("dashboard: a look failed")
+            pause = LOOK
+
+
+class _Members:
+    """Returns the members that are heard by multicast or in the store. If neither works, it tries again."""
+
+    def __init__(self, stack: contextlib.ExitStack, register: Register) -> None:
+        self.trouble = ""
+        self._heard: Callable[[], list[Peer]] = list
+        self._tried: float | None = -RETRY
+        self._stack, self._register = stack, register
+
+    def __call__(self) -> list[Peer]:
+        if self._tried is not None and now() - self._tried >= RETRY:
+            self._tried = now()
+            try:
+                self._heard = self._stack.enter_context(listening(self._register))
+                self._tried, self.trouble = None, ""
+            except MulticastUnavailable as exc:
+                self.trouble = f"Members are not heard: {exc}"
+        return self._heard()
+
+
+def groups(parts: PageParts, stack: contextlib.ExitStack, register: Register, where: str, names: list[str]) -> Look:
+    """Return the function that looks at the groups.
+
+    Args:
+        parts: what it has seen goes here.
+        stack: closes what the function opens.
+        register: the store.
+        where: the address of the store, without a password.
+        names: the groups to show; if there are none, all that are known.
+
+    Raises:
+        BadPolicy: a name cannot be that of a group.
+    """
+    members, history = _Members(stack, register), History()
+    rows = Rows(register, where, names, members)
+
+    def look() -> float:
+        found = rows.look()
+        history.see(found, rows.now)
+        silent = any(row["state"] == "unreachable" for row in found)
+        hints = [hint for hint in (members.trouble, rows.hint, "" if silent else rows.trouble) if hint]
+        parts.publish("store", {**history.told(rows.now), "where": where, "hints": hints}, time.time())
+        return max(SHORTEST, min(LOOK, history.shortest / 4))
+
+    return look
+
+
+def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) -> Look:
+    """Return the function that looks at the services that are announced by multicast or in the store.
+
+    If `$POLITICS_SECRET` is set, it sees only services that are signed with it.
+    """
+    secret = os.environ.get("POLITICS_SECRET", "")
+    registries = [Registry(store=store, secret=secret, interfaces=interfaces()) for store in (None, register)]
+    for registry in registries:
+        stack.callback(registry.close)
+
+    def look() -> float:
+        found, hints = list[dict[str, Any]](), list[str]()
+        for registry in registries:
+            try:
+                found += [describe_service(service, registry.on_loan(service)) for service in registry.services()]
+            except MulticastUnavailable as exc:
+                hints.append(f"Services are not heard: {exc}")
+        parts.publish("network", {"services": found, "hints": [] if found else hints}, time.time())
+        return LOOK
+
+    return look
+
+
+def jobs(parts: PageParts, admin: JobAdmin) -> Look:
+    """Return the function that looks at the queues of jobs in a database."""
+    from politics.jobs.tables import JobState
+    from politics.jobs.validation import cause  # here, since only jobs need SQLAlchemy
+
+    troubles = Troubles({"database": BRIEF, "dead": 0.0, "paused": 0.0}, minor=("paused",))
+    queues, letters = list[dict[str, Any]](), list[dict[str, Any]]()
+
+    def look() -> float:
+        nonlocal queues, letters
+        begun, wall = now(), time.time()
+        try:
+            found = admin.stats()
+            dead = admin.list(None, [JobState.DEAD], LETTERS, latest=True) if any(each.dead for each in found) else []
+        except ElectionError as exc:
+            troubles.see("", {"database": (None, f"The queues of jobs cannot be read: {exc}")}, wall)
+        else:
+            troubles.see("", {}, wall)
+            for each in found:
+                troubles.see(each.queue, dict(_wrong_with(each)), wall)
+            # Publish when the oldest job was put and not its age, so that the part changes only with the job.
+            queues = [
+                {**each._asdict(), "oldest": None if each.oldest is None else round(wall - each.oldest)}
+                for each in found
+            ]
+            letters = [
+                {"job": each.id, "queue": each.queue, "ended": each.ended_at, "error": cause(each.error or "")[:200]}
+                for each in dead
+            ]
+        parts.publish("jobs", {"queues": queues, "letters": letters, **troubles.told(wall)}, time.time())
+        return min(LONGEST, max(LOOK, 20 * (now() - begun)))  # counting millions of jobs is work for the database
+
+    return look
+
+
+def _wrong_with(queue: QueueStats) -> Iterator[tuple[str, tuple[None, str]]]:
+    if queue.dead:
+        yield "dead", (None, f"{queue.dead} jobs failed for good." if queue.dead > 1 else "A job failed for good.")
+    if queue.paused:
+        yield "paused", (None, "Paused: its jobs wait.")

@@ -1,0 +1,74 @@
+"""How `politics doctor` checks a store: by what each `Register` can do, unless `CHECKS` has more for this kind."""
+
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from election import Register
+from election.stores import ignored_path_of, kind_of
+from election.stores.memcached.register import MemcachedRegister, ShardedRegister
+from election.stores.memory import MemoryRegister
+from election.stores.quorum import QuorumRegister
+from election.stores.sqlite.register import SQLiteRegister
+from politics.ops.doctor import findings, probe, quorums
+from politics.ops.doctor.findings import Finding, MemcachedServer
+from politics.ops.doctor.servers import of_any_server
+from politics.peers.peer import Peer
+
+WATCHED = 3.2
+"""Seconds for which a memcached's clock is compared with ours."""
+
+Check = Callable[[Any, bool, float, Sequence[Peer]], Iterator[Finding]]
+"""Gets a register, whether the user has named the store, the seconds of a lease, and the workers on the network."""
+
+
+def of_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    """Measure a store, and yield the findings about it: see `Check`."""
+    if path := ignored_path_of(register):
+        yield findings.advice(
+            "store",
+            f"the path {path} in its URL is ignored, so all clients of this memcached share the same groups",
+            "remove the path, and separate environments with different group names or servers",
+        )
+    yield from CHECKS.get(kind_of(register), _any_store)(register, named, ttl, peers)
+
+
+def _any_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from of_any_server(probe.any_server(register), ttl)
+
+
+def _memory(register: MemoryRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from findings.of_choice("memory", named)
+
+
+def _sqlite(register: SQLiteRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from findings.of_choice("sqlite", named)
+    yield from findings.of_file(probe.file(register, ttl), ttl)
+
+
+def _memcached(
+    register: MemcachedRegister | ShardedRegister, named: bool, ttl: float, peers: Sequence[Peer]
+) -> Iterator[Finding]:
+    for server in _measured(register.servers):
+        yield from findings.of_server(server, ttl)
+
+
+def _quorum(register: QuorumRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from quorums.of_quorum(probe.quorum(register, peers))
+    for server in _measured([MemcachedRegister(*address, register.timeout) for address in register.addresses]):
+        yield from findings.of_server(server, ttl, alone=False) if server.reached else ()
+
+
+def _measured(servers: Sequence[MemcachedRegister]) -> Iterator[MemcachedServer]:
+    """Measure these servers side by side."""
+    stop = threading.Event()  # Ctrl-C ends the measurements too, which the pool waits for
+    with ThreadPoolExecutor(len(servers)) as pool:
+        try:
+            yield from pool.map(lambda one: probe.server(one, WATCHED, stop), servers)
+        finally:
+            stop.set()
+
+
+CHECKS: dict[str, Check] = {"memory": _memory, "sqlite": _sqlite, "memcached": _memcached, "quorum": _quorum}
+"""The checks for the kinds of stores that we can ask for more than a `Register` tells."""

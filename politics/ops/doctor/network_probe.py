@@ -1,0 +1,126 @@
+"""Measures what `politics doctor` reports about the network."""
+
+import contextlib
+import os
+import secrets
+import socket
+import struct
+import sys
+from collections.abc import Iterable
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+
+from discovery.addresses import chosen_interfaces, hosts_of, own_hosts
+from discovery.beacon.links import Wire, wires
+from discovery.interfaces import Interface, interfaces, shown
+from discovery.remote.server import Server
+from election.clock import SystemClock
+from politics.ops.doctor.network import MachineNetwork
+
+# Multicast groups for one site and for one machine. We send there with a time to live of 0, so nothing leaves the
+# machine.
+MULTICAST = {4: "239.255.71.71", 6: "ff11::7171"}
+BRIDGES = ip_network("172.16.0.0/12"), ip_network("10.88.0.0/15")
+"""The networks that Docker and Podman make."""
+HEARD = 0.2
+"""Seconds within which our datagrams must be back, all together."""
+_GET_FLAGS, _MULTICAST = 0x8913, 0x1000  # Linux's SIOCGIFFLAGS and IFF_MULTICAST
+
+now = SystemClock().now
+
+
+def network(store: str = "", others: int = 0, noted: int = 0, *, services: bool = False) -> MachineNetwork:
+    """Measure the interfaces that `$POLITICS_INTERFACES` names, or else those that matter.
+
+    Args:
+        store: the URL of the store, "" if it has none.
+        others: how many other machines are heard.
+        noted: how many other machines are in the store alone.
+        services: whether services of other machines are heard.
+    """
+    chosen, every = chosen_interfaces(), list[Interface]()
+    with contextlib.suppress(OSError, ImportError):  # a service manager may forbid this
+        every = interfaces()
+    used = wires(interfaces(chosen) if every and chosen else every, chosen=chosen is not None)
+    if chosen is None:
+        used = [wire for wire in used if not wire.is_loopback]
+    hosts, told = own_hosts(chosen, hosts_of(store)), Server(toward=hosts_of(store)).advertise
+    return MachineNetwork(
+        links=_hear_themselves(used),
+        hosts=hosts,
+        chosen=chosen,
+        missing=[each for each in chosen or () if every and not interfaces([each])],
+        has=shown(every) if every else "",
+        others=others,
+        noted=noted,
+        services=services,
+        asks_for_permission=sys.platform == "darwin",
+        in_container=_is_behind_bridge(hosts[0], every),
+        published=told if told not in hosts else "",
+    )
+
+
+def _is_behind_bridge(host: str, every: Iterable[Interface]) -> bool:
+    """Return whether an address is that of a container in a network that Docker or Podman makes on each machine."""
+    mark = any(map(os.path.exists, ("/.dockerenv", "/run/.containerenv")))
+    if not mark or not any(ip_address(host) in network for network in BRIDGES):
+        return False
+    for interface in every:
+        if host in [str(address.ip) for address in interface.addresses]:
+            with contextlib.suppress(OSError):
+                place = Path("/sys/class/net", interface.name)
+                # They differ for one end of a virtual wire. With --network host it is the machine's own interface.
+                return (place / "ifindex").read_text() != (place / "iflink").read_text()
+    return False
+
+
+def _hear_themselves(used: Iterable[Wire]) -> dict[str, bool]:
+    """Return for each interface whether a multicast datagram that we send through it arrives at ourselves."""
+    heard = dict[str, bool]()
+    with contextlib.ExitStack() as stack:
+        waiting = [(wire.name, _send(wire, stack)) for wire in used]
+        end = now() + HEARD
+        for name, sent in waiting:
+            heard[name] = heard.get(name, False) or (sent is not None and _arrives(*sent, end - now()))
+    return heard
+
+
+def _send(wire: Wire, stack: contextlib.ExitStack) -> tuple[socket.socket, bytes] | None:
+    """Send a datagram through a wire to a group that we join; return None if that fails."""
+    message, group, four = secrets.token_bytes(8), MULTICAST[wire.version], wire.version == 4
+    try:
+        made = stack.enter_context(socket.socket(socket.AF_INET if four else socket.AF_INET6, socket.SOCK_DGRAM))
+        if not (wire.is_loopback or _does_multicast(wire.name, made)):
+            return None
+        made.bind(("", 0))
+        if four:
+            ours = wire.addresses[0].ip.packed
+            made.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, ours)
+            made.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 0)
+            made.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(group) + ours)
+        else:
+            joined = socket.inet_pton(socket.AF_INET6, group) + struct.pack("@I", wire.number)
+            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, wire.number)
+            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 0)
+            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, joined)
+        made.sendto(message, (group, made.getsockname()[1]))
+    except OSError:
+        return None
+    return made, message
+
+
+def _arrives(sock: socket.socket, message: bytes, seconds: float) -> bool:
+    sock.settimeout(max(0.01, seconds))
+    with contextlib.suppress(OSError):
+        return sock.recv(64) == message
+    return False
+
+
+def _does_multicast(interface: str, sock: socket.socket) -> bool:
+    """Return whether an interface does multicast. Return True except on Linux, since others do not say."""
+    if sys.platform != "linux":
+        return True
+    import fcntl
+
+    asked = fcntl.ioctl(sock, _GET_FLAGS, struct.pack("16s16x", interface.encode()[:15]))
+    return bool(struct.unpack_from("H", asked, 16)[0] & _MULTICAST)

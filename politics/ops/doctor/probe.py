@@ -1,0 +1,346 @@
+"""Measures what `politics doctor` reports. The other modules judge it."""
+
+import contextlib
+import re
+import secrets
+import socket
+import stat
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+from discovery.remote.address import Address
+from election import Register, StoreUnavailable
+from election.cell import read_record
+from election.clock import CLOCK, SystemClock
+from election.errors import BadRecord
+from election.record import State, is_usable
+from election.register import Cell, completed
+from election.stores import kind_of
+from election.stores.access import AT_CONNECTION_LIMIT, LIMIT_RESPONSE
+from election.stores.memcached.register import MemcachedRegister
+from election.stores.quorum.register import IDENTITY, QuorumRegister
+from election.stores.sqlite.register import SQLiteRegister
+from politics.ops.doctor.clocks import Look
+from politics.ops.doctor.findings import ClockTick, File, MemcachedServer
+from politics.ops.doctor.host import Machine
+from politics.ops.doctor.quorums import Quorum
+from politics.ops.doctor.servers import StoreServer
+from politics.peers.peer import Peer
+
+ROUND_TRIPS = 21
+CONNECTIONS = 4
+HINTED = 2.0
+"""Seconds for which we wait for a stream of hints."""
+NOBODY = "politics doctor"
+"""A name that no group has."""
+MAX_LISTED = 20_000
+MAX_COMPARED = 100
+MAX_LINE = 65536
+LONGEST = 5.0
+"""Seconds for the whole answer to one command."""
+
+now = SystemClock().now
+
+
+def machine() -> Machine:
+    # While the machine sleeps, these two clocks go on, and time.monotonic() stands still.
+    slept = now() - time.monotonic() if CLOCK in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW") else None
+    return Machine(CLOCK or "time.monotonic()", counts_sleep=CLOCK != "CLOCK_MONOTONIC", slept=slept)
+
+
+def identities(register: Register, peers: Sequence[Peer]) -> dict[str, str]:
+    """Return the identity of the store for each group of these peers. Leave out stores that do not answer."""
+    found = {}
+    for group in {peer.group for peer in peers}:
+        with contextlib.suppress(StoreUnavailable):
+            found[group] = register.shard(group).identity()
+    return found
+
+
+def unreadable(register: Register, peers: Sequence[Peer]) -> list[str]:
+    """Return the groups whose record nobody can read, among those that the store lists and those of these peers."""
+    with contextlib.suppress(StoreUnavailable):
+        cells = _cells(register, peers)
+        return [group for group, cell in cells.items() if not is_usable(group, cell.data)]
+    return []
+
+
+def _cells(register: Register, peers: Sequence[Peer]) -> dict[str, Cell]:
+    """Return the cells of the groups that the store lists and of those of these peers, in alphabetical order."""
+    groups = sorted({*(register.names() or ()), *(peer.group for peer in peers)})
+    return {group: cell for group, cell in zip(groups, completed(register).read_many(groups), strict=True) if cell}
+
+
+def looks(register: Register, peers: Sequence[Peer]) -> list[Look]:
+    """Return the records that name a leader, among the groups that the store lists and those of these peers.
+
+    The first hundred are enough. Free locks do not count, of which a store may list thousands.
+    """
+    found = list[Look]()
+    with contextlib.suppress(StoreUnavailable):
+        held = [group for group, cell in _cells(register, peers).items() if b'"held"' in cell.data]
+        for group in held:
+            asked = time.time()
+            with contextlib.suppress(BadRecord):
+                record = read_record(register.shard(group), group)[0]
+                if record and record.state is State.HELD:
+                    found.append(Look(group, record, asked, time.time()))
+            if len(found) == MAX_COMPARED:
+                break
+    return found
+
+
+def quorum(register: QuorumRegister, peers: Sequence[Peer]) -> Quorum:
+    """Measure what each server has in the cells of these peers' groups, and in the cell with the identity."""
+    names = [IDENTITY, *sorted({peer.group for peer in peers})[:MAX_COMPARED]]
+    return Quorum(
+        [Address("", host, port).place for host, port in register.addresses],
+        register.configuration,
+        [_ips(host) for host, _ in register.addresses],
+        {name: register.sights(name) for name in names},
+        register.refusals(),
+    )
+
+
+def _ips(host: str) -> frozenset[str]:
+    try:
+        return frozenset(str(info[4][0]) for info in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))
+    except (OSError, UnicodeError):  # UnicodeError: what cannot be a host's name
+        return frozenset()
+
+
+def file(register: SQLiteRegister, ttl: float) -> File:
+    """Measure an SQLite store, for leases of `ttl` seconds. This creates the file if it does not exist."""
+    path = str(register.path)
+    try:
+        leases = len(list(register.names()))
+        trips = tuple(_timed(lambda: _write(register)) for _ in range(ROUND_TRIPS))
+        return File(
+            path,
+            filesystem=_filesystem(register.path),
+            old_enough=register.remembers(ttl),
+            leases=leases,
+            round_trips=trips,
+            mode=_mode(register.path, private=0o600),
+            folder_mode=_mode(register.path.parent, private=0o700),
+        )
+    except (StoreUnavailable, OSError) as exc:
+        return File(path, error=str(exc.__cause__ or exc))
+
+
+def _mode(path: Path, private: int) -> int:
+    """Return the permissions of a file or folder. On Windows return `private`, since Python makes them up there."""
+    return private if sys.platform == "win32" else stat.S_IMODE(path.stat().st_mode)
+
+
+def any_server(register: Register) -> StoreServer:
+    """Measure a store of any kind through its `Register`. If the store lacks its table, say, this makes it."""
+    kind = kind_of(register)
+    try:
+        identity, names = register.identity(), register.names()
+        listed = None if names is None else sorted(names)
+        reads = tuple(_timed(lambda: register.version(NOBODY)) for _ in range(ROUND_TRIPS))
+        version = register.version(listed[0]) if listed else None
+        swaps = tuple[float, ...]()
+        if version is not None:
+            # The version is of another cell, so this is refused and changes nothing. But it needs the right to write.
+            swaps = tuple(_timed(lambda: register.swap(NOBODY, b"", version)) for _ in range(ROUND_TRIPS))
+        generation = "" if version is None else register.generation(version)
+        leases = None if listed is None else len(listed)
+        return StoreServer(kind, "", identity, generation, reads, swaps, leases, _hints(register))
+    except StoreUnavailable as exc:
+        return StoreServer(kind, error=str(exc))
+
+
+def _hints(register: Register) -> bool | None:
+    """Return whether the stream of hints is up, as soon as it is; None if the store sends no hints."""
+    hints, pause = register.watch(NOBODY, lambda: None), threading.Event()
+    if hints is None:
+        return None
+    with contextlib.closing(hints):
+        end = now() + HINTED
+        while not hints.live and now() < end:
+            pause.wait(0.01)
+        return hints.live
+
+
+def _write(register: SQLiteRegister) -> None:
+    # No cell has this version, so this changes nothing. But it needs the right to write.
+    register.swap(NOBODY, b"", ("", b"no version"))
+
+
+def _filesystem(path: Path) -> str:
+    """Return the kind of file system that `path` is on; empty if unknown."""
+    try:
+        mounts = _mounts()
+    except OSError:
+        return ""
+    around = [(len(place), kind) for place, kind in mounts if path.resolve().is_relative_to(place)]
+    # If several are mounted at one place, the last one counts.
+    return max(reversed(around), key=lambda mount: mount[0], default=(0, ""))[1]
+
+
+def _mounts() -> list[tuple[str, str]]:
+    """Return where each file system is, and of which kind it is."""
+    if sys.platform == "darwin":
+        said = subprocess.run(["mount"], capture_output=True, text=True, timeout=LONGEST, check=False).stdout
+        return re.findall(r"^.+? on (/.*) \((\w+)", said, re.M)
+    fields = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
+    return [(place, kind) for _, place, kind, *_ in fields]
+
+
+class _Link:
+    """A connection to a memcached, or to a proxy that may be there instead. `stack` closes it."""
+
+    def __init__(self, register: MemcachedRegister, stack: contextlib.ExitStack) -> None:
+        made = register.access.connect(register.host, register.port, register.timeout)
+        self.socket = stack.enter_context(contextlib.closing(made)).sock
+        self._received, self._until = bytearray(), 0.0
+
+    def ask(self, command: bytes) -> bytes:
+        """Send a command and return the one line that answers it, or the first of several."""
+        self._until = now() + LONGEST
+        self.socket.sendall(command + b"\r\n")
+        return self._line()
+
+    def ask_for_many(self, command: bytes, prefix: bytes) -> list[bytes]:
+        """Send a command and return the lines that answer it, up to END, without their prefix."""
+        line, lines = self.ask(command), []
+        if line == b"OK":  # begins a list of items since 1.6.43
+            line = self._line()
+        while line != b"END":
+            if not line.startswith(prefix):
+                raise ValueError(f"{command.decode()} is answered {line[:60]!r}")
+            lines.append(line.removeprefix(prefix))
+            line = self._line()
+        return lines
+
+    def stats(self, command: bytes = b"stats") -> dict[str, str]:
+        lines = self.ask_for_many(command, b"STAT ")
+        return dict(line.decode(errors="replace").partition(" ")[::2] for line in lines)
+
+    def _line(self) -> bytes:
+        while (end := self._received.find(b"\n")) < 0:
+            if len(self._received) > MAX_LINE or now() > self._until:
+                raise ValueError("its answer has no end")
+            self._received += self.socket.recv(MAX_LINE)
+        if now() > self._until:
+            raise ValueError("its answer has no end")
+        line = bytes(self._received[:end])
+        del self._received[: end + 1]
+        if line.startswith(LIMIT_RESPONSE):
+            raise ConnectionError(AT_CONNECTION_LIMIT)
+        return line.rstrip()
+
+
+def server(register: MemcachedRegister, seconds: float, stop: threading.Event) -> MemcachedServer:
+    """Measure one memcached server, and watch its clock for `seconds`, or until `stop` is set."""
+    address = register.access.path or Address("", register.host, register.port).place
+    with contextlib.ExitStack() as stack:
+        try:
+            links = [_Link(register, stack) for _ in range(CONNECTIONS)]
+        except (OSError, ValueError) as exc:
+            return MemcachedServer(address, error=str(exc), reached=False)
+        try:
+            return _measure(address, links, seconds, stop)
+        except (OSError, ValueError, KeyError) as exc:
+            return MemcachedServer(address, error=str(exc))
+
+
+def _measure(address: str, links: list[_Link], seconds: float, stop: threading.Event) -> MemcachedServer:
+    link = links[0]
+    version = link.ask(b"version").decode(errors="replace").removeprefix("VERSION ")
+    trips = tuple(_timed(lambda: link.ask(b"version")) for _ in range(ROUND_TRIPS))
+    for each in links[1:]:
+        each.ask(b"version")  # raises if the server had no room for this connection
+    commands = _commands(links[1])
+    try:
+        found = [each.stats() for each in links[:1] + links[2:]]
+        stats, settings = found[0], link.stats(b"stats settings")
+        processes = tuple((each["pid"], int(each["time"]) - int(each["uptime"])) for each in found)
+        behind = time.time() - int(stats["time"]) - 0.5
+        ours = _ours(link) if int(stats["curr_items"]) <= MAX_LISTED else None
+        slab_bytes = _slab_bytes(link)
+        ticks = tuple(_ticks(link, seconds, stop))
+    except TimeoutError:
+        raise  # this says nothing about a proxy: memcached itself may be slow
+    except (OSError, ValueError, KeyError):
+        # A proxy answers `stats` differently, or not at all.
+        return MemcachedServer(address, round_trips=trips, version=version, commands=commands)
+    return MemcachedServer(
+        address,
+        round_trips=trips,
+        version=version,
+        processes=processes,
+        commands=commands,
+        stats=stats,
+        settings=settings,
+        ours=ours,
+        slab_bytes=slab_bytes,
+        ticks=ticks,
+        behind=behind,
+    )
+
+
+def _slab_bytes(link: _Link) -> int:
+    """Return how much memory is assigned to slab classes, in 1 MB pages; 0 if the server does not report it."""
+    try:
+        slabs = link.stats(b"stats slabs")
+        return sum(int(pages) for name, pages in slabs.items() if name.endswith(":total_pages")) << 20
+    except ValueError:
+        return 0
+
+
+def _ours(link: _Link) -> int | None:
+    """Return how many items are ours; None if the server does not list them.
+
+    Those with which each connection looks for a proxy do not count: they are gone after ten seconds.
+    """
+    try:
+        keys = link.ask_for_many(b"lru_crawler metadump all", b"key=")
+        return sum(key.startswith(b"politics") and not key.startswith(b"politics-one-server-") for key in keys)
+    except ValueError:
+        return None
+
+
+def _ticks(link: _Link, seconds: float, stop: threading.Event) -> Iterator[ClockTick]:
+    """Yield the moments at which the server's `uptime` changes, for `seconds` or until `stop` is set.
+
+    On a busy machine there may be fewer than two. Then go on for up to three times as long.
+    """
+    begun, earlier, sent, seen = now(), None, 0.0, 0
+    while not stop.wait(0.002) and (asked := now()) < begun + (seconds if seen > 1 else 3 * seconds):
+        uptime = int(link.stats()["uptime"])
+        if earlier is not None and uptime != earlier:
+            yield ClockTick(uptime, sent, now())
+            seen += 1
+        earlier, sent = uptime, asked
+
+
+def _commands(link: _Link) -> str:
+    """Return what is wrong with the commands that leases use; empty if nothing is."""
+    key = b"doctor-" + secrets.token_hex(8).encode()
+    try:
+        made = link.ask(b"add %b 0 10 1\r\n1" % key)
+        found = link.ask_for_many(b"gets %b" % key, b"")
+        version = int(found[0].split()[-1]) if found else 0
+        if not version:
+            return f"an item has no version: create is answered {made[:40]!r}, read {b' '.join(found)[:80]!r}"
+        steps = [
+            ("create again", link.ask(b"add %b 0 10 1\r\n2" % key), b"NOT_STORED"),
+            ("compare another version", link.ask(b"cas %b 0 10 1 %d\r\n3" % (key, version + 10**6)), b"EXISTS"),
+            ("compare and swap", link.ask(b"cas %b 0 10 1 %d\r\n4" % (key, version)), b"STORED"),
+        ]
+    except (OSError, ValueError, IndexError) as exc:
+        return str(exc)
+    return "; ".join(f"{what} is answered {answer[:40]!r}" for what, answer, right in steps if answer != right)
+
+
+def _timed(action: Callable[[], object]) -> float:
+    begun = time.perf_counter()
+    action()
+    return time.perf_counter() - begun

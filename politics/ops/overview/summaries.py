@@ -1,0 +1,83 @@
+"""Lines that tell people about a group, made from its row."""
+
+import math
+from collections.abc import Iterator, Mapping
+from datetime import datetime
+from typing import Any
+
+from politics.peers.peer import known_as
+
+
+def on_which(what: str, items: list[int]) -> str:
+    """Return in words what a worker works on. Items of a feed are only counted, as their numbers mean nothing."""
+    if what == "buckets":
+        return f"bucket {', '.join(map(str, items))}"
+    return "an item" if len(items) == 1 else f"{len(items)} items"
+
+
+def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
+    """Yield lines about a group, and then one for each member."""
+    if row.get("trouble"):
+        yield row["trouble"]
+    if "similar" in row:
+        yield f"did you mean {row['similar']!r}?"
+    if row["state"] == "no store":
+        yield "no member can reach its store"
+    if row.get("paused"):
+        since = f" since {row['paused_since']}" if "paused_since" in row else ""
+        yield f"paused{since}: what comes due is skipped"
+    if "tick" in row:
+        last = f"last tick {row['tick']} ({row['work']})" if row["tick"] else "no tick yet"
+        yield f"{last}, next {row['next']}" if row["next"] else last
+    if "ran" in row:
+        yield f"last run that ended well: {row['ran']}"
+    shards = row.get("shards", {"owners": [], "free": ""})
+    for owner in shards["owners"]:
+        yield f"{owner['host']}:{owner['pid']} has {owner['count']}: {owner['shards']}"
+    if shards["free"]:
+        yield f"nobody has {shards['free']}"
+    if row["split"]:
+        yield "SPLIT: each store has a leader of its own"
+        yield "if the store was restarted just now, look again in a minute: each member learns of it at another time"
+    elif row["elsewhere"]:
+        yield "they use another store than the one looked at"
+    what = "feed" if "feed" in row else "buckets"
+    assigned = row.get(what, {"hands": {}})
+    hands = {who: on_which(what, items) for who, items in assigned["hands"].items() if items}
+    if what in row:
+        count = f" of {assigned['items']}" if assigned["items"] else ""
+        aside = f", {assigned['aside']} of them set aside: see politics feeds" if assigned.get("aside") else ""
+        yield f"{'items' if what == 'feed' else what}: {assigned['done']}{count} done{aside}"
+    owners = {(known_as(owner["host"]), owner["pid"]) for owner in shards["owners"]}
+    for member in sorted(row["members"], key=lambda member: not member["leads"]):
+        bucket = hands.pop(f"{member['host']}:{member['pid']}", None)
+        owns = (member["host"], member["pid"]) in owners
+        if owns and not (wide or row["split"] or row["elsewhere"]):
+            continue  # the lines above say all
+        leads = "led last" if row["state"] == "silent" else "leads"
+        idle = "is running" if row["state"] == "running" else "stands by"  # announcements do not mention shards
+        says = leads if member["leads"] else "owns shards" if owns else "works" if bucket else idle
+        if wide and member["leads"]:
+            says += f" (fence {member['fence']})"
+        if bucket:
+            says += f", on {bucket}"
+        if wide or row["split"] or row["elsewhere"]:
+            says += f", {member.get('store_url') or member['store'] or 'store unknown'}"
+        yield f"{member['host']}:{member['pid']} {says}"
+    for who, bucket in hands.items():
+        yield f"{who} works, on {bucket}"
+
+
+def work_of(row: Mapping[str, Any]) -> str | None:
+    """Return what became of the last slot or tick. A slot that is not done again counts as done when it has failed."""
+    return "failed" if row.get("work") == "done" and row.get("failures") else row.get("work")
+
+
+def next_tick(row: Mapping[str, Any]) -> float:
+    """Return when the next tick is due, in seconds since 1970; minus infinity if that is not known.
+
+    Until then the group needs no leader: a job of a `Scheduler` has none between two ticks, and announces no members.
+    """
+    if "due" in row:
+        return float(row["due"])
+    return datetime.fromisoformat(row["next"]).timestamp() if row.get("next") else -math.inf

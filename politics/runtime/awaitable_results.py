@@ -1,0 +1,47 @@
+"""Awaits what a job returns. asyncio is imported only for jobs that need it."""
+
+import importlib
+import inspect
+from collections.abc import Awaitable, Callable
+
+from politics.runtime.validation import is_async
+from politics.worker.term import Term
+
+
+def preload_asyncio(work: object) -> None:
+    """Import asyncio support at start-up if `work` is async: it cannot be imported once the main thread has exited."""
+    if is_async(work):
+        importlib.import_module("politics.runtime.event_loop")
+
+
+def awaiting_result(call: Callable[[Term], object], *, stays: bool = False) -> Callable[[Term], object]:
+    """Wrap `call` so that an awaitable it returns runs to completion in the shared event loop.
+
+    The result decides, because a lambda or a plain decorator hides that a function is async. A future is not awaited:
+    it is already running, on a loop of the application.
+
+    Args:
+        call: called with the term, on a thread of a `Run`.
+        stays: see `politics.runtime.event_loop.awaited`.
+    """
+    preload_asyncio(call)
+
+    def run(term: Term) -> object:
+        result = call(term)
+        if not inspect.isawaitable(result) or hasattr(result, "add_done_callback"):
+            return result
+        while True:
+            result = _await(result, term, stays)
+            if not inspect.iscoroutine(result):  # an async wrapper may return the coroutine of the job
+                return result
+
+    return run
+
+
+def _await(result: Awaitable[object], term: Term, stays: bool) -> object:
+    from politics.runtime.event_loop import awaited  # only async jobs need asyncio
+
+    async def adapt() -> object:
+        return await result
+
+    return awaited(lambda _term: result if inspect.iscoroutine(result) else adapt(), stays=stays)(term)

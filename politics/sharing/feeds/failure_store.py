@@ -1,0 +1,91 @@
+"""Where a feed keeps what it knows of items whose work has failed: a record for each, beside that of the feed.
+
+The record of a feed has no room for errors. These are vacant records, for which nobody campaigns. Only the present
+feeder writes them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import threading
+from typing import Any
+
+from election import BadPolicy, Register
+from election.cell import LeaseCell, read_record, until_settled
+from election.errors import BadRecord
+from election.record import MAX_NAME_BYTES, Record, State
+from politics.sharing.feeds.attempts import Trial, read
+
+PLACE = "/failed item "
+"""What is in the name of each of these records, between that of the feed and a number."""
+TRIES = 3
+"""After so many numbers without a record there are no more. The store may have lost some."""
+
+
+def place_of(feed: str, number: int) -> str:
+    """Return the name of a record."""
+    name = f"{feed}{PLACE}{number}"
+    if len(name.encode()) > MAX_NAME_BYTES:
+        name = f"{hashlib.sha256(feed.encode()).hexdigest()[:32]}{PLACE}{number}"
+    return name
+
+
+def is_place(name: str) -> bool:
+    """Return whether this is the name of such a record, and so of no lease."""
+    feed, place, number = name.rpartition(PLACE)
+    return bool(feed and place) and number.isdecimal()
+
+
+class Shelf:
+    """The trials of one feed. Its methods may be called from any thread, and raise `StoreUnavailable`."""
+
+    def __init__(self, register: Register, feed: str) -> None:
+        self._register, self._feed = register, feed
+        self._places = dict[int, int]()  # the number of the record of each trial, by that of its item
+        self._lock = threading.Lock()
+
+    def read(self) -> list[Trial]:
+        """Return all trials."""
+        found, place, missing = dict[int, Trial](), 0, 0
+        while missing < TRIES:
+            record = self._look(place)
+            missing = 0 if record else missing + 1
+            if record and (trial := read(record.note)):
+                found[trial.number], self._places[trial.number] = trial, place
+            place += 1
+        return [*found.values()]
+
+    def keep(self, trial: Trial) -> None:
+        """Write a trial, in place of the last one of the same item."""
+        with self._lock:
+            taken = self._places.values()
+            free = next(place for place in itertools.count() if place not in taken)
+            place = self._places.setdefault(trial.number, free)
+        self._write(place, trial.note())
+
+    def clear(self, number: int) -> None:
+        """Forget the trial of an item, which is done."""
+        if (place := self._places.get(number)) is not None:
+            self._write(place, {})
+            del self._places[number]
+
+    def _look(self, place: int) -> Record | None:
+        name = place_of(self._feed, place)
+        try:
+            return read_record(self._register.shard(name), name)[0]
+        except (BadRecord, BadPolicy):
+            return None
+
+    def _write(self, place: int, note: dict[str, Any]) -> None:
+        name = place_of(self._feed, place)
+        register = self._register.shard(name)
+        cell = LeaseCell(register, name)
+
+        def write() -> tuple[bool, None]:
+            found = register.read(name)
+            version = found.version if found else None
+            record = cell.record(0, State.VACANT, ttl=0.001, note=note, before=None, over=version)
+            return cell.swap(record, version) is not None, None
+
+        until_settled(write, None)

@@ -1,0 +1,124 @@
+"""A machine whose network comes late and changes: where another one on its cable hears and calls it, in JSON."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+
+from tests.support.processes import ROOT
+
+PERIOD = 0.4
+BEACON = f"""
+import sys
+from discovery import Beacon
+with Beacon(period={PERIOD}) as beacon:
+    beacon.browse("host", lambda _, heard: print(heard.properties["name"], heard.source, *heard.addresses, flush=True))
+    beacon.announce("host", {{"name": sys.argv[1]}})
+    sys.stdin.read()
+"""
+PROVIDER = f"""
+import sys
+from discovery import Registry
+class Stock:
+    def count(self): return 7
+with Registry("one", heartbeat={PERIOD}) as registry:
+    registry.register("Stock", Stock())
+    sys.stdin.read()
+"""
+CALLER = """
+import sys
+from discovery import Registry
+from discovery.errors import DiscoveryError
+from discovery.remote import address_of
+with Registry(timeout=2.0) as registry:
+    for line in sys.stdin:  # the address at which it is to be called
+        while True:
+            try:
+                stock = registry.lookup("distributed://one/Stock")
+                if stock.count() == 7 and address_of(stock).host == line.strip():
+                    break
+            except DiscoveryError:  # it is still known at its address of before
+                pass
+        print(flush=True)
+"""
+STEPS = (
+    ["address add 10.1.0.1/24 dev eth0", "route add 10.2.0.0/24 dev eth0"],
+    ["address flush dev eth0", "address add fd00::1/64 dev eth0 nodad"],
+    ["address flush dev eth0", "address add 10.3.0.1/32 dev eth0", "route add 10.2.0.0/24 dev eth0"],
+    [
+        "link delete eth0",
+        *(
+            command
+            for number in range(30)  # more than the twenty groups that one socket may join
+            for command in (
+                f"link add docker{number} type bridge",
+                f"link set docker{number} up",
+                f"address add 172.{number}.0.1/16 dev docker{number}",
+            )
+        ),
+        "link add eth0 type veth peer name eth0 netns two",
+        "link set eth0 up",
+        "address add 10.4.0.1/24 dev eth0",
+        "route add 10.2.0.0/24 dev eth0",
+    ],
+)
+"""What happens to the network of the one host: DHCP, IPv6 alone, a network of its own, and an interface made anew."""
+OTHER = [
+    "link set eth0 up",
+    "address add 10.2.0.1/24 dev eth0",
+    "address add fd00::2/64 dev eth0 nodad",
+    "route add 10.0.0.0/8 dev eth0",
+]
+
+
+def ip(host: str, *commands: str) -> None:
+    """Run these commands of `ip` on a host."""
+    subprocess.run(["ip", "-n", host, "-batch", "-"], input="\n".join(commands), text=True, check=True)
+
+
+def start(host: str, code: str = BEACON) -> subprocess.Popen[str]:
+    """A program on a host, until its input ends: a beacon, which announces the name of the host, or another one."""
+    command = ["ip", "netns", "exec", host, sys.executable, "-u", "-c", code, host]
+    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT)
+
+
+def heard(listener: subprocess.Popen[str], name: str) -> Iterator[list[str]]:
+    """The source and the addresses of that host, whenever the listener is told of it."""
+    assert listener.stdout
+    for line in listener.stdout:
+        host, *rest = line.rstrip("\n").split(" ")
+        if host == name:
+            yield rest
+
+
+def main() -> None:
+    """Print from which address the one host is heard after each step, and what it tells as its own.
+
+    After each step its service is called there, too.
+    """
+    subprocess.run("mount -t tmpfs none /run && mkdir /run/netns", shell=True, check=True)
+    for host in ("one", "two"):
+        subprocess.run(["ip", "netns", "add", host], check=True)
+        ip(host, "link set lo up")
+    ip("one", "link add eth0 type veth peer name eth0 netns two", "link set eth0 up")
+    ip("two", *OTHER)
+    one, two = start("one"), start("two")
+    provider, caller = start("one", PROVIDER), start("two", CALLER)
+    assert caller.stdin
+    assert caller.stdout
+    told, found = heard(two, "one"), list[list[str]]()
+    next(heard(one, "one"))  # it began before its network
+    for step in STEPS:
+        ip("one", *step)
+        if "link delete eth0" in step:
+            ip("two", *OTHER)
+        found.append(next(each for each in told if each[0].startswith(("10.", "fd")) and each not in found))
+        print(found[-1][0], file=caller.stdin, flush=True)
+        assert caller.stdout.readline() == "\n"
+    for process in (one, two, provider, caller):
+        process.kill()
+    print(json.dumps(found))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,40 @@
+"""A machine with three networks: what it tells others of its addresses, in JSON.
+
+It has the Internet behind a virtual router, whose numbers are the same on each machine; a network with the others, in
+which there is a store; and a bridge to its containers.
+"""
+
+import os
+import subprocess
+import sys
+
+from tests.hosts.address_changes import ip
+from tests.support.processes import ROOT
+
+TOLD = """
+import json
+from discovery.addresses import own_hosts
+print(json.dumps([own_hosts(), own_hosts(toward=["192.168.56.10"]), own_hosts(toward=["172.17.0.2"])]))
+"""
+
+
+def main() -> None:
+    """Print what is told without a store, with one that others reach, and with one in a container."""
+    subprocess.run("mount -t tmpfs none /run && mkdir /run/netns && ip netns add one", shell=True, check=True)
+    for name, address in (("eth0", "10.0.2.15/24"), ("eth1", "192.168.56.11/24")):
+        ip("one", f"link add {name} type veth peer name {name}x", f"link set {name} up", f"link set {name}x up")
+        ip("one", f"address add {address} dev {name}")
+    ip("one", "link add docker0 type bridge", "link add veth0 type veth peer name veth1")
+    ip(
+        "one",
+        "link set veth0 master docker0",
+        "link set docker0 up",
+        "address add 172.17.0.1/16 dev docker0",
+        "route add default via 10.0.2.2",
+    )
+    command = ["ip", "netns", "exec", "one", sys.executable, "-c", TOLD]
+    print(subprocess.run(command, cwd=ROOT, env=os.environ, capture_output=True, text=True, check=True).stdout)
+
+
+if __name__ == "__main__":
+    main()

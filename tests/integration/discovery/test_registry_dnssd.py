@@ -1,0 +1,100 @@
+"""The registry browses and publishes standard DNS-SD services, against real python-zeroconf on loopback."""
+
+import json
+import os
+import queue
+
+import pytest
+from zeroconf import ServiceBrowser, ServiceInfo, ServiceStateChange, Zeroconf
+
+from discovery import Registry
+from discovery.errors import BadAnnouncement, ServiceNotFound
+from tests.support.commands import politics
+from tests.support.waiting import DEADLINE, until
+
+pytestmark = pytest.mark.one_process("network")
+
+HTTP = "_http._tcp.local."
+
+
+@pytest.fixture
+def zeroconf():
+    with Zeroconf(interfaces=["127.0.0.1"]) as instance:
+        yield instance
+
+
+@pytest.fixture
+def registry():
+    with Registry(f"shop{os.urandom(4).hex()}", interfaces=["127.0.0.1"]) as instance:
+        yield instance
+
+
+def test_foreign_service_is_listed_but_never_resolves(zeroconf, registry):
+    printer = ServiceInfo(
+        HTTP,
+        f"Printer.{HTTP}",
+        631,
+        properties={"path": "/\x1b"},
+        server="printer.local.",
+        parsed_addresses=["192.0.2.9"],
+    )
+    zeroconf.register_service(printer, cooperating_responders=True)
+    (found,) = until(lambda: registry.browse("_http._tcp"))
+    assert (found.name, found.addresses, found.port, found.properties) == (
+        "Printer",
+        ("192.0.2.9",),
+        631,
+        {"path": "/\x1b"},
+    )
+    with pytest.raises(ServiceNotFound):
+        registry.find("Printer", timeout=0)
+
+    command = ("services", "--type", "_http._tcp", "--interface", "127.0.0.1")
+    (row,) = until(lambda: json.loads(politics(*command, "--json").out))
+    assert (row["addresses"], row["port"], row["properties"]) == (["192.0.2.9"], 631, {"path": "/\x1b"})
+    shown = until(lambda: text if "Printer" in (text := politics(*command).out) else None)
+    assert "192.0.2.9:631" in shown
+    assert "\x1b" not in shown
+
+
+@pytest.mark.parametrize(
+    ("url", "address", "port", "end"),
+    [
+        ("https://192.0.2.7/wiki", "192.0.2.7", 443, lambda registry: registry.unregister("Wiki")),
+        ("http://localhost:8080/wiki", "127.0.0.1", 8080, Registry.close),
+    ],
+)
+def test_url_service_is_published_until_withdrawn(zeroconf, registry, url, address, port, end):
+    changes = queue.SimpleQueue()
+
+    def record(name, state_change, **_):
+        if state_change is not ServiceStateChange.Updated:
+            changes.put((state_change, name))
+
+    ServiceBrowser(zeroconf, HTTP, handlers=[record])
+    assert registry.lookup(registry.register("Wiki", url=url, service_type="_http._tcp")) == url
+    change, name = changes.get(timeout=DEADLINE)
+    info = until(lambda: zeroconf.get_service_info(HTTP, name))
+    assert change is ServiceStateChange.Added
+    assert (info.parsed_addresses(), info.port, info.decoded_properties) == ([address], port, {"path": "/wiki"})
+    end(registry)
+    assert changes.get(timeout=DEADLINE) == (ServiceStateChange.Removed, name)
+
+
+@pytest.mark.parametrize(
+    ("url", "service_type"),
+    [
+        ("http://localhost", "http"),
+        ("redis://localhost", "_redis._tcp"),
+        (f"http://localhost/{'x' * 260}", "_http._tcp"),
+    ],
+)
+def test_unpublishable_service_is_not_registered(registry, url, service_type):
+    with pytest.raises(BadAnnouncement):
+        registry.register("Wiki", url=url, service_type=service_type, shared=True)
+    assert registry.services((registry.app, None, None, None)) == []
+
+
+@pytest.mark.parametrize("options", [["http"], ["_http._tcp", "--watch"], ["_http._tcp", "--store", "memory://"]])
+def test_services_type_rejects_bad_usage(options):
+    assert politics("services", "--type", *options).status == 2

@@ -1,0 +1,156 @@
+"""The files in `deploy/`: right for the programs that read them, and with commands that do as they say."""
+
+import contextlib
+import http.client
+import re
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import kubernetes_validate
+import pytest
+import yaml
+
+from election import open_register
+from politics.cli import check
+from tests.support.commands import politics
+from tests.support.processes import ROOT, free_port, running
+from tests.support.waiting import DEADLINE, until
+
+DEPLOY = ROOT / "deploy"
+MAILER = ROOT / "examples" / "recipes" / "mailer.py"
+POLITICS = Path(sys.executable).with_name("politics")
+
+
+def adapted(words: list[str], port: int) -> list[str]:
+    """Return a command of the files for this machine: our `politics` and worker, and a port that is free."""
+    assert words[0] == "politics"
+    return [str(POLITICS), *(word.replace("mailer.py", str(MAILER)).replace("9469", str(port)) for word in words[1:])]
+
+
+def container() -> dict[str, list[list[str]]]:
+    """Return what the Containerfile says, by instruction."""
+    found: dict[str, list[list[str]]] = {}
+    for line in (DEPLOY / "Containerfile").read_text().splitlines():
+        if line and not line.startswith("#"):
+            instruction, *words = line.split()
+            found.setdefault(instruction, []).append(words)
+    return found
+
+
+def manifests() -> dict[tuple[str, str], dict[str, Any]]:
+    """Return what the file for Kubernetes makes, by kind and name."""
+    documents = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    return {(document["kind"], document["metadata"]["name"]): document for document in documents}
+
+
+def test_the_unit(tmp_path: Path, old_store: str) -> None:
+    """systemd takes it. The command for which its first lines are, says that it is ready and lives."""
+    text = (DEPLOY / "politics@.service").read_text()
+    said = dict(re.findall(r"^(\w+)=(.*)$", text, re.MULTILINE))
+    assert "%i" in said["User"], "otherwise all instances share one dynamic user"
+    program = said["ExecStart"].split()[0]
+    (tmp_path / "politics@.service").write_text(text.replace(program, sys.executable))
+    verify = ["systemd-analyze", "verify", str(tmp_path / "politics@mailer.service")]
+    done = subprocess.run(verify, capture_output=True, text=True, timeout=DEADLINE)
+    assert "politics@" not in done.stderr, done.stderr
+    (command,) = re.findall(r"^# +COMMAND=(.*)$", text, re.MULTILINE)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.settimeout(DEADLINE)
+        manager.bind(str(tmp_path / "notify"))
+        env = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "200000", "POLITICS_STORE": old_store}
+        with running(*adapted(["politics", *command.split()], 0), env=env) as process:
+            process.line("sending as leader")
+            assert [manager.recv(100), manager.recv(100)] == [b"READY=1", b"WATCHDOG=1"]
+            assert process.stop() == 0
+
+
+def test_the_checks_for_nagios(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They find that nobody leads and that nothing has run."""
+    monkeypatch.setattr(check, "PATIENCE", 0.0)
+    text = (DEPLOY / "nagios.cfg").read_text()
+    (line,) = re.findall(r"command_line +/\S+/politics (.*) --store ", text)
+    checks = re.findall(r"check_politics!(.*)", text)
+    assert len(checks) == 2
+    for each in checks:
+        said = politics(*line.replace("$ARG1$", each).split(), "--store", old_store).out
+        assert re.search(f"{each.split()[0]}: The store (does not know it|knows of no run)", said)
+    options = re.findall(r'"(--[a-z-]+)"', (DEPLOY / "icinga2.conf").read_text())
+    assert {*options} == {*re.findall(r"--[a-z-]+", text)}
+
+
+def test_what_the_image_is_made_of_is_enough(tmp_path: Path) -> None:
+    """The package can be built from the files that are copied, and nothing else."""
+    for *sources, target in container()["COPY"]:
+        if sources[0].startswith("--from"):
+            break
+        for source in sources:
+            if (ROOT / source).is_dir():  # without what other tests are just compiling there
+                shutil.copytree(ROOT / source, tmp_path / target, ignore=shutil.ignore_patterns("__pycache__"))
+            else:
+                shutil.copy(ROOT / source, tmp_path / target / source)
+    build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel"]
+    subprocess.run(build, cwd=tmp_path, check=True, capture_output=True, timeout=DEADLINE)
+    assert list(tmp_path.glob("dist/*.whl"))
+
+
+def test_compose() -> None:
+    """The file is as the specification has it, and its workers find the store by name."""
+    file = DEPLOY / "compose.yaml"
+    check = [sys.executable, "-m", "check_jsonschema", "--builtin-schema", "vendor.compose-spec", str(file)]
+    done = subprocess.run(check, capture_output=True, text=True, timeout=DEADLINE)
+    assert done.returncode == 0, done.stdout
+    services = yaml.safe_load(file.read_text())["services"]
+    mailer = services["mailer"]
+    assert mailer["environment"]["POLITICS_STORE"] == f"memcached://{mailer['depends_on'][0]}:11211"
+    assert services.keys() >= set(mailer["depends_on"])
+    assert (DEPLOY / mailer["build"]["context"] / mailer["build"]["dockerfile"]).samefile(DEPLOY / "Containerfile")
+
+
+@pytest.mark.parametrize("kind", manifests(), ids="/".join)
+def test_kubernetes_takes_it(kind: tuple[str, str]) -> None:
+    """Each object is as the schema of Kubernetes has it, without unknown fields, and selects the pods that it means."""
+    document = manifests()[kind]
+    kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
+    if "template" in document.get("spec", {}):
+        labels = document["spec"]["template"]["metadata"]["labels"]
+        assert document["spec"]["selector"]["matchLabels"] == labels
+
+
+def test_kubernetes_names_the_store() -> None:
+    """The URL in the secret names each pod of the set, as its service does, and is one that can be used."""
+    made = manifests()
+    stores = made["StatefulSet", "leases"]["spec"]
+    url = made["Secret", "mailer"]["stringData"]["POLITICS_STORE"]
+    hosts = [f"leases-{number}.{stores['serviceName']}" for number in range(stores["replicas"])]
+    assert url == f"quorum+memcached://{','.join(hosts)}"
+    assert made["Service", stores["serviceName"]]["spec"]["selector"] == stores["selector"]["matchLabels"]
+    assert made["PodDisruptionBudget", "leases"]["spec"]["selector"] == stores["selector"]
+    open_register(url).close()
+
+
+def test_the_command_of_the_pods(old_store: str) -> None:
+    """It is that of the image, and answers its probes, whether it leads or not."""
+    pod = manifests()["Deployment", "mailer"]["spec"]["template"]["spec"]
+    (mailer,) = pod["containers"]
+    assert mailer["args"] == yaml.safe_load(" ".join(container()["CMD"][0]))
+    (port,) = mailer["ports"]
+    assert str(port["containerPort"]) in mailer["args"]
+    with contextlib.ExitStack() as stack:
+        for _ in range(2):
+            here = free_port()
+            process = stack.enter_context(running(*adapted(mailer["args"], here), env={"POLITICS_STORE": old_store}))
+            process.line(f"metrics on port {here}")
+            for probe in (mailer["livenessProbe"], mailer["readinessProbe"]):
+                assert probe["httpGet"]["port"] == port["name"]
+                until(lambda port=here, path=probe["httpGet"]["path"]: status(port, path) == 200, "a healthy pod")
+
+
+def status(port: int, path: str) -> int:
+    """Return what a probe is answered."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE)) as probing:
+        probing.request("GET", path)
+        return probing.getresponse().status

@@ -1,0 +1,53 @@
+"""The README's examples run as pasted on one host."""
+
+import contextlib
+import re
+import shlex
+import sys
+
+import pytest
+
+from tests.support.processes import ROOT, running
+from tests.support.waiting import until
+
+README = (ROOT / "README.md").read_text()
+PROGRAMS = {"politics": [sys.executable, "-m", "politics"], "python": [sys.executable]}
+
+
+@pytest.fixture
+def paste(tmp_path, monkeypatch):
+    """Save the README's files in an empty directory, and return a function that starts one of its commands."""
+    files = re.findall(r"`(\w+\.py)`:\n\n```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
+    assert len(files) == README.count("```python")
+    for name, code in files:
+        (tmp_path / name).write_text(code)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.delenv("POLITICS_STORE", raising=False)
+    with contextlib.ExitStack() as stack:
+
+        def start(command):
+            assert f"\n    {command}\n" in README
+            program, *arguments = shlex.split(command)
+            return stack.enter_context(running(*PROGRAMS[program], *arguments))
+
+        yield start
+
+
+def test_worker_leads_and_status_shows_it(paste):
+    workers = [paste("politics run mailer.py:Mailer") for _ in range(2)]
+
+    def printed():
+        return [worker for worker in workers if any("Dear Bob" in line for line in worker.lines)]
+
+    until(printed, "a leader's letters")
+    status, output = paste("politics status").result()
+    assert status == 0
+    assert "mailer" in output
+    [leader] = printed()
+    assert str(leader.popen.pid) in output
+
+
+def test_lookup_and_borrow(paste):
+    paste("python printer.py")
+    assert paste("python client.py").result() == (0, "printed a memo\nprinted the payroll")

@@ -1,0 +1,141 @@
+"""What docs/recipes.md shows, with the real libraries, run as it says there."""
+
+import contextlib
+import os
+import re
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from election import look, open_register
+from tests.support import warm
+from tests.support.commands import politics
+from tests.support.processes import ROOT, Process, free_port, running
+from tests.support.servers.redis import RedisServer
+from tests.support.waiting import DEADLINE, until
+
+RECIPES = ROOT / "examples" / "recipes"
+BIN = Path(sys.executable).parent
+POLITICS = (sys.executable, "-c", "from politics.cli import main; main()")
+
+
+def leader(store: str, group: str) -> int:
+    """The process that leads; 0 if nobody does."""
+    with contextlib.closing(open_register(store)) as register:
+        record = look(register, group)
+    return record.pid if record and record.state == "held" else 0
+
+
+def successor(store: str, group: str, *processes: Process) -> Process:
+    """Wait until one of these processes leads, and return it."""
+    return until(lambda: next((p for p in processes if p.popen.pid == leader(store, group)), None), "a leader")
+
+
+def test_the_page_shows_the_files() -> None:
+    """Each program on docs/recipes.md is a file, word for word but for its first lines, and each file is linked."""
+    page, files = (ROOT / "docs/recipes.md").read_text(), [path for path in RECIPES.iterdir() if path.is_file()]
+    texts = [re.sub(r'\A""".*?"""\n+', "", path.read_text(), flags=re.DOTALL) for path in files]
+    assert [code for code in re.findall(r"^```python\n(.*?)^```$", page, re.M | re.S) if code not in texts] == []
+    assert [path for path in files if f"](../examples/recipes/{path.name})" not in page] == []
+
+
+def test_celery(tmp_path: Path, old_store: str) -> None:
+    """Two beats of the app compete, and the tasks of the one that leads arrive at a worker."""
+    with RedisServer() as broker, contextlib.ExitStack() as stack:
+        env = {"BROKER": broker.url, "POLITICS_STORE": old_store}
+        celery = (sys.executable, "-m", "celery", "--workdir", RECIPES, "-A", "celery_shop")
+        beat = (*celery, "beat", "-S", "politics.integrations.celery:LeaderScheduler", "-l", "INFO")
+        beats = [stack.enter_context(running(*beat, env=env)) for _ in range(2)]
+        worker = stack.enter_context(running(*celery, "worker", "--pool", "solo", "-l", "WARNING", env=env))
+        worker.line("tick")
+        first = successor(old_store, "shop.beat", *beats)
+        first.kill()
+        seen = len(worker.lines)
+        beats.remove(first)
+        successor(old_store, "shop.beat", *beats)
+        until(lambda: len(worker.lines) >= seen + 3, "more ticks")
+        worker.stop()
+
+
+def test_fastapi(old_store: str) -> None:
+    """Of two processes of a web server, one runs the job, when it is told to; the night would be long to wait for."""
+    command = (BIN / "uvicorn", "--app-dir", RECIPES, "web_shop:app", "--workers", "2", "--port", free_port())
+    with running(*command, env={"POLITICS_STORE": old_store}) as server:
+        try:
+            until(lambda: sum("startup complete" in line for line in server.lines) == 2, "both processes")
+            assert politics("trigger", "shop/send_reports", "--store", old_store, "--wait", DEADLINE).status == 0
+        finally:
+            server.stop()  # ends the processes that it has started, too
+        assert sum("sending the reports of" in line for line in server.result()[1].splitlines()) == 1
+
+
+def test_django(tmp_path: Path, old_store: str) -> None:
+    """The command runs in a Django project twice, and when one process ends the other goes on."""
+    warm.run([sys.executable, "-m", "django", "startproject", "shop", tmp_path], check=True, timeout=DEADLINE)
+    commands = tmp_path / "reminders" / "management" / "commands"
+    commands.mkdir(parents=True)
+    for folder in (commands, commands.parent, commands.parents[1]):
+        (folder / "__init__.py").touch()
+    shutil.copy(RECIPES / "remind.py", commands)
+    with (tmp_path / "shop" / "settings.py").open("a") as file:
+        file.write(f"INSTALLED_APPS.append('reminders')\nPOLITICS_STORE = {old_store!r}\n")
+    manage = (sys.executable, tmp_path / "manage.py")
+    warm.run([*manage, "migrate", "--verbosity", "0"], check=True, timeout=DEADLINE)
+    user = "from django.contrib.auth.models import User; User.objects.create_user('ada')"
+    warm.run([*manage, "shell", "-c", user], check=True, timeout=DEADLINE, capture_output=True)
+    with running(*manage, "remind") as one, running(*manage, "remind") as other:
+        first = successor(old_store, "shop.reminders", one, other)
+        first.line("reminding ada (fence")
+        assert first.stop() == 0
+        successor(old_store, "shop.reminders", one, other)
+
+
+def test_rq(old_store: str) -> None:
+    """Of two `rq cron` under a lease one runs; when `politics lock` is killed the other enqueues."""
+    with RedisServer() as broker, contextlib.ExitStack() as stack:
+        cron = (BIN / "rq", "cron", "--path", RECIPES, "--url", broker.url, "rq_cron")
+        lock = (*POLITICS, "lock", "shop-cron", "--store", old_store, "--ttl", "6", "--", *cron)
+        locks = [stack.enter_context(running(*lock)) for _ in range(2)]
+
+        def jobs() -> int:
+            return int(broker.client.llen("rq:queue:default"))
+
+        until(lambda: jobs() >= 2, "jobs in the queue")
+        first = successor(old_store, "shop-cron", *locks)
+        first.kill()
+        locks.remove(first)
+        successor(old_store, "shop-cron", *locks)
+        seen = jobs()
+        until(lambda: jobs() >= seen + 2, "more jobs")
+        # It is killed, since its own end may take a minute: it waits for a thread that waits for a message.
+        with running(BIN / "rq", "worker", "--path", RECIPES, "--url", broker.url, "default") as worker:
+            worker.line("Job OK")
+        locks[0].stop()
+
+
+def test_huey(tmp_path: Path, old_store: str) -> None:
+    """Of two consumers under a lease one runs; when `politics lock` is killed the other does. No server is needed."""
+    consumer = (BIN / "huey_consumer", "huey_shop.huey", "--workers", "1")
+    env = {"HUEY_FILE": str(tmp_path / "huey.db"), "PYTHONPATH": f"{RECIPES}{os.pathsep}{ROOT}"}
+    lock = (*POLITICS, "lock", "shop-huey", "--store", old_store, "--ttl", "6", "--", *consumer)
+    with running(*lock, env=env) as one, running(*lock, env=env) as other:
+        first = successor(old_store, "shop-huey", one, other)
+        first.line("polled the bank")
+        first.kill()
+        second = other if first is one else one
+        second.line("polled the bank")
+        assert second.popen.poll() is None
+        second.stop()
+
+
+def test_one_log(tmp_path: Path, old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The line of one program is in the file of the other."""
+    env = {"POLITICS_STORE": old_store}
+    monkeypatch.chdir(tmp_path)
+    with running(sys.executable, RECIPES / "one_log.py", env=env):
+        with running(sys.executable, RECIPES / "logging_shop.py", env=env) as shop:
+            shop.line("the shop is open")
+            shop.popen.wait(DEADLINE)
+        until(lambda: "INFO root: the shop is open" in (tmp_path / "all.log").read_text())

@@ -1,0 +1,145 @@
+"""`politics status` without a store, and `watch_peers`: real workers and real multicast on loopback."""
+
+import json
+import os
+import queue
+import signal
+import socket
+import sys
+
+import pytest
+
+from discovery.beacon import Beacon
+from election import BadPolicy, open_register
+from election.stores import public_url
+from politics import Peer, TokenWorker
+from politics.peers.peer import KIND, parse
+from tests.support.commands import politics
+from tests.support.processes import python, running
+from tests.support.terminal import terminal
+from tests.support.waiting import DEADLINE, until
+
+pytestmark = pytest.mark.one_process("network")
+
+POLITICS = (sys.executable, "-m", "politics")
+WORKER = """
+import sys
+from politics import TokenWorker
+TokenWorker(group=sys.argv[1], store=sys.argv[2], lease_ttl=60, sticky=True).process(lambda term: None)
+"""
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path, monkeypatch):
+    """An empty directory for the default store, and no configured store."""
+    monkeypatch.delenv("POLITICS_STORE", raising=False)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("POLITICS_HEARTBEAT", "0.3")
+    return tmp_path
+
+
+@pytest.fixture
+def group():
+    return f"mailer-{os.urandom(4).hex()}"
+
+
+def row_of(group, *options):
+    rows = json.loads(politics("status", "--json", *options).out)
+    return next((row for row in rows if row["group"] == group), {"members": [], "leader": None})
+
+
+def test_status_without_a_store_shows_leader_and_standby(group, old_memcached, home):
+    with python(WORKER, group, old_memcached.url) as leader:
+        until(lambda: row_of(group)["leader"])
+        with python(WORKER, group, old_memcached.url) as standby:
+            row = until(lambda: found if len((found := row_of(group))["members"]) == 2 else None)
+            assert (row["state"], row["source"], row["leader"]["pid"]) == ("led", "mdns", leader.popen.pid)
+            assert [each["pid"] for each in row["members"] if not each["leads"]] == [standby.popen.pid]
+            confirmed = row_of(group, "--store", row["store"])
+            assert (confirmed["source"], confirmed["fence"]) == ("store", row["fence"])
+            with terminal(*POLITICS, "status", group, group[1:]) as screen:
+                assert screen.wait() == 0
+            assert "\x1b[32mled" in screen.text
+            assert f"  did you mean {group!r}?" in screen.lines
+            assert not any(line.startswith("politics:") for line in screen.lines)
+    assert list(home.iterdir()) == []
+
+
+def test_status_never_connects_to_an_announced_store(group):
+    with socket.create_server(("127.0.0.1", 0)) as server, Beacon() as beacon:
+        url = f"memcached://127.0.0.1:{server.getsockname()[1]}"
+        beacon.announce(KIND, Peer(group, "new", "web1", 1, "memcached:a", 8, url).properties())
+        beacon.announce(KIND, Peer(group, "killed", "web2", 2, "memcached:a", 7).properties())
+        row = until(lambda: found if len((found := row_of(group))["members"]) == 2 else None)
+        assert (row["store"], [each["leads"] for each in row["members"]]) == (url, [True, False])
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
+
+
+@pytest.mark.parametrize(
+    ("url", "public"),
+    [
+        ("memcached://app:hunter2@a.example.com:11211,b.example.com", "memcached://a.example.com:11211,b.example.com"),
+        ("redis://hunter2@example.com/3?timeout=2", "redis://example.com/3"),
+        ("postgresql:///app?host=/run/pg&password=hunter2", "postgresql:///app?host=/run/pg"),
+        ("postgresql://example.com:5432/app?password=a@hunter2", ""),
+        ("sqlite:////var/lib/leases.db", "sqlite:////var/lib/leases.db"),
+    ],
+)
+def test_announced_store_url_has_no_credentials(url, public):
+    assert public_url(open_register(url)) == public
+
+
+def test_peer_with_an_unusable_url_is_kept_without_it():
+    peer = Peer("mailer", "a", "web1", 1)
+    for url in ("--help", "redis://:hunter2@example.com", "redis://\x1b[2J"):
+        assert parse(peer.properties() | {"url": url}) == peer
+
+
+@pytest.mark.parametrize("command", ["status", "status --check mailer", "feeds list letters"])
+def test_read_only_commands_create_no_files(command, home):
+    for store in ([], ["--store", f"sqlite:///{home}/typo/leases.db"]):
+        assert "Traceback" not in politics(*command.split(), *store).err
+    assert list(home.iterdir()) == []
+
+
+def test_watch_picks_up_a_file_that_is_created_later(group, home):
+    store = f"sqlite:///{home}/leases.db"
+    with running(*POLITICS, "status", group, "--watch", "--json", "--store", store) as watch:
+        watch.line('"state": "unknown"')
+        with python(WORKER, group, store):
+            watch.line('"lease_left"')
+
+
+@pytest.mark.parametrize(
+    ("multicast", "ending"), [(True, signal.SIGTERM), (True, signal.SIGKILL), (False, signal.SIGTERM)]
+)
+def test_watch_peers_reports_joins_and_leaves(group, old_memcached, monkeypatch, multicast, ending):
+    if not multicast:
+        monkeypatch.setenv("POLITICS_INTERFACES", "203.0.113.1")
+    changes = queue.SimpleQueue()
+
+    def record_and_fail(change, peer):
+        changes.put((change, peer.pid))
+        raise RuntimeError("a failing callback does not end the watch")
+
+    class Mailer(TokenWorker):
+        peers = "used for something else"
+
+    worker = Mailer(group=group, store=old_memcached.url)
+    cancel = worker.watch_peers(record_and_fail)
+    worker.start(lambda term: None)
+    try:
+        with python(WORKER, group, old_memcached.url) as other:
+            assert changes.get(timeout=DEADLINE) == ("joined", other.popen.pid)
+            other.popen.send_signal(ending)
+            assert changes.get(timeout=DEADLINE) == ("left", other.popen.pid)
+    finally:
+        cancel()
+        worker.stop()
+
+
+def test_watch_peers_rejects_a_worker_that_does_not_announce():
+    with pytest.raises(BadPolicy, match="announce"):
+        TokenWorker(group="mailer", store="memory://", announce=False).watch_peers(print)

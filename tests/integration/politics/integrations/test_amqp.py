@@ -1,0 +1,331 @@
+"""`ElectedConsumer`: of many identical daemons one consumes a queue of a real RabbitMQ, in order."""
+
+import contextlib
+import itertools
+import logging
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+from kombu import Queue
+
+from election import BadPolicy, BadStoreURL, LeadershipLost, LeaseTerm
+from election.clock import SystemClock
+from election.testing import FaultyStore
+from politics import Term, TokenWorker
+from politics.integrations.amqp import ElectedConsumer
+from politics.worker import process_all
+from tests.support.processes import Process, running, suspend
+from tests.support.servers.memcached import Memcached
+from tests.support.servers.proxy import Proxy
+from tests.support.servers.rabbitmq import RabbitMQ
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.one_process("rabbitmq")  # which share one server
+
+TTL = 1.0
+CALM = 4.0
+"""The lease where nobody has to fall silent: RabbitMQ then waits longer for a sign of life from a busy machine."""
+
+PROGRAM = """
+import logging, os, sys, time
+from politics.integrations.amqp import ElectedConsumer
+from politics.worker import process_all
+
+logging.basicConfig(level=logging.INFO, stream=sys.stdout)
+broker, queue, store, ttl, released = sys.argv[1:]
+
+def say(*words):
+    print(" ".join(map(str, words)) + "\\n", end="", flush=True)  # in one piece: other threads log
+
+def work(message, term):
+    say("begins", message.payload, term.fence, "again" if message.delivery_info["redelivered"] else "first")
+    while message.payload == "hold" and term.valid and not os.path.exists(released):
+        time.sleep(0.01)
+    say("ends", message.payload, term.fence, "valid" if term.valid else "late")
+    term.check()  # what ends late goes back to the queue
+
+ElectedConsumer(broker, queue, work, store=store, lease_ttl=float(ttl)).process()
+"""
+
+_names = (f"queue {number}" for number in itertools.count(1))
+
+
+@pytest.fixture
+def queue(rabbitmq: RabbitMQ) -> Iterator[str]:
+    """The name of an empty durable queue, which is deleted after the test."""
+    name = next(_names)
+    publish(rabbitmq, name)
+    yield name
+    with rabbitmq.connection() as connection:
+        for each in (name, f"{name}.failed"):
+            connection.default_channel.queue_delete(each)
+
+
+def publish(rabbitmq: RabbitMQ, queue: str, *bodies: object) -> None:
+    """Put messages into a queue; they are there when this returns."""
+    with rabbitmq.connection() as connection:
+        Queue(queue)(connection.default_channel).declare()
+        for body in bodies:
+            connection.Producer().publish(body, routing_key=queue)
+
+
+def size(rabbitmq: RabbitMQ, queue: str) -> int:
+    """How many messages a queue has that no consumer has been given."""
+    with rabbitmq.connection() as connection:
+        return int(connection.default_channel.queue_declare(queue, passive=True).message_count)
+
+
+def once(seen: Iterable[str]) -> list[str]:
+    """What was seen, without what came again at once."""
+    return [body for body, _ in itertools.groupby(seen)]
+
+
+class Diary:
+    """Work that notes each message, and may do something with it."""
+
+    def __init__(self, act: Callable[[Any, LeaseTerm], object] = lambda _message, _term: None) -> None:
+        self.seen: list[Any] = []
+        self.again: list[bool] = []
+        self._act = act
+
+    def __call__(self, message: Any, term: LeaseTerm) -> None:
+        """Note it first."""
+        self.seen.append(message.payload)
+        self.again.append(message.delivery_info["redelivered"])
+        self._act(message, term)
+
+
+def test_when_the_consumer_is_killed_or_frozen_another_goes_on(
+    rabbitmq: RabbitMQ, queue: str, old_memcached: Memcached, tmp_path: Path
+) -> None:
+    """All messages are done in their order, and what was under way is done again by the next, with a larger fence.
+
+    The one that was frozen learns from its term that it is late.
+    """
+    publish(rabbitmq, queue, 1, "hold", 2)
+
+    def said(process: Process) -> list[list[str]]:
+        return [line.split() for line in process.lines if line.startswith(("begins", "ends"))]
+
+    def holder(processes: Sequence[Process]) -> Process:
+        """Who waits in the middle of a message."""
+        waits = ["begins", "hold"]
+        return until(lambda: next((p for p in processes if [line[:2] for line in said(p)][-1:] == [waits]), None))
+
+    with contextlib.ExitStack() as stack:
+        released = tmp_path / "released"
+        command = (sys.executable, "-c", PROGRAM, rabbitmq.url, queue, old_memcached.url, TTL, released)
+        processes = [stack.enter_context(running(*command)) for _ in range(3)]
+        killed = holder(processes)
+        killed.kill()
+        processes.remove(killed)
+        frozen = holder(processes)
+        suspend(frozen.popen)
+        processes.remove(frozen)
+        (last,) = processes
+        holder(processes)
+        released.touch()
+        until(lambda: ["ends", "2", "valid"] in [[*line[:2], line[3]] for line in said(last)])
+        assert frozen.stop() == 0
+        assert last.stop() == 0
+    lines = [line for process in (killed, frozen, last) for line in said(process)]
+    done = sorted((int(fence), number, body) for number, (_, body, fence, how) in enumerate(lines) if how == "valid")
+    assert once(body for _, _, body in done) == ["1", "hold", "2"]
+    *_, (what, body, fence, how) = said(frozen)
+    assert (what, body, how) == ("ends", "hold", "late")
+    assert int(fence) < done[-1][0]
+
+
+def test_it_ends_its_message_before_it_hands_over(rabbitmq: RabbitMQ, queue: str, old_store: str) -> None:
+    """Work that takes longer than RabbitMQ waits for a sign of life keeps its message; nothing is done twice."""
+    publish(rabbitmq, queue, "long", "next")
+    begun, pause = threading.Event(), threading.Event()
+    ttl = 2.9  # the longest lease with a heartbeat every second
+
+    def work(_message: object, _term: object) -> None:
+        begun.set()
+        pause.wait(3.5)  # three heartbeats, after which RabbitMQ would take it for dead
+
+    one, other = Diary(work), Diary()
+    with ElectedConsumer(rabbitmq.url, queue, one, store=old_store, lease_ttl=ttl) as consumer:
+        assert begun.wait(60)
+        consumer.stop()
+        assert not consumer.running
+    with ElectedConsumer(rabbitmq.url, queue, other, store=old_store, lease_ttl=ttl):
+        until(lambda: other.seen)
+    assert (one.seen, other.seen) == (["long"], ["next"])
+
+
+def test_who_hangs_with_a_message_and_loses_the_lease_loses_the_queue(rabbitmq: RabbitMQ, queue: str) -> None:
+    """No heartbeat is sent without a lease, so RabbitMQ gives the message to the next leader."""
+    publish(rabbitmq, queue, "a", "b")
+    store, free = FaultyStore(SystemClock()), threading.Event()
+    hanging, other, link = Diary(lambda _message, _term: free.wait(60)), Diary(), store.link()
+    with ElectedConsumer(rabbitmq.url, queue, hanging, store=link, lease_ttl=TTL, grace=60):
+        until(lambda: hanging.seen)
+        with ElectedConsumer(rabbitmq.url, queue, other, store=store.link(), lease_ttl=TTL):
+            link.cut = True
+            until(lambda: "b" in other.seen)
+        free.set()
+    assert (hanging.seen, once(other.seen), other.again[0]) == (["a"], ["a", "b"], True)
+
+
+def test_a_message_that_fails_is_tried_again_and_then_set_aside(
+    rabbitmq: RabbitMQ, queue: str, old_store: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The next message waits for it; what failed is in a queue of its own, with the error."""
+    publish(rabbitmq, queue, {"n": "bad"}, {"n": "good"})
+
+    def work(message: Any, _term: object) -> None:
+        if message.payload["n"] == "bad":
+            raise ZeroDivisionError("as it says")
+
+    diary = Diary(work)
+    with ElectedConsumer(rabbitmq.url, queue, diary, attempts=2, store=old_store, lease_ttl=CALM):
+        until(lambda: len(diary.seen) == 3)
+    assert [each["n"] for each in diary.seen] == ["bad", "bad", "good"]
+    assert [r.getMessage() for r in caplog.records if r.levelno == logging.ERROR] == [
+        f"{queue}: the work on a message of {queue} failed (attempt 1): trying again",
+        f"{queue}: a message failed 2 times and is put into the queue {queue}.failed",
+    ]
+    with rabbitmq.connection() as connection:
+        failed = connection.SimpleQueue(f"{queue}.failed").get(timeout=10)
+        assert (failed.payload, failed.headers["error"]) == ({"n": "bad"}, "ZeroDivisionError('as it says')")
+    assert size(rabbitmq, queue) == 0
+
+
+def test_a_message_that_rabbitmq_takes_back_is_not_done_again(
+    rabbitmq: RabbitMQ, queue: str, old_store: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """It closes the channel of work that takes longer than `consumer_timeout`. Failures count on; the log says why."""
+    publish(rabbitmq, queue, "bad", "long", "last")
+    back = {"bad": 3, "long": 2}
+
+    def work(message: Any, _term: object) -> None:
+        if message.payload in back:
+            message.channel.basic_ack(99)  # RabbitMQ closes the channel for this, too
+            until(lambda: size(rabbitmq, queue) == back[message.payload])
+        if message.payload == "bad":
+            raise ZeroDivisionError
+
+    diary = Diary(work)
+    with ElectedConsumer(rabbitmq.url, queue, diary, attempts=2, prefetch=2, store=old_store, lease_ttl=CALM):
+        until(lambda: "last" in diary.seen)
+    assert diary.seen == ["bad", "bad", "long", "last"]
+    assert "PRECONDITION_FAILED - unknown delivery tag 99" in caplog.text
+    assert size(rabbitmq, f"{queue}.failed") == 1
+
+
+def test_the_work_may_settle_a_message_itself_or_give_it_back(rabbitmq: RabbitMQ, queue: str, old_store: str) -> None:
+    """A rejected one is gone to where the queue sends them; after `LeadershipLost` the next leader has it."""
+    publish(rabbitmq, queue, "reject", "back", "rest")
+
+    def work(message: Any, term: LeaseTerm) -> None:
+        if message.payload == "reject":
+            message.reject()
+        elif not message.delivery_info["redelivered"] and message.payload == "back":
+            raise LeadershipLost("somebody wants it")
+
+    diary = Diary(work)
+    with ElectedConsumer(rabbitmq.url, [queue], diary, store=old_store, lease_ttl=CALM):
+        until(lambda: "rest" in diary.seen)
+    assert (diary.seen, diary.again) == (["reject", "back", "back", "rest"], [False, False, True, False])
+
+
+def test_it_goes_on_when_rabbitmq_is_back(
+    rabbitmq: RabbitMQ, queue: str, old_store: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """One line says that it is away, another that messages arrive again."""
+    diary = Diary()
+    with Proxy(rabbitmq.port) as proxy:
+        url = rabbitmq.url.replace(str(rabbitmq.port), str(proxy.port))
+        with ElectedConsumer(url, queue, diary, store=old_store, lease_ttl=CALM):
+            publish(rabbitmq, queue, "one")
+            until(lambda: diary.seen)
+            proxy.refuse()
+            publish(rabbitmq, queue, "two")
+            until(lambda: "trying again" in caplog.text)
+            proxy.accept()
+            until(lambda: "two" in diary.seen)
+    assert once(diary.seen) == ["one", "two"]
+    warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+    assert len(warnings) == 2
+    assert "guest:**@" in warnings[0]
+    assert warnings[1] == f"{queue}: gets messages again"
+
+
+def test_a_quorum_queue_and_another_worker(rabbitmq: RabbitMQ, old_store: str) -> None:
+    """One process runs both until one of them ends; a subclass has the work."""
+    arguments = {"x-queue-type": "quorum", "x-single-active-consumer": True}
+    queue = Queue(next(_names), queue_arguments=arguments)
+    with rabbitmq.connection() as connection:
+        queue(connection.default_channel).declare()
+        connection.Producer().publish("last", routing_key=queue.name)
+    seen = list[Any]()
+
+    class Consumer(ElectedConsumer):
+        def perform(self, message: Any, term: LeaseTerm) -> None:
+            seen.append(message.payload)
+
+    class Waiter(TokenWorker):
+        group = "waiter"
+
+        def perform(self, term: Term) -> None:
+            until(lambda: seen)
+            raise SystemExit(7)
+
+    with pytest.raises(SystemExit, match="7"):
+        process_all([Consumer(rabbitmq.url, queue, store=old_store), Waiter(store=old_store, announce=False)])
+    assert seen == ["last"]
+
+
+def test_a_quorum_queue_drops_only_what_was_begun_too_often(rabbitmq: RabbitMQ, old_store: str) -> None:
+    """It may come again once here. What waited behind such a message, or in another queue, is not counted."""
+    arguments = {"x-queue-type": "quorum", "x-single-active-consumer": True, "x-delivery-limit": 1}
+    queues = [Queue(next(_names), queue_arguments=arguments) for _ in range(2)]
+    with rabbitmq.connection() as connection:
+        for queue in queues:
+            queue(connection.default_channel).declare()
+            for body in ("bad", "good", "last"):
+                connection.Producer().publish(body, routing_key=queue.name)
+
+    def work(message: Any, _term: object) -> None:
+        if message.payload == "bad":
+            raise LeadershipLost("as if it had ended the process")
+
+    diary = Diary(work)
+    with ElectedConsumer(rabbitmq.url, queues, diary, prefetch=3, store=old_store, lease_ttl=TTL):
+        until(lambda: diary.seen.count("last") == 2)
+    assert sorted(diary.seen) == ["bad"] * 4 + ["good"] * 2 + ["last"] * 2
+
+
+async def coroutine(_message: object, _term: object) -> None:
+    """Nobody would await it."""
+
+
+@pytest.mark.parametrize(
+    ("error", "says", "change"),
+    [
+        (BadPolicy, "broker must be a URL that begins with amqp", {"broker": "redis://localhost"}),
+        (BadPolicy, "Port could not be cast", {"broker": "amqp://localhost:port"}),
+        (BadPolicy, "No such transport: rabbit", {"broker": "rabbit://localhost"}),
+        (BadPolicy, "queue must be the name", {"queue": ""}),
+        (BadPolicy, "queue must be the name", {"queue": []}),
+        (BadPolicy, "single-active-consumer", {"queue": Queue("q", queue_arguments={"x-queue-type": "quorum"})}),
+        (BadPolicy, "has no work", {"work": None}),
+        (BadPolicy, "async function", {"work": coroutine}),
+        (BadPolicy, "prefetch must be", {"prefetch": 0}),
+        (BadPolicy, "attempts must be", {"attempts": True}),
+        (BadPolicy, "lease_ttl must be", {"lease_ttl": 0}),
+        (BadStoreURL, "nonsense", {"store": "nonsense://"}),
+        (TypeError, "lease_tll", {"lease_tll": 3}),
+    ],
+)
+def test_mistakes_are_told_at_once(error: type[Exception], says: str, change: dict[str, Any]) -> None:
+    """Before anything is started, in a sentence that names the value."""
+    with pytest.raises(error, match=says):
+        ElectedConsumer(**{"broker": "amqp://", "queue": "orders", "work": print} | change)

@@ -1,0 +1,445 @@
+"""Several real `celery beat` with a real broker, of which one sends: killed, stopped, paused, and their servers too."""
+
+import contextlib
+import itertools
+import json
+import logging
+import os
+import random
+import signal
+import subprocess
+import sys
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from celery import Celery
+from celery.schedules import schedule
+
+from election import look, open_register
+from politics.integrations import celery as politics_celery
+from tests.support import warm
+from tests.support.commands import politics
+from tests.support.processes import Process, suspend
+from tests.support.servers.memcached import Memcached
+from tests.support.servers.proxy import Proxy
+from tests.support.servers.redis import RedisServer
+from tests.support.waiting import SOON, until
+
+APP = """
+import json, os
+from celery import Celery
+app = Celery("{app}", broker=os.environ["BROKER"])
+app.conf.update(
+    result_expires=None,
+    beat_schedule={{name: {{"task": name, "schedule": step}} for name, step in {steps}.items()}},
+    **json.loads(os.environ.get("SETTINGS", "{{}}")),
+)
+"""
+STEPS = {"quick": 0.3, "middle": 0.5, "slow": 1.1}
+_apps = (f"shop-{os.getpid()}-{number}" for number in itertools.count(1))
+LEADER = "politics.integrations.celery:LeaderScheduler"
+
+
+class Beats:
+    """The beats of one test, their broker and their store."""
+
+    def __init__(self, folder: Path, broker: RedisServer, store: str, steps: dict[str, float] = STEPS) -> None:
+        self.broker, self.store, self.folder, self.steps = broker, store, folder, steps
+        self.app = next(_apps)
+        self.running: list[Process] = []
+        (self.folder / "shop.py").write_text(APP.format(app=self.app, steps=steps))
+
+    def start(self, *words: str, settings: str = '{"politics_lease_ttl": 1.0}', within: Sequence[str] = ()) -> Process:
+        """Start one, and wait until it is a candidate; `within` goes before the command."""
+        words = words or ("beat", "-S", LEADER)
+        self.running.append(Process(*within, *self.command(*words), env=self.environment(settings)))
+        self.running[-1].line("Starting..." if "beat" in words else "ready.")
+        return self.running[-1]
+
+    def command(self, *words: str) -> list[str]:
+        """A command line of Celery."""
+        return [sys.executable, "-m", "celery", "--workdir", str(self.folder), "-A", "shop", *words, "-l", "INFO"]
+
+    def environment(self, settings: str) -> dict[str, str]:
+        """What the app reads."""
+        path = f"{self.folder}{os.pathsep}{Path.cwd()}"
+        return {"BROKER": self.broker.url, "POLITICS_STORE": self.store, "SETTINGS": settings, "PYTHONPATH": path}
+
+    def sender(self, *others: Process) -> Process:
+        """Wait until one of them leads that is none of these, and return it."""
+
+        def found() -> Process | None:
+            pid = self.leader()
+            alive = (beat for beat in self.running if beat.popen.poll() is None and beat not in others)
+            return next((beat for beat in alive if beat.popen.pid == pid), None)
+
+        return until(found, "a beat that sends")
+
+    def leader(self) -> int:
+        """The process that leads; 0 if nobody does."""
+        patient = f"?timeout={SOON:g}" if self.store.startswith("memcached:") else ""
+        with contextlib.closing(open_register(self.store + patient)) as register:
+            record = look(register, f"{self.app}.beat")
+        return record.pid if record and record.state == "held" else 0
+
+    def ticks(self, name: str) -> list[datetime]:
+        """The ticks of an entry that were sent and are in the queue."""
+        return [datetime.fromisoformat(task["politics_tick"]) for task in self.broker.tasks() if task["task"] == name]
+
+    def wait_for_more(self, count: int = 3) -> None:
+        """Wait until so many more ticks were sent of the entry that has the most."""
+        enough = len(self.ticks("quick")) + count
+        until(lambda: len(self.ticks("quick")) >= enough, f"{count} more ticks")
+
+    def changes(self) -> int:
+        """End them all, and return how often another one began to send: one tick may have been under way each time."""
+        for beat in self.running:
+            beat.kill()
+        return sum(beat.result()[1].count("this beat sends") for beat in self.running) - 1
+
+    def verify(self, doubles: int, tasks: list[dict[str, Any]] | None = None) -> None:
+        """Check that no tick of any entry is missing, and that only so many were sent twice."""
+        tasks = tasks or self.broker.tasks()
+        ticks = Counter((task["task"], datetime.fromisoformat(task["politics_tick"])) for task in tasks)
+        assert sum(count - 1 for count in ticks.values()) <= doubles
+        last = max(when for _, when in ticks)
+        starts = set()
+        for name, step in self.steps.items():
+            times = sorted(when for entry, when in ticks if entry == name)
+            starts.add(times[0] - timedelta(seconds=step))
+            assert times == [times[0] + timedelta(seconds=step) * n for n in range(len(times))]
+            assert times[-1] + timedelta(seconds=step) >= last
+        assert len(starts) == 1
+
+    def end(self) -> None:
+        """End them all."""
+        for beat in self.running:
+            if beat.popen.poll() is None and "worker" in beat.popen.args:
+                beat.stop()  # takes what it started with it
+            beat.kill()
+            beat.result()
+            assert beat.popen.stdout
+            beat.popen.stdout.close()
+
+
+MakeBeats = Callable[..., Beats]
+
+
+@pytest.fixture
+def broker() -> Iterator[RedisServer]:
+    """A Redis for this test alone."""
+    with RedisServer() as server:
+        yield server
+
+
+@pytest.fixture
+def make_beats(tmp_path: Path, broker: RedisServer) -> Iterator[MakeBeats]:
+    """Make the beats of this test, with a store."""
+    with contextlib.ExitStack() as stack:
+
+        def make(*options: Any) -> Beats:
+            beats = Beats(tmp_path, broker, *options)
+            stack.callback(beats.end)
+            return beats
+
+        yield make
+
+
+@pytest.fixture
+def beats(make_beats: MakeBeats, old_store: str) -> Beats:
+    """Beats that share a file."""
+    return make_beats(old_store)
+
+
+def test_killed_again_and_again(beats: Beats) -> None:
+    """When the beat that sends is killed at any moment, another goes on: it misses none, and repeats one at most."""
+    for _ in range(3):
+        beats.start()
+    rng = random.Random()
+    for _ in range(2):
+        victim = beats.sender()
+        beats.wait_for_more(rng.randrange(1, 4))
+        victim.kill()
+        beats.start()
+    beats.sender()
+    beats.wait_for_more()
+    until(lambda: beats.ticks("slow"))
+    beats.verify(doubles=beats.changes())
+
+
+def test_killed_among_many(make_beats: MakeBeats, old_store: str) -> None:
+    """Of a hundred and fifty entries that are due at once none is missing when their sender dies among them."""
+    beats = make_beats(old_store, {f"entry {number}": 2.0 for number in range(150)})
+    for _ in range(2):
+        beats.start()
+    until(lambda: beats.broker.client.llen("celery") >= 200, "a third of the second round")
+    beats.sender().kill()
+    until(lambda: beats.broker.client.llen("celery") >= 450, "another round")
+    changes = beats.changes()
+    with contextlib.closing(open_register(beats.store)) as register:
+        cell = register.read(f"{beats.app}.beat")
+    assert cell
+    assert len(cell.data) < 512
+    ticks = Counter((task["task"], task["politics_tick"]) for task in beats.broker.tasks())
+    rounds = sorted({tick for _, tick in ticks})
+    for tick in rounds[:-1]:
+        assert {name for name, when in ticks if when == tick} == set(beats.steps)
+    assert sum(ticks.values()) - len(ticks) <= changes
+
+
+@pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "Ctrl-C"])
+def test_stopped(beats: Beats, how: signal.Signals) -> None:
+    """A beat that is told to end hands over at once, long before its lease is over, and no tick is sent twice."""
+    long = '{"politics_lease_ttl": 600.0}'
+    for _ in range(2):
+        beats.start(settings=long)
+    sender = beats.sender()
+    beats.wait_for_more()
+    sender.popen.send_signal(how)
+    assert sender.result()[0] == 0
+    last = beats.sender()
+    beats.wait_for_more()
+    assert last.stop() == 0
+    beats.verify(doubles=0)
+
+
+def test_paused(make_beats: MakeBeats, old_memcached: Memcached) -> None:
+    """A beat that was paused for longer than its lease sends no more than what was under way."""
+    beats = make_beats(old_memcached.url)
+    for _ in range(2):
+        beats.start()
+    paused = beats.sender()
+    beats.wait_for_more()
+    suspend(paused.popen)
+    other = beats.sender(paused)
+    beats.wait_for_more()
+    paused.popen.send_signal(signal.SIGCONT)
+    paused.line("this beat stands by")
+    beats.wait_for_more()
+    other.kill()
+    beats.sender(other)
+    beats.wait_for_more()
+    beats.verify(doubles=beats.changes())
+
+
+def test_asked(beats: Beats) -> None:
+    """`politics resign` has another beat send, long before the lease is over."""
+    for _ in range(2):
+        beats.start(settings='{"politics_lease_ttl": 600.0}')
+    first = beats.sender()
+    beats.wait_for_more()
+    while beats.sender() is first:  # which is elected again if the other one is held up just then
+        assert politics("resign", f"{beats.app}.beat", "--store", beats.store).status == 0
+    beats.wait_for_more()
+    beats.verify(doubles=0)
+
+
+@pytest.mark.parametrize("with_sender", [False, True], ids=["memcached", "memcached and the sender"])
+def test_restarted_store(make_beats: MakeBeats, own_memcached: Memcached, with_sender: bool) -> None:
+    """When memcached forgets all, the sender goes on; if it dies at the same moment, another does, from memory."""
+    beats, settings = make_beats(own_memcached.url), '{"politics_lease_ttl": 2.0}'
+    for _ in range(2):
+        beats.start(settings=settings)
+    sender = beats.sender()
+    beats.wait_for_more()
+
+    def looks() -> int:
+        return int(own_memcached.stats()["cmd_get"])
+
+    if with_sender:
+        suspend(sender.popen)
+        before = looks()
+        until(lambda: looks() > before + 2, "the other beat, which must know what was sent")
+        sender.kill()
+    own_memcached.restart()
+    beats.start(settings=settings)
+    beats.wait_for_more()
+    beats.verify(doubles=beats.changes())
+
+
+def test_broker_away(beats: Beats, broker: RedisServer) -> None:
+    """What was due while the broker was away is sent when it is back."""
+    for _ in range(2):
+        beats.start()
+    beats.wait_for_more()
+    for beat in beats.running:
+        suspend(beat.popen)
+    before = max(beats.ticks("quick"))
+    broker.stop()
+    for beat in beats.running:
+        beat.popen.send_signal(signal.SIGCONT)
+    for beat in beats.running:
+        beat.line("sending is put off")
+    broker.start()
+    beats.wait_for_more(6)
+    ticks, step = sorted(set(beats.ticks("quick"))), timedelta(seconds=STEPS["quick"])
+    assert ticks[0] <= before + 2 * step  # one may have been sent before the broker was gone, with all that it held
+    assert ticks == [ticks[0] + step * n for n in range(len(ticks))]
+
+
+def test_a_connection_that_a_firewall_has_forgotten(
+    broker: RedisServer, old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The beat does not wait for an answer for ever: it makes another connection, and sends what is due."""
+    monkeypatch.setattr(politics_celery, "SILENCE", 0.5)
+    caplog.set_level(logging.INFO)
+    with Proxy(broker.port) as proxy:
+        url = f"redis://127.0.0.1:{proxy.port}"
+        app = Celery("shop", broker=url, backend=url, set_as_current=False)
+        app.conf.update(politics_store=old_store, politics_lease_ttl=0.5)
+        app.conf.beat_schedule = {"tick": {"task": "tick", "schedule": 1.0}}
+        beat = politics_celery.LeaderScheduler(app)
+        for _ in range(2):
+            caplog.clear()
+            until(lambda: beat.tick() or "sent tick" in caplog.text)
+            assert broker.client.client_list(_type="pubsub") == []  # it waits for no results
+            proxy.forget()
+        beat.close()
+
+
+def test_a_beat_that_hangs(old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    """It hands over, as if the database that has its entries did not answer, and stands by when it goes on."""
+    monkeypatch.setattr(politics_celery, "HANG", 0.5)
+    answer, ended = threading.Event(), threading.Event()
+
+    class Silent(schedule):
+        def is_due(self, last_run_at: datetime) -> Any:
+            answer.wait()
+            return super().is_due(last_run_at)
+
+    app = Celery("shop", broker="memory://", set_as_current=False)
+    app.conf.update(politics_store=old_store, politics_lease_ttl=0.5)
+    app.conf.beat_schedule = {"tick": {"task": "tick", "schedule": Silent(3600.0, app=app)}}
+    beat = politics_celery.LeaderScheduler(app)
+
+    def run() -> None:
+        while not ended.is_set():
+            beat.tick()
+        beat.close()
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    until(lambda: "this beat hangs, and hands over. It is at test_celery.py" in caplog.text)
+    answer.set()
+    until(lambda: "this beat stands by: resigned" in caplog.text)
+    ended.set()
+    thread.join()
+
+
+BAD = """
+from celery.beat import BeatLazyFunc
+bad = {
+    "unknown type": {"args": [object()]},
+    "headers": {"options": {"headers": ["no mapping"]}},
+    "file": {"args": [BeatLazyFunc(open, "/does/not/exist")]},
+    "queue": {"options": {"queue": "refused"}},
+}
+app.conf.beat_schedule = app.conf.beat_schedule | {
+    name: {"task": name, "schedule": 0.7, **about} for name, about in bad.items()
+}
+"""
+
+
+def test_entries_that_cannot_be_sent(beats: Beats, broker: RedisServer) -> None:
+    """They are logged and left out. The others are neither held up by them nor sent twice."""
+    with (beats.folder / "shop.py").open("a") as file:
+        file.write(BAD)
+    broker.client.set("refused", "no list")  # so Redis refuses what is put into this queue
+    for _ in range(2):
+        beats.start()
+    beats.wait_for_more(8)
+    for beat in beats.running:
+        beat.stop()
+    text = "".join(beat.result()[1] for beat in beats.running)
+    beats.verify(doubles=text.count("this beat stands by"))  # which it does only if the machine has held it up
+    for name in ("unknown type", "headers", "file", "queue"):
+        assert f"{beats.app}.beat: {name} is left out" in text
+
+
+RECORDING = """
+import redis
+queue = redis.Redis.from_url(os.environ["BROKER"])
+def record(task):
+    queue.rpush("done", json.dumps({"task": task.name, "politics_tick": task.request.headers["politics_tick"]}))
+for name in app.conf.beat_schedule:
+    app.task(record, name=name, bind=True)
+"""
+
+
+def test_embedded(beats: Beats, broker: RedisServer) -> None:
+    """Of several `celery worker -B` one sends, and another goes on when it ends, or when the beat in it is killed."""
+    with (beats.folder / "shop.py").open("a") as file:
+        file.write(RECORDING)
+    for number in range(3):
+        beats.start("worker", "-B", "--scheduler", LEADER, "--pool", "solo", "-n", f"worker{number}")
+
+    def done() -> list[dict[str, Any]]:
+        return [json.loads(entry) for entry in broker.client.lrange("done", 0, -1)]
+
+    def wait_for_more() -> None:
+        enough = len(done()) + 5
+        until(lambda: len(done()) >= enough, "more tasks that are done")
+
+    wait_for_more()
+    first = until(beats.leader)
+    parent = int(warm.run(["ps", "-o", "ppid=", "-p", str(first)], capture_output=True, check=True).stdout)
+    next(worker for worker in beats.running if worker.popen.pid == parent).stop()
+    second = until(lambda: (pid := beats.leader()) != first and pid)
+    wait_for_more()
+    os.kill(second, signal.SIGKILL)
+    until(lambda: beats.leader() not in (0, first, second), "a third beat that sends")
+    wait_for_more()
+    for worker in beats.running:
+        if worker.popen.poll() is None:
+            worker.stop()
+    # The first beat handed over. What a worker has not begun is in the queue again.
+    beats.verify(doubles=beats.changes() - 1, tasks=done() + broker.tasks())
+
+
+def test_wrapped(beats: Beats) -> None:
+    """The entries come from the scheduler that is named; what was sent counts by the record, not by its file."""
+    settings = '{"politics_lease_ttl": 600.0, "politics_beat_scheduler": "celery.beat:PersistentScheduler"}'
+    for number in range(2):
+        beats.start("beat", "-S", LEADER, "-s", str(beats.folder / f"schedule{number}"), settings=settings)
+    for _ in range(2):
+        sender = beats.sender()
+        beats.wait_for_more()
+        sender.stop()
+        beats.start("beat", "-S", LEADER, "-s", str(beats.folder / "schedule0"), settings=settings)
+    beats.sender()
+    beats.wait_for_more()
+    beats.verify(doubles=0)
+    assert (beats.folder / "schedule0").exists() or list(beats.folder.glob("schedule0*"))
+
+
+@pytest.mark.parametrize(
+    ("settings", "sentence"),
+    [
+        ('{"politics_lease_ttl": 0}', "lease_ttl must be between 0.1 and 3600, not 0"),
+        ('{"politics_lease_ttl": "long"}', "lease_ttl must be a number of seconds, not 'long'"),
+        ('{"politics_catch_up": -1}', "politics_catch_up must be between 0 and"),
+        ('{"politics_catch_up": true}', "politics_catch_up must be between 0 and"),
+        ('{"politics_store": "nonsense://"}', "nonsense"),
+        ('{"politics_beat_scheduler": "' + LEADER + '"}', "politics_beat_scheduler must name another scheduler"),
+        ('{"politics_group": "' + "x" * 81 + '"}', "80 bytes"),
+    ],
+)
+def test_wrong_settings(beats: Beats, settings: str, sentence: str) -> None:
+    """A setting that cannot be is named at the start."""
+    beat = Process(*beats.command("beat", "-S", LEADER), env=beats.environment(settings))
+    beats.running.append(beat)
+    status, text = beat.result()
+    assert status != 0
+    assert sentence in text
+
+
+def test_without_celery() -> None:
+    """Without Celery the import says what to install."""
+    code = "import sys; sys.modules['celery'] = None; import politics.integrations.celery"
+    failed = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)  # which has imported nothing
+    assert "the scheduler for Celery needs a library: pip install celery" in failed.stderr

@@ -1,0 +1,256 @@
+"""`politics doctor` in front of real stores, and of things that only look like one."""
+
+import contextlib
+import json
+import re
+import socket
+import socketserver
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from election import Candidate, LeasePolicy, look, open_register
+from election.clock import wall_ms
+from election.record import State
+from election.stores.memcached.register import MemcachedRegister
+from politics import TokenWorker
+from politics.ops.doctor import checks
+from politics.ops.doctor.findings import DROPS, ClockTick, Level, MemcachedServer, of_server
+from politics.ops.doctor.network_probe import network
+from politics.ops.doctor.probe import MAX_COMPARED, looks
+from tests.support.commands import Result, politics
+from tests.support.overview import leave_locks
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import DEADLINE, until
+
+pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
+
+Finding = dict[str, str]
+
+SOUND = dict.fromkeys(("pid", "uptime", "curr_items", "total_items"), "100") | dict.fromkeys(("cmd_flush", *DROPS), "0")
+
+
+@pytest.fixture(autouse=True)
+def _(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No test but one compares clocks, which takes seconds; and nobody names a store for all."""
+    monkeypatch.setattr(checks, "WATCHED", 0.0)
+    monkeypatch.delenv("POLITICS_STORE", raising=False)
+
+
+def run(*options: str, **environment: str) -> Result:
+    """Run the doctor; by default nobody on the network is heard, so that other tests are not."""
+    return politics("doctor", *options, **{"POLITICS_INTERFACES": "203.0.113.1"} | environment)
+
+
+def doctor(*options: str, **environment: str) -> tuple[int, list[Finding]]:
+    """Exit status and findings."""
+    ended = run("--json", *options, **environment)
+    assert ended.out, ended.err
+    return ended.status, json.loads(ended.out)
+
+
+def of_level(level: str, findings: list[Finding], about: str = "") -> str:
+    """The texts of that level, of those that are about this."""
+    return "\n".join(each["text"] for each in findings if each["level"] == level and about in each["subject"])
+
+
+def test_ctrl_c_ends_the_measurements(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An interrupted doctor does not wait for the servers that it still measures."""
+    stopped, begun = [], threading.Event()
+
+    def server(register: MemcachedRegister, _seconds: float, stop: threading.Event) -> None:
+        if register.port == 1:
+            assert begun.wait(DEADLINE)
+            raise KeyboardInterrupt
+        begun.set()
+        stopped.append(stop.wait(DEADLINE))
+
+    monkeypatch.setattr(checks.probe, "server", server)
+    assert run("--servers", "127.0.0.1:1,127.0.0.1:2").status == 130
+    assert stopped == [True]
+
+
+def test_a_sound_server_and_one_that_is_not_there(memcached: Memcached, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two servers: of one it says how fast it is and what is ours in it, of the other that nobody can lead."""
+    monkeypatch.setattr(checks, "WATCHED", 3.2)
+    with (
+        contextlib.closing(open_register(memcached.url)) as register,
+        Candidate(register, "doctor", LeasePolicy(ttl=0.5)).campaign(),
+    ):
+        # memcached does not list an item that is just being replaced, as that of the leader often is.
+        register.swap("still", b"", None)
+        status, findings = doctor("--store", f"{memcached.url},127.0.0.1:1?timeout=20")
+    fine = of_level("fine", findings, memcached.address)
+    for text in ("answers in", "is version 1.", "items of ours: ", "runs as fast as ours, within"):
+        assert text in fine
+    assert "; 0 of its" not in fine
+    assert "does not answer" in of_level("danger", findings, "127.0.0.1:1")
+    assert of_level("danger", findings, memcached.address) == ""
+    assert status == 1
+
+
+def test_a_busy_server_has_no_wrong_clock() -> None:
+    """One second that it noticed late is no danger, and a clock that runs too slowly in each second is."""
+    for moments, levels in (((0.0, 1.0, 2.2, 3.2), {Level.FINE}), ((0.0, 1.1, 2.2, 3.3), {Level.DANGER, Level.FINE})):
+        ticks = tuple(ClockTick(second, at, at + 0.01) for second, at in enumerate(moments))
+        server = MemcachedServer("a:1", round_trips=(0.001,), version="1.6.18", stats=SOUND, ticks=ticks)
+        assert {each.level for each in of_server(server, 10.0)} == levels
+
+
+def test_a_server_with_a_past(own_memcached: Memcached) -> None:
+    """Evictions and flushes cost time and no safety; counters that were set back hide losses."""
+    own_memcached.fill()
+    own_memcached.ask("flush_all")
+    store = f"{own_memcached.url}?timeout=20"
+    status, findings = doctor("--store", store, "--lease-ttl", "1")
+    assert status == 0
+    said = of_level("advice", findings, "memcached")
+    assert "items for lack of memory" in said
+    assert "was flushed 1 times" in said
+    for number in range(9):
+        own_memcached.ask(f"set item{number} 0 0 1\r\nx")
+    own_memcached.ask("stats reset")
+    status, findings = doctor("--store", store)
+    assert status == 1
+    assert "stats reset" in of_level("danger", findings)
+
+
+def test_an_sqlite_file_old_and_new(tmp_path: Path) -> None:
+    """A file that is just made is fine and says that a first election waits; one that cannot be made is not."""
+    status, findings = doctor("--store", f"sqlite:///{tmp_path}/leases.db")
+    assert status == 0
+    assert "can be written" in of_level("fine", findings, "sqlite")
+    assert "younger than a lease of 10 s" in of_level("advice", findings, "sqlite")
+    (tmp_path / "file").touch()
+    status, findings = doctor("--store", f"sqlite:///{tmp_path}/file/leases.db")
+    assert status == 1
+    assert "cannot be used" in of_level("danger", findings)
+
+
+def test_a_store_that_nobody_named(tmp_path: Path) -> None:
+    """The default elects a leader of each machine; a variable is a name."""
+    status, findings = doctor(XDG_STATE_HOME=str(tmp_path))
+    assert status == 0
+    assert "each machine has its own leader" in of_level("advice", findings, "store")
+    status, findings = doctor(POLITICS_STORE="memory://")
+    assert status == 1
+    assert "each process leads" in of_level("danger", findings, "store")
+
+
+def test_lines_for_people(tmp_path: Path) -> None:
+    """One line for each finding, with its remedy."""
+    ended = run("--store", f"sqlite:///{tmp_path}/leases.db")
+    assert ended.status == 0
+    lines = ended.out.splitlines()
+    assert all(line.startswith(("fine    ", "advice  ")) for line in lines)
+    assert any(line.endswith("-> nothing: it passes") for line in lines)
+
+
+@pytest.fixture
+def pretend() -> Iterator[Callable[[dict[str, Any]], str]]:
+    """Listen, and answer each command as a dictionary says; what is not in it closes the connection."""
+    servers = []
+
+    def listen(answers: dict[str, Any]) -> str:
+        class Handler(socketserver.StreamRequestHandler):
+            def handle(self) -> None:
+                for line in self.rfile:
+                    answer = answers.get(line.decode().split()[0])
+                    if answer is None:
+                        return
+                    self.wfile.write(answer.encode() + b"\r\n")
+
+        server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler)
+        server.daemon_threads = True
+        servers.append(server)
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        return f"127.0.0.1:{server.server_address[1]}"
+
+    yield listen
+    for server in servers:
+        server.shutdown()
+        server.server_close()
+
+
+@pytest.mark.parametrize(
+    ("answers", "text"),
+    [
+        ({}, "closed the connection"),
+        ({"version": "ERROR", "stats": "ERROR", "ms": "ERROR", "1": "ERROR"}, "calls itself 'ERROR'"),
+        ({"version": "VERSION mcrouter 41.0", "stats": "STAT cmd_get 7\r\nEND", "ms": "ERROR"}, "'mcrouter 41.0'"),
+        ({"version": "VERSION 1.6.18", "stats": "ERROR", "ms": "ERROR"}, "is not memcached itself"),
+    ],
+)
+def test_a_proxy_in_the_way(pretend: Callable[[dict[str, Any]], str], answers: dict[str, Any], text: str) -> None:
+    """What answers oddly is not trusted with leases."""
+    status, findings = doctor("--store", f"memcached://{pretend(answers)}?timeout=20")
+    assert status == 1
+    assert text in of_level("danger", findings)
+
+
+def test_a_busy_server_is_not_called_a_proxy(pretend: Callable[[dict[str, Any]], str]) -> None:
+    """Where the end of an answer does not come in time, that is what is said."""
+    address = pretend({"version": "VERSION 1.6.18", "stats": "STAT pid 1", "ms": "ERROR"})
+    status, findings = doctor("--store", f"memcached://{address}?timeout=0.2")
+    assert status == 1
+    assert "timed out" in of_level("danger", findings)
+    assert "itself" not in of_level("danger", findings)
+
+
+def test_a_balancer_in_the_way(memcached: Memcached, own_memcached: Memcached) -> None:
+    """One address with two servers behind it would have two leaders."""
+    ports = [memcached.port, own_memcached.port]
+
+    def serve(listener: socket.socket) -> None:
+        while True:
+            try:
+                client, _ = listener.accept()
+            except OSError:
+                return
+            ports.append(ports.pop(0))
+            server = socket.create_connection(("127.0.0.1", ports[0]))
+            for one, other in ((client, server), (server, client)):
+                threading.Thread(target=pump, args=(one, other), daemon=True).start()
+
+    def pump(one: socket.socket, other: socket.socket) -> None:
+        with one, other, contextlib.suppress(OSError):
+            while data := one.recv(65536):
+                other.sendall(data)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve, args=(listener,), daemon=True).start()
+        status, findings = doctor("--store", f"memcached://127.0.0.1:{listener.getsockname()[1]}?timeout=20")
+        listener.shutdown(socket.SHUT_RDWR)
+    assert status == 1
+    assert "2 different servers behind one address" in of_level("danger", findings)
+
+
+def test_a_leader_with_a_schedule_and_a_wrong_clock(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A wall clock that is more than a minute ahead of ours is a danger, with exit status 1."""
+    monkeypatch.setattr("election.cell.wall_ms", lambda: wall_ms() + 90_000)
+    options: dict[str, Any] = {"group": "bills", "store": old_store, "lease_ttl": 15.0, "announce": False}
+    worker = TokenWorker(schedule="@yearly", **options)
+    worker.start(lambda term: None)
+    with contextlib.closing(open_register(old_store)) as register:
+        until(lambda: (found := look(register, "bills")) and found.state is State.HELD, "a leader")
+    status, findings = doctor("--store", old_store)
+    worker.stop()
+    assert status == 1
+    assert re.search(r"leader \S+ is (8\d|90) s ahead of ours", of_level("danger", findings, "wall clock of bills"))
+
+
+def test_old_locks_hide_no_leader_whose_clock_may_be_wrong(tmp_path: Path) -> None:
+    """However many a store lists before it."""
+    with contextlib.closing(open_register(f"memory://{tmp_path.name}")) as register:
+        leave_locks(register, [f"order {number:03}" for number in range(MAX_COMPARED)])
+        with Candidate(register, "zebra").campaign():
+            assert [look.group for look in looks(register, [])] == ["zebra"]
+
+
+def test_only_the_chosen_interfaces_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What `$POLITICS_INTERFACES` leaves out is not used, as by workers."""
+    monkeypatch.setenv("POLITICS_INTERFACES", "127.0.0.1")
+    assert network().links == {"lo": True}

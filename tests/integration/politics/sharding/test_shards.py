@@ -1,0 +1,169 @@
+"""Members that share out shards, in real processes: one owner at a time, an even part for each, few moves.
+
+    SHARDS_SECONDS=60 .venv/bin/python -m pytest tests/integration/politics/sharding/test_shards.py -s
+
+Up to ten processes share forty shards with a lease of 1 s. At random some join, stop, are killed or are paused, and
+memcached is flushed or restarted. `SHARDS_SEED` chooses the faults. Each process writes down what it claims to own, and
+until when. All claims are compared on the machine's clock: no shard may have two owners, and its fences must grow. In
+the end all who live must have an even part, and keep it. With leases that are taken too early the same run fails.
+"""
+
+import contextlib
+import os
+import random
+import signal
+import threading
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+import pytest
+
+from election import Register, StoreUnavailable, look, open_register
+from election.record import Record
+from election.testing import Claim, Verifier
+from politics import ShardWorker, Term
+from politics.sharding.balance import lease_of
+from politics.sharding.ownership import describe, survey
+from tests.integration.conftest import MakeStage
+from tests.support.harness import Process, Stage
+from tests.support.programs.token_worker import now
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import SOON, until
+
+SECONDS = float(os.environ.get("SHARDS_SECONDS", "5"))
+"""For how long members come and go at random."""
+MEMBERS, SHARDS = 10, 40
+
+
+class Crowd:
+    """The members of one group, and what the store says of their shards."""
+
+    def __init__(self, stage: Stage, register: Register) -> None:
+        self.stage, self.register, self.group = stage, register, stage.options["group"]
+        self.alive: list[Process] = []
+
+    def join(self, count: int = 1, **options: Any) -> None:
+        self.alive += self.stage.start(count, **options)
+
+    def leave(self, number: signal.Signals) -> Process:
+        """One of them gets this signal; a stopped one goes on after a while."""
+        gone = self.alive.pop(0)
+        gone.send(number)
+        return gone
+
+    def records(self) -> list[Record]:
+        """What is in the store of each shard."""
+        return [record for record in survey(partial(look, self.register), self.group) if record]
+
+    def counts(self) -> dict[int, int]:
+        """How many shards each process has, if nobody else has one and none is free; else nothing."""
+        found = describe(
+            survey(partial(look, self.register), self.group), now=0.0
+        )  # the wall clock does not matter: see `rest`
+        counts = {owner["pid"]: owner["count"] for owner in found["owners"]}
+        return counts if not found["free"] and counts.keys() == {process.pid for process in self.alive} else {}
+
+    def rest(self) -> dict[int, int]:
+        """Wait until all shards are owned by those who live, evenly, and go on being so for two renewals of each."""
+
+        def resting() -> dict[int, int]:
+            counts, before = self.counts(), self.records()
+            if not counts or max(counts.values()) > min(counts.values()) + 1:
+                return {}
+            written = {record.holder: record.seq for record in before}
+            until(lambda: all(r.seq > written.get(r.holder, 0) + 1 for r in self.records()), "two renewals")
+            same = {record.holder for record in self.records()} == written.keys()
+            return counts if same else {}
+
+        return until(resting, "an even rest")
+
+    def verify(self) -> dict[int, list[Claim]]:
+        """The terms of each shard, after a check that none overlaps another and that fences grow."""
+        claims: dict[tuple[int, int], list[dict[str, Any]]] = {}
+        for event in self.stage.events("owns"):
+            claims.setdefault((event["shard"], event["fence"]), []).append(event)
+        left = {(event["who"], event["shard"], event["fence"]): event["t"] for event in self.stage.events("revoked")}
+        terms: dict[int, Verifier] = {}
+        for (shard, fence), found in claims.items():
+            who = {claim["who"] for claim in found}
+            assert len(who) == 1, f"one fence, two owners: {found}"
+            end = max(claim["end"] for claim in found)
+            end = min(end, left.get((found[0]["who"], shard, fence), end))
+            terms.setdefault(shard, Verifier()).claim(Claim(found[0]["t"], end, fence, found[0]["who"]))
+        return {shard: verifier.terms for shard, verifier in terms.items()}
+
+
+@pytest.fixture
+def crowd(make_stage: MakeStage, own_memcached: Memcached) -> Iterator[Crowd]:
+    """A group without members; what they have claimed is verified at the end."""
+    options = {"program": "tests.support.programs.shard_worker", "shards": SHARDS, "announce": False, "lease_ttl": 2.0}
+    stage = make_stage(own_memcached.url, **options)
+    with contextlib.closing(open_register(f"{own_memcached.url}?timeout={SOON}")) as register:
+        crowd = Crowd(stage, register)
+        yield crowd
+        stage.end()
+        crowd.verify()
+
+
+def test_members_come_and_go_at_random(crowd: Crowd, own_memcached: Memcached) -> None:
+    """Up to ten join, leave, die and are paused, and memcached forgets; no shard ever has two owners.
+
+    In the end all have an even part.
+    """
+    seed = int(os.environ.get("SHARDS_SEED", random.randrange(1000)))
+    print("seed", seed)
+    dice, end = random.Random(seed), now() + SECONDS
+    paused: list[Process] = []
+    crowd.join(3)
+    while now() < end:
+        if dice.random() < 0.1:
+            own_memcached.ask("flush_all") if dice.random() < 0.5 else own_memcached.restart()
+        elif len(crowd.alive) < 3 or (len(crowd.alive) + len(paused) < MEMBERS and dice.random() < 0.5):
+            crowd.join(dice.randint(1, 3))
+        elif paused and dice.random() < 0.5:
+            crowd.alive.append(paused.pop())
+            crowd.alive[-1].send(signal.SIGCONT)
+        else:
+            number = dice.choice([signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP])
+            gone = crowd.leave(number)
+            paused += [gone] * (number == signal.SIGSTOP)
+        threading.Event().wait(dice.random() / 2)  # the pace of what happens to them
+    for process in paused:
+        process.send(signal.SIGCONT)
+        crowd.alive.append(process)
+    with contextlib.suppress(StoreUnavailable):  # that of a connection to a memcached that was restarted
+        crowd.register.identity()
+    counts = crowd.rest()
+    assert sum(counts.values()) == SHARDS
+    terms = crowd.verify()
+    assert sorted(terms) == [*range(SHARDS)]
+    print(f"{len(crowd.stage.processes)} members, {sum(map(len, terms.values()))} terms of {SHARDS} shards")
+
+
+class Idle(ShardWorker):
+    """Owns shards, and does nothing."""
+
+    group, shards, lease_ttl, announce = "index", 24, 1.0, False
+
+    def perform(self, shard: int, term: Term) -> None:
+        """Return: the shard stays ours."""
+
+
+def test_a_server_that_is_silent_costs_its_own_shards() -> None:
+    """Of two memcacheds each keeps a part of the shards. Those of the other one stay where they are."""
+    with Memcached() as one, Memcached() as two:
+        servers = [one.address, two.address]
+        with Idle(servers=servers) as first, Idle(servers=servers) as second:
+
+            def shared() -> bool:
+                counts = [len(first.owned), len(second.owned)]
+                return sum(counts) == 24 and abs(counts[0] - counts[1]) <= 2  # one for each server
+
+            until(shared, "all shards")
+            port = int(one.address.rpartition(":")[2])
+            kept = {shard for shard in range(24) if first._register.shard(lease_of("index", shard)).port == port}
+            two.freeze()
+            until(lambda: {*first.owned, *second.owned} == kept, "the end of the leases there, and of no other")
+            two.thaw()
+            until(shared, "all shards again")

@@ -1,0 +1,154 @@
+"""Workers that share the buckets of each slot, in processes that die, stop politely or fall asleep."""
+
+import json
+import re
+import signal
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+
+import pytest
+
+from tests.integration.conftest import MakeStage
+from tests.support.commands import politics
+from tests.support.harness import Event, Process, Stage
+from tests.support.programs.bucket_worker import Sharer
+from tests.support.servers.memcached import Memcached
+from tests.support.waiting import until
+
+BUCKETS = 16
+
+Share = Callable[..., Stage]
+
+
+@pytest.fixture
+def share(make_stage: MakeStage) -> Share:
+    """Make the stage of this test; its workers share sixteen buckets in each slot. Their leases outlast it."""
+    return partial(
+        make_stage, program="tests.support.programs.bucket_worker", buckets=BUCKETS, seconds=0.05, lease_ttl=600.0
+    )
+
+
+def kill(stage: Stage, process: Process) -> Event:
+    """Kill a process in the middle of a bucket; return what the diary says of its beginning."""
+    seen = len(stage.events("bucket", who=process.name))
+    until(lambda: len(stage.events("bucket", who=process.name)) > seen)
+    process.send(signal.SIGKILL)
+    process.wait()
+    stage.diary.tell(process.name, "exit")
+    return stage.events("bucket", who=process.name)[-1]
+
+
+def count(stage: Stage, event: str, slot: int) -> Counter[int]:
+    """How often each bucket of a slot has such an event."""
+    return Counter(each["bucket"] for each in stage.events(event, slot=slot))
+
+
+def test_every_bucket_is_done_and_none_twice_but_those_whose_workers_died(
+    share: Share, old_memcached: Memcached
+) -> None:
+    """Four processes; one is killed in a bucket, and then the leader in another one."""
+    until(lambda: int(old_memcached.stats()["uptime"]) > 7, "a store that knows that nobody has led before")
+    stage = share(old_memcached.url, iteration_length=0.8, sticky=True, lease_ttl=2.0)
+    stage.start(4)
+    leader, _ = stage.elected()
+    until(lambda: any(each["slot"] > 1 for each in stage.events("done")))  # a busy machine may leave out the second
+    other = next(process for process in stage.processes.values() if process is not leader)
+    killed = [kill(stage, other), kill(stage, leader)]
+    until(lambda: max(each["slot"] for each in stage.events("done")) > killed[-1]["slot"] + 1)
+    twice = {(each["slot"], each["bucket"]) for each in killed}
+    slots = sorted({each["slot"] for each in stage.events("bucket")})
+    for slot in slots[:-1]:
+        assert count(stage, "done", slot).keys() == set(range(BUCKETS)), f"slot {slot}"
+        begun = count(stage, "bucket", slot)
+        assert {(slot, bucket) for bucket in begun if begun[bucket] > 1} <= twice
+
+
+def test_a_worker_that_falls_asleep_loses_its_bucket_and_knows_it_when_it_wakes(
+    share: Share, old_memcached: Memcached
+) -> None:
+    """SIGSTOP: somebody else gets the bucket when the session has run out, and not before."""
+    stage = share(old_memcached.url, seconds=1.5, lease_ttl=1.0, buckets=4, iteration_length=1.0)
+    stage.start(3)
+    leader, _ = stage.elected()
+    sleeper = next(process for process in stage.processes.values() if process is not leader)
+    stage.wait("bucket", who=sleeper.name)
+    asleep = sleeper.send(signal.SIGSTOP)
+    lost = stage.events("bucket", who=sleeper.name)[-1]
+    again = stage.wait("bucket", after=asleep, slot=lost["slot"], bucket=lost["bucket"])
+    assert again["takeover"]
+    sleeper.send(signal.SIGCONT)
+    over = stage.wait("over", who=sleeper.name, fence=lost["fence"])
+    assert not over["valid"]
+
+
+def test_who_is_stopped_gives_its_bucket_back_and_nobody_else_loses_one(share: Share, old_store: str) -> None:
+    """A worker and then the leader are stopped, with a lease of ten minutes: nobody waits for that."""
+    stage = share(old_store, buckets=4, seconds=3600.0)
+    workers = {worker.name: worker for worker in (stage.thread(kind=Sharer) for _ in range(4))}
+    until(lambda: len(stage.events("bucket")) == 4)
+    leader = stage.events("elected")[0]["who"]
+    other, third, fourth = (name for name in workers if name != leader)
+    for name in (other, leader):
+        (mine,) = stage.events("bucket", who=name)
+        workers[name].stop()
+        stage.wait("over", who=name, bucket=mine["bucket"])
+    workers[third].seconds = 0.0  # it is in a bucket, and goes on with the others after that
+    workers[third].go_on.set()
+    again = until(lambda: len(found := stage.events("bucket", takeover=True)) == 2 and found)
+    assert {each["who"] for each in again} == {third}
+    assert len(stage.events("bucket", who=fourth)) == 1
+
+
+@pytest.mark.parametrize(("on_error", "times"), [("done", 1), ("retry", 2)])
+def test_a_bucket_whose_work_fails_is_done_or_begun_again(
+    share: Share, old_store: str, on_error: str, times: int
+) -> None:
+    """As `on_error` says; the others are done meanwhile."""
+    stage = share(old_store, buckets=3, seconds=0.0, on_error=on_error)
+    stage.thread(kind=Sharer, fails=1)
+    stage.wait("elected")
+    until(lambda: stage.record().note["work"] == "done")
+    assert count(stage, "bucket", 1) == {0: 1, 1: times, 2: 1}
+
+
+def test_a_leader_that_does_not_work_leaves_all_buckets_to_the_others(share: Share, old_store: str) -> None:
+    """Here it is the first of two."""
+    stage = share(old_store, buckets=4, seconds=0.0, leader_works=False)
+    stage.thread(kind=Sharer)
+    leader = stage.wait("elected")["who"]
+    stage.thread(kind=Sharer)
+    until(lambda: len(stage.events("done")) == 4)
+    assert not stage.events("bucket", who=leader)
+
+
+def test_status_shows_who_has_which_bucket_and_how_many_are_done(share: Share, old_store: str) -> None:
+    """For people and for programs."""
+    stage = share(old_store, buckets=3, seconds=3600.0)
+    worker = stage.thread(kind=Sharer)
+    stage.wait("bucket")
+    command = ("status", worker.group, "--store", old_store)
+    known = until(lambda: (row := json.loads(politics(*command, "--json").out)[0]["buckets"])["items"] and row)
+    (name,) = known["hands"]
+    assert known == {"items": 3, "done": 0, "hands": {name: [0]}}
+    said = until(lambda: "0 of 3" in (said := politics(*command).said) and said)  # a busy leader may answer too late
+    assert "buckets: 0 of 3 done" in said
+    assert re.search(f"{name} (leads|works), on bucket 0", said)
+
+
+def test_a_worker_with_another_number_of_buckets_gets_none(
+    share: Share, old_store: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The same bucket would be other work for it. When it leads, all of its own are done."""
+    stage = share(old_store, seconds=0.0, lease_ttl=1.0, iteration_length=0.2, sticky=True)
+    first = stage.thread(kind=Sharer, buckets=2)
+    stage.wait("done", who=first.name)
+    other = stage.thread(kind=Sharer, buckets=3)
+    until(lambda: "the leader has buckets=2 and this worker has 3" in caplog.text)
+    slot = stage.events("done")[-1]["slot"]
+    until(lambda: stage.events("done")[-1]["slot"] > slot + 1)
+    first.stop()
+    until(lambda: any(count(stage, "done", each["slot"]).keys() == {0, 1, 2} for each in stage.events("done")))
+    assert {each["who"] for each in stage.events("done")} == {first.name, other.name}
+    last = max(each["slot"] for each in stage.events("bucket", who=first.name))
+    assert all(each["slot"] >= last for each in stage.events("bucket", who=other.name))

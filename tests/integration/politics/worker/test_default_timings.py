@@ -1,0 +1,51 @@
+"""What is noticed after ten seconds with the usual values, and sooner in all other tests: one wait for all of it."""
+
+import json
+import secrets
+import threading
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from discovery import Beacon, Registry, RingServer
+from discovery.beacon import PERIOD, Change, Sighting
+from tests.integration.discovery.test_registry import LOOPBACK, PROVIDER
+from tests.integration.politics.peers.test_peers import WORKER
+from tests.support.processes import python
+from tests.support.waiting import DEADLINE, SOON, until
+
+pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
+
+
+def test_the_dead_are_forgotten_and_a_split_store_is_reported(tmp_path: Path) -> None:
+    """A killed provider is forgotten after nine to ten seconds, and a little later through a ring or a store.
+
+    Meanwhile two members of a group with different stores have heard of each other, and each logs an error.
+    """
+    app, forgotten = f"app{secrets.token_hex(6)}", threading.Event()
+
+    def hear(change: Change, sighting: Sighting) -> None:
+        if change == "removed" and sighting.properties["app"] == app:
+            forgotten.set()
+
+    with ExitStack() as stack:
+        stores = [f"sqlite:///{tmp_path}/{name}.db" for name in ("one", "other")]
+        members = [stack.enter_context(python(WORKER, "1", f"herd of {app}", store)) for store in stores]
+        server = stack.enter_context(RingServer(port=0, host="127.0.0.1", announce=False))
+        stack.enter_context(Beacon(LOOPBACK)).browse("service", hear)
+        killed, watching = [], []
+        ways: list[dict[str, Any]] = [{}, {"ring": f"127.0.0.1:{server.port}"}, {"store": stores[0]}]
+        for way in ways:
+            killed.append(stack.enter_context(python(PROVIDER, app, "User", str(PERIOD), json.dumps(way))))
+            watching.append(stack.enter_context(Registry(interfaces=LOOPBACK, **way)))
+        for process, registry in zip(killed, watching, strict=True):
+            registry.lookup(process.line("distributed://"), timeout=DEADLINE)
+        for process in killed:
+            process.kill()
+        assert forgotten.wait(10 + SOON)
+        for registry in watching:
+            until(lambda each=registry: each.services((app, None, None, None)) == [], "silence to be noticed", 2 * SOON)  # type: ignore[misc]
+        for member, other in (members, reversed(members)):
+            assert f":{other.popen.pid} uses another store" in member.line("ERROR")

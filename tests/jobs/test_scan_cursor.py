@@ -1,0 +1,99 @@
+"""Jobs in PostgreSQL while another transaction stays open, as during a backup."""
+
+import math
+
+import pytest
+
+from politics.jobs import Queue
+from politics.jobs import scan_cursor as marks
+from politics.jobs.scan_cursor import OVERLAP, Marks
+from tests.jobs.conftest import Make
+from tests.jobs.test_queue import drained
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.one_process("jobs")
+
+
+@pytest.fixture
+def url(postgresql: PostgreSQLServer) -> str:
+    """The server that all tests share."""
+    return postgresql.url
+
+
+@pytest.fixture
+def slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each search from the beginning counts as slow, and its marks are used until a test ends that."""
+    for name, value in {"SLOW": -1.0, "RATIO": 1e9, "LONGEST": math.inf}.items():
+        monkeypatch.setattr(marks, name, value)
+
+
+@pytest.mark.usefixtures("slow")
+def test_a_claim_does_not_pass_all_jobs_that_were_done(postgresql: PostgreSQLServer) -> None:
+    """Only the first one does, though a backup keeps their entries in the index."""
+    postgresql.sql("CREATE DATABASE backup")
+    with postgresql.connection("backup") as backup, Queue(postgresql.url_of("backup")) as queue:
+        backup.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        queue._now = lambda: 0.0  # so it does not look for jobs whose time has come, which it does each second
+        numbers = queue.put_many(range(3000))
+        postgresql.sql(f"UPDATE politics_jobs SET state = 3 WHERE id < {numbers[2900]}", "backup")
+        for number in range(2900, 3000):
+            with queue.claim(0) as job:
+                assert job.data == number
+        queue.close()
+        others = "SELECT 1 FROM pg_stat_activity WHERE datname = 'backup' AND state <> 'idle in transaction'"
+        until(lambda: not postgresql.sql(others), "the end of the session, which then says what it has read")
+        read = "SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'politics_jobs_next'"
+        [(entries,)] = postgresql.sql(read, "backup")
+        assert 2900 < entries <= 3000 + 100 * OVERLAP
+
+
+@pytest.mark.usefixtures("slow")
+def test_new_jobs_come_in_their_order(make: Make) -> None:
+    """Also those with a priority that no job had, and many of them."""
+    queue = make()
+    for base in range(0, 60, 10):
+        for priority in (0, 5, 5, -5, 7, 0):
+            queue.put(priority, priority=base + priority)
+        with queue.claim(0) as job:
+            assert job.data == 7
+        queue.put(9, priority=base + 9)
+        queue.put(6, priority=base + 6)
+        assert drained(queue) == [9, 6, 5, 5, 0, 0, -5]
+
+
+@pytest.mark.usefixtures("slow")
+def test_a_job_that_was_given_back_is_not_left_out(make: Make) -> None:
+    """It comes when the marks end, or when there is no other job; and those that follow it come after it."""
+    queue = make(lease=600)
+    queue.put_many(range(OVERLAP + 10))
+    held = [queue.claim(0) for _ in range(OVERLAP + 5)]
+    for job in held[:4]:
+        job.release()
+    assert queue.claim(0).data == OVERLAP + 5
+    queue._table._marks._end = 0.0
+    again = [queue.claim(0) for _ in range(5)]
+    assert [job.data for job in again] == [0, 1, 2, 3, OVERLAP + 6]
+    again[0].release()
+    assert drained(queue) == [OVERLAP + 7, OVERLAP + 8, OVERLAP + 9, 0]
+
+
+def test_how_long_marks_are_used() -> None:
+    """For ten times as long as a slow search took, and for ten seconds at most; not at all after a quick one."""
+    marks = Marks()
+    for seconds, use in ((0.25, 2.5), (0.375, 0.0), (0.625, 6.25), (3.0, 10.0)):
+        marks.note(0.0, seconds, (0, 7), whole=True)
+        assert bool(marks.get(seconds + use - 0.125)) == bool(use)
+        assert not marks.get(seconds + use)
+
+
+def test_marks_of_threads() -> None:
+    """A thread that began before another one searched from the beginning does not undo what that has found."""
+    marks = Marks()
+    marks.note(0, 4, (5, 900), whole=True)
+    marks.note(4, 5, (0, 800), whole=False)
+    marks.note(5, 9, (0, 17), whole=True)
+    marks.note(6, 10, (0, 801), whole=False)
+    assert marks.get(10) == [(5, 900), (0, 17)]
+    marks.note(10, 11, (0, 18), whole=False)
+    assert marks.get(11) == [(5, 900), (0, 18)]

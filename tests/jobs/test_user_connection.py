@@ -1,0 +1,157 @@
+"""Jobs that are put and completed in a transaction of the program's own."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.engine import make_url
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.pool import NullPool
+
+from election import StoreUnavailable
+from politics.jobs import BadJob, Queue
+from tests.jobs.conftest import ON_MYSQL, ON_POSTGRESQL
+from tests.jobs.test_queue import drained, taken
+from tests.support.processes import python
+
+DJANGO = """
+import json, sys
+from django.conf import settings
+settings.configure(DATABASES={"default": json.loads(sys.argv[2])})
+from django.db import connection, transaction
+from politics.jobs import Queue
+
+with Queue(sys.argv[1]) as queue:
+    with transaction.atomic():
+        with connection.cursor() as cursor:
+            cursor.execute("CREATE TABLE orders (id INTEGER)")
+        first = queue.put("first", on=connection)
+        assert queue.put("none", key="a", on=connection) == queue.put("same", key="a", on=connection)
+    queue.put_many(["second", "third"], on=connection)
+    try:
+        with transaction.atomic():
+            queue.put("undone", on=connection)
+            raise KeyError
+    except KeyError:
+        pass
+    done = []
+    for job in queue.flush():
+        with job, transaction.atomic():
+            done.append(job.data)
+            job.complete(on=connection)
+    print(done, queue.status(first).state, queue.stats().done)
+"""
+
+
+@pytest.mark.parametrize("empty", ["sqlite", ON_POSTGRESQL], indirect=True)
+def test_the_transaction_of_django(empty: str) -> None:
+    """A job is there if it is committed, also if it is the first one that this database has."""
+    url = make_url(empty)
+    kind = "sqlite3" if url.drivername == "sqlite" else "postgresql"
+    where = {"ENGINE": f"django.db.backends.{kind}", "NAME": url.database, "USER": url.username or ""}
+    with python(DJANGO, empty, json.dumps(where | {"HOST": url.host or "", "PORT": url.port or ""})) as program:
+        program.line("['first', 'none', 'second', 'third'] done 4")
+
+
+def test_the_first_job_of_a_database(tmp_path: Path) -> None:
+    """A transaction that has locked the file makes the tables itself; a session will do."""
+    url = f"sqlite:///{tmp_path}/shop.db"
+    with Queue(url) as queue, Session(create_engine(url, poolclass=NullPool)) as session:
+        session.execute(text("CREATE TABLE orders (id INTEGER)"))
+        session.execute(text("INSERT INTO orders VALUES (1)"))
+        queue.put("undone", on=session)
+        session.rollback()
+        queue.put("kept", on=session)
+        session.commit()
+        assert drained(queue) == ["kept"]
+
+
+def test_a_job_that_ends_while_a_transaction_is_open(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """It cannot be noted that it is done, and the log says at once what to do."""
+    url = f"sqlite:///{tmp_path}/shop.db"
+    with Queue(url) as queue, create_engine(url, poolclass=NullPool).begin() as connection:
+        queue.put("a job")
+        with taken(queue):
+            connection.execute(text("CREATE TABLE orders (id INTEGER)"))
+            connection.execute(text("INSERT INTO orders VALUES (1)"))
+    assert "pass its connection, as in put(…, on=connection), or end it before" in caplog.text
+
+
+def test_a_connection_to_another_file(tmp_path: Path) -> None:
+    """No worker would find the job there. A link to the file is no other file."""
+    place = f"sqlite:///{tmp_path}"
+    (tmp_path / "link.db").symlink_to(tmp_path / "jobs.db")
+    with Queue(f"{place}/jobs.db") as queue:
+        with create_engine(f"{place}/shop.db").begin() as other, pytest.raises(BadJob, match=r"jobs\.db, .*shop\.db$"):
+            queue.put("lost", on=other)
+        with create_engine("sqlite://").begin() as other, pytest.raises(BadJob, match=r"not to one in memory$"):
+            queue.put("lost", on=other)
+        with create_engine(f"{place}/link.db").begin() as same:
+            queue.put("found", on=same)
+        assert drained(queue) == ["found"]
+
+
+@pytest.mark.parametrize("empty", [ON_POSTGRESQL, ON_MYSQL], indirect=True)
+def test_a_connection_to_another_database_of_the_server(empty: str) -> None:
+    """The same, as in the tests of Django, which make a database of their own."""
+    url = make_url(empty.partition("?")[0])
+    kind, other = ("postgresql+psycopg", "postgres") if url.drivername == "postgresql" else ("mysql+pymysql", "mysql")
+    there, here = (
+        create_engine(url.set(drivername=kind, database=each), poolclass=NullPool) for each in (other, url.database)
+    )
+    with Queue(empty) as queue:
+        with there.begin() as wrong, pytest.raises(BadJob, match=f", not to {other}$"):
+            queue.put("lost", on=wrong)
+        with create_engine("sqlite://").begin() as file, pytest.raises(BadJob, match="to one of sqlite"):
+            queue.put("lost", on=file)
+        with here.begin() as same:
+            queue.put("found", on=same)
+        assert drained(queue) == ["found"]
+
+
+class Shop:
+    """A program that has its session in an attribute."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+
+    def order(self, queue: Queue) -> None:
+        """Put a job in the middle of a transaction, as one does at first."""
+        self.session.execute(text("INSERT INTO orders VALUES (1)"))
+        queue.put("an order")
+
+
+SESSION = scoped_session(sessionmaker())
+"""The session of each thread, as web frameworks have it."""
+
+
+def test_a_job_that_is_put_while_a_transaction_is_open(tmp_path: Path) -> None:
+    """It would wait for itself. Wherever the program has its session, the error says at once what to do."""
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db", poolclass=NullPool)
+    with Queue(f"sqlite:///{tmp_path}/shop.db") as queue, engine.begin() as connection:
+        connection.execute(text("CREATE TABLE orders (id INTEGER)"))
+    SESSION.configure(bind=engine)
+    SESSION.execute(text("INSERT INTO orders VALUES (1)"))
+    with pytest.raises(StoreUnavailable, match="pass its connection"):
+        queue.put("an order")
+    SESSION.remove()
+    shop = [Shop(Session(engine))]
+    with pytest.raises(StoreUnavailable, match="pass its connection"):
+        shop[0].order(queue)
+    shop[0].session.close()
+    assert queue.put("an order") == 1
+
+
+def test_what_is_no_connection(tmp_path: Path) -> None:
+    """The error names what would do, also to a program of asyncio."""
+    url = f"sqlite:///{tmp_path}/shop.db"
+    engine: Any = create_engine(url)
+    session: Any = AsyncSession()
+    with Queue(url) as queue:
+        with pytest.raises(BadJob, match=r"^on=Engine\(.*\) must be a connection .* django.db.connection$"):
+            queue.put("an order", on=engine)
+        with pytest.raises(BadJob, match=r"await session.run_sync\(lambda session: queue.put\(…, on=session\)\)"):
+            queue.put("an order", on=session)

@@ -1,0 +1,42 @@
+"""A member of a group with shards that keeps a diary of what it owns: see `tests.support.programs.token_worker`.
+
+python -m tests.support.programs.shard_worker DIARY NAME '{"store": "memcached://…", "group": "index", "shards": 64}'
+"""
+
+from typing import Any
+
+from politics import ShardWorker, Term
+from tests.support.programs.token_worker import Diary, main, now
+
+STEP = 0.2
+
+
+class Sharder(ShardWorker):
+    """Writes down, for each shard, every moment at which it claims to own it."""
+
+    def __init__(
+        self, diary: Diary, name: str, *, iteration_length: float = 0.0, seconds: float = 0.0, **options: Any
+    ) -> None:
+        super().__init__(**options)
+        self.diary, self.name = diary, name
+        self.fences: dict[int, int] = {}
+
+    def on_assigned(self, shard: int, term: Term) -> None:
+        self.fences[shard] = term.fence
+        self.claim(shard, term)
+
+    def perform(self, shard: int, term: Term) -> None:
+        while not term.lost.wait(STEP):
+            self.claim(shard, term)
+
+    def on_revoked(self, shard: int) -> None:
+        self.diary.tell(self.name, "revoked", shard=shard, fence=self.fences.pop(shard))
+
+    def claim(self, shard: int, term: Term) -> None:
+        t = now()  # before the question, so that no delay makes the claim longer than it is
+        if left := term.remaining():
+            self.diary.tell(self.name, "owns", t=t, shard=shard, fence=term.fence, end=t + left)
+
+
+if __name__ == "__main__":
+    main(Sharder)

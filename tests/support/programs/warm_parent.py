@@ -1,0 +1,25 @@
+"""`python -m tests.support.programs.warm_parent PROGRAM …`: run a program that starts Python programs, which start warm, too."""
+
+import atexit
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+from tests.hosts.prefork import Nursery
+from tests.support import warm
+
+
+def main() -> None:
+    """Let all that the program starts be forks of this process, and be the program."""
+    atexit.register(Nursery().end)
+    warm.subprocess = SimpleNamespace(**vars(subprocess))  # type: ignore[assignment, attr-defined]  # the real one
+    subprocess.Popen = warm.Popen  # type: ignore[misc]
+    del sys.argv[0]
+    sys.path[0] = str(Path(sys.argv[0]).parent)
+    runpy.run_path(sys.argv[0], run_name="__main__")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,100 @@
+"""Build what a package index gets, and use it as a stranger does, with each Python that it promises: `make release`.
+
+The sdist and the wheel are left in `dist/`. The wheel is built from the sdist, and is the same as one of the checkout.
+For each Python there is an empty environment with the wheel and no extra. There the commands are run that a user runs
+first, and every module is imported. Every warning of Python is an error.
+"""
+
+import json
+import os
+import re
+import shutil
+import sys
+import tarfile
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import politics
+from tests.support.processes import ROOT, run
+from tests.tools.minimum import FOR_US
+from tests.tools.pythons import PROJECT, pythons
+
+IMPORT = r"""
+import importlib, json, pathlib, sys, warnings
+site, missing = pathlib.Path(sys.argv[1]), {}
+for package in sys.argv[2:]:
+    for file in sorted((site / package).rglob("*.py")):
+        name = ".".join(file.relative_to(site).with_suffix("").parts).removesuffix(".__init__")
+        try:
+            with warnings.catch_warnings():  # a module that has moved may say so, and nothing else
+                warnings.filterwarnings("ignore", rf"{name}(\.\w+)? is now ", DeprecationWarning)
+                module = importlib.import_module(name)
+            [getattr(module, each) for each in getattr(module, "__all__", ())]
+        except Exception as exc:
+            cause = exc if isinstance(exc, ModuleNotFoundError) else exc.__cause__
+            if not isinstance(cause, ModuleNotFoundError):
+                raise
+            missing[name] = cause.name.partition(".")[0]
+print(json.dumps(missing))
+"""
+COMPLETE = """
+eval "$(politics --show-completion bash)"
+COMP_WORDS=(politics run mailer.py:Mailer --on-failover "") COMP_CWORD=4
+_politics_completion politics
+echo "${COMPREPLY[@]}"
+"""
+
+
+def build(folder: Path) -> Path:
+    """Build the sdist and the wheel into `dist/`, with the help of a folder; return the wheel."""
+    dist, hatchling = ROOT / "dist", (sys.executable, "-m", "hatchling", "build")
+    shutil.rmtree(dist, ignore_errors=True)
+    run(*hatchling, "--target", "sdist", "--directory", dist, cwd=ROOT)
+    (sdist,) = dist.iterdir()
+    with tarfile.open(sdist) as files:
+        files.extractall(folder, filter="data")
+    run(*hatchling, "--target", "wheel", "--directory", dist, cwd=folder / sdist.name.removesuffix(".tar.gz"))
+    run(*hatchling, "--target", "wheel", "--directory", folder, cwd=ROOT)
+    (wheel,), (ours,) = dist.glob("*.whl"), folder.glob("*.whl")
+    assert wheel.read_bytes() == ours.read_bytes(), f"{wheel.name} from the sdist differs from that of the checkout"
+    return wheel
+
+
+def optional() -> set[str]:
+    """Return what a module may miss in an environment without any extra: their libraries, and pytest for its plugin."""
+    extras = {name: needed for name, needed in PROJECT["optional-dependencies"].items() if name not in FOR_US}
+    names = (re.split(r"[^\w-]", each)[0] for needed in extras.values() for each in needed)
+    return {"pytest", *(name.lower().replace("-", "_") for name in names)}
+
+
+def use(python: str, wheel: Path, place: Path) -> None:
+    """Install the wheel into an empty environment at a place, and do there what a user does first."""
+    (home := place / "home").mkdir(parents=True)
+    run(python, "-m", "venv", "--without-pip", place / "venv", cwd=ROOT)
+    quiet = ("--quiet", "--disable-pip-version-check", "--no-compile")
+    run(sys.executable, "-m", "pip", "--python", place / "venv", "install", *quiet, wheel, cwd=ROOT, seconds=600)
+    (site,) = (place / "venv").glob("lib/python*/site-packages")
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYENV", "XDG"))}
+    env |= {"HOME": str(home), "PATH": f"{place}/venv/bin{os.pathsep}{env['PATH']}", "PYTHONWARNINGS": "error"}
+    env["POLITICS_INTERFACES"] = "127.0.0.1"
+    assert run("politics", "--version", cwd=home, env=env) == f"politics {politics.__version__}\n"
+    assert "Start with: politics demo" in run("python", "-m", "politics", "--help", cwd=home, env=env)
+    missing = json.loads(run("python", "-c", IMPORT, site, "election", "discovery", "politics", cwd=home, env=env))
+    assert set(missing.values()) <= optional(), f"not in the dependencies: {missing}"
+    assert run("bash", "-c", COMPLETE, cwd=home, env=env) == "rerun skip\n"
+    assert "each once, and only ever by the leader" in run("politics", "demo", cwd=home, env=env)
+
+
+def main() -> None:
+    """Build, try with each Python beside the others, and say with which it worked."""
+    with tempfile.TemporaryDirectory() as name, ThreadPoolExecutor() as pool:
+        wheel, found = build(Path(name)), pythons()
+        trials = [pool.submit(use, python, wheel, Path(name) / version) for version, python in found.items()]
+        for trial in trials:
+            trial.result()
+    print(f"{wheel.name} and its sdist are in dist/. The wheel works with Python {', '.join(found)}.")
+
+
+if __name__ == "__main__":
+    main()

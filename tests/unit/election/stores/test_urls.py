@@ -1,0 +1,298 @@
+"""URLs of stores and lists of servers, as people type them, and what is said about those that make no sense."""
+
+import traceback
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from election.errors import BadStoreURL
+from election.stores import ADAPTERS, open_register
+from election.stores.default_store import find_store
+from election.stores.passwords import redacted
+from election.stores.placeholders import warn_once
+from politics.jobs import Queue
+from politics.ops.doctor.checks import of_store
+from tests.support.stores import KINDS
+
+SCHEMES = [scheme for scheme, module in ADAPTERS.items() if module in KINDS and KINDS[module].server]
+"""Those of stores that have a server."""
+PASSWORDS = [
+    "hunter2℀",
+    "or?hunter2",
+    "or?hunter2=x",
+    "or/hunter2?",
+    "or#hunter2?a=b&hunter2",
+    "or@hunter2:x?",
+    "[hunter2",
+]
+
+
+def refused(url: str) -> str:
+    """Return the whole traceback of the error, as a log would have it."""
+    with pytest.raises(BadStoreURL) as caught:
+        open_register(url)
+    return "".join(traceback.format_exception(caught.value))
+
+
+@pytest.mark.parametrize("password", PASSWORDS)
+@pytest.mark.parametrize("scheme", SCHEMES)
+def test_a_password_that_is_not_escaped_is_not_shown(scheme: str, password: str) -> None:
+    """Whatever a part of it is taken for, no error has it, and the error says how it is written."""
+    said = refused(f"{scheme}://user:{password}@10.0.0.5/0?colour=blue")
+    assert "hunter2" not in said
+    assert "as % and its number" in said
+
+
+@pytest.mark.parametrize("timeout", ["soon", "0", "-1", "nan", "61"])
+@pytest.mark.parametrize("scheme", SCHEMES)
+def test_a_timeout_that_makes_no_sense_is_named(scheme: str, timeout: str) -> None:
+    """The error has what was written, and what can be."""
+    hosts = "10.0.0.5,10.0.0.6,10.0.0.7" if scheme == "quorum+memcached" else "10.0.0.5"
+    said = refused(f"{scheme}://{hosts}?timeout={timeout}")
+    assert f"timeout={timeout} is not a number of seconds between 0 and 60" in said
+
+
+def addresses(store: str | None = None, servers: list[str] | str | None = None) -> list[str]:
+    """Return the addresses among which a memcached store divides the names."""
+    register: Any = find_store(store, servers)
+    return [server.address for server in register.servers]
+
+
+TYPED = [
+    "a:1,b:2",
+    "a:1;b:2",
+    "a:1 b:2",
+    "a:1, b:2",
+    "a:1,b:2,",
+    " a:1\nb:2\n",
+    '"a:1,b:2"',
+    "'a:1', 'b:2'",
+    "http://a:1,http://b:2",
+    "http://a:1/,http://b:2/",
+    "tcp://a:1 tcp://b:2",
+    "memcached://a:1,b:2",
+    "memcached:a:1,memcached:b:2",
+]
+
+
+@pytest.mark.parametrize("typed", TYPED)
+def test_each_way_to_write_two_servers_means_the_same_store(typed: str) -> None:
+    """Also in a URL. Otherwise two machines would divide the names differently."""
+    assert addresses(servers=typed) == ["a:1", "b:2"]
+    if "\n" not in typed:  # which Python removes from URLs
+        assert addresses(f"memcached://{typed}") == ["a:1", "b:2"]
+
+
+@pytest.mark.parametrize(
+    ("typed", "address"),
+    [
+        ("memcached:127.0.0.1:11211", "127.0.0.1:11211"),
+        ("memcached:11211", "memcached:11211"),  # the name of a service
+        ("my_host", "my_host:11211"),
+        ("[::1]:1", "::1:1"),
+        ("[fe80::1%eth0]", "fe80::1%eth0:11211"),
+        ("unix:/run/memcached.sock", "/run/memcached.sock"),
+    ],
+)
+def test_one_server_is_understood(typed: str, address: str) -> None:
+    """A service of Docker's may be called like its program."""
+    assert addresses(servers=[typed]) == [address]
+
+
+@pytest.mark.parametrize(
+    ("typed", "sentence"),
+    [
+        ("$(HOST):11211", r"the variable \$\(HOST\) was not replaced by its value"),
+        ("${HOST}", r"the variable \$\{HOST\} was"),
+        ("$HOST:11211", r"the variable \$HOST was"),
+        ("%HOST%:11211", "the variable %HOST% was"),
+        ("{{ host }}:11211", r"the variable \{\{ host \}\} was"),
+        ("<host>", "the variable <host> was"),
+        (":11211", "':11211' is not host:port"),
+        ("a,,b", "is a variable empty"),
+        (",b", "is a variable empty"),
+        ("a:port", "'a:port' is not host:port"),
+        ("127.0.0.1 11211", "'127.0.0.1 11211' is no host:port"),
+        ("a:1;b:2", "'a:1;b:2' is no host:port: write each server of the list as a text"),
+        ("a:11211:1", "'a:11211:1' is not host:port"),
+        ("fe80::1", "'fe80::1' is not host:port"),
+        ("redis://a:6379/0", "redis:// is no server for memcached://: name it alone, with store= or --store"),
+        ("https://a:1", "with TLS it is memcacheds://host:port"),
+        ("http://a:1/x,http://b:1/x", "the path comes once, after the last host"),
+        ("http://u:geheim@a", "a password goes into a store's URL"),
+    ],
+)
+def test_servers_of_which_nobody_knows_what_they_are_are_refused(typed: str, sentence: str) -> None:
+    """At the start, instead of waiting for a host of that name."""
+    with pytest.raises(BadStoreURL, match=sentence) as refused:
+        find_store(servers=[typed])
+    assert "geheim" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("url", "same"),
+    [
+        ("etcd://http://a:2379,http://b:2379", "etcd://a,b"),
+        ("etcds://https://a:2379,https://b:2379/x", "etcds://a,b/x"),
+        ("etcd://u:p;%20w@a;b", "etcd://u:p%3B%20w@a,b"),
+        ("zookeeper://a:2181;b:2181/x", "zookeeper://a,b/x"),
+        ("zookeeper://a,b, ", "zookeeper://a,b"),
+        ("postgresql://u:p@a;b,/db?sslmode=require", "postgresql://u:p@a,b/db?sslmode=require"),
+        ("postgresql+psycopg2://u@a/db", "postgresql://u@a/db"),
+        ('"redis://a:6379/1"', "redis://a/1"),
+        ("redis:a:6379", "redis://a"),
+        ("valkeys://a/1", "rediss://a/1"),
+    ],
+)
+def test_each_store_understands_its_hosts(url: str, same: str) -> None:
+    """As `$ETCD_ENDPOINTS`, Docker, SQLAlchemy and Valkey write them."""
+    first, second = open_register(url), open_register(same)
+    assert first is not second
+    for known in ("settings", "_settings"):
+        found, wanted = (str(getattr(each, known, None)).replace("port': 6379, '", "") for each in (first, second))
+        assert found.replace(", 'port': 6379", "") == wanted
+
+
+@pytest.mark.parametrize("url", ["redis://${HOST}:6379/0", "postgresql://u@$(HOST)/db", "quorum+memcached://a,b,$C"])
+def test_a_variable_without_its_value_is_named(url: str) -> None:
+    """For each kind of server."""
+    assert "was not replaced by its value" in refused(url)
+
+
+def test_a_url_without_a_scheme_is_written_out() -> None:
+    """The message has what to type."""
+    assert "servers of memcached are written memcached://a:1,b:2" in refused("a:1,b:2")
+    assert "write memcached://host:port" in refused("memcached:11211")
+
+
+def test_the_address_of_a_whole_cluster_is_warned_of(caplog: pytest.LogCaptureFixture) -> None:
+    """It leads each machine to another node. The cluster may have one node, so it is not refused."""
+    nodes = [f"shop.fnjyzo.cfg.000{number}.use1.cache.amazonaws.com:11211" for number in (1, 2)]
+    assert addresses(servers=nodes) == nodes
+    assert not caplog.records
+    addresses("memcached://shop.fnjyzo.cfg.use1.cache.amazonaws.com")
+    assert "shop.fnjyzo.cfg.use1.cache.amazonaws.com leads to any node" in caplog.text
+
+
+@pytest.mark.parametrize("scheme", ["memcached", "memcacheds"])
+def test_a_memcached_that_may_become_several_is_refused(scheme: str) -> None:
+    """A serverless ElastiCache adds servers when it likes, and two leaders would be possible from then on."""
+    assert "name each node" in refused(f"{scheme}://shop-ggng2r.serverless.use1.cache.amazonaws.com:11211")
+
+
+def test_names_are_divided_as_in_released_versions() -> None:
+    """Old and new processes run together, so a host keeps the case in which it was written."""
+    register: Any = open_register("memcached://DB1,db2:11212,[::1]:11213, 10.0.0.5")
+    assert [server.address for server in register.servers] == ["DB1:11211", "db2:11212", "::1:11213", "10.0.0.5:11211"]
+    # What f83f0f4 said.
+    found = [register.servers.index(register.shard(name)) for name in "abcdefghijkl"]
+    assert found == [0, 2, 2, 3, 2, 3, 1, 3, 2, 0, 2, 3]
+
+
+def test_an_empty_variable_is_named(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    """It counts as one that is not set, and each machine would elect a leader of its own. So the warning says why."""
+    monkeypatch.setenv("POLITICS_STORE", "")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    find_store().close()
+    assert "$POLITICS_STORE is empty: using sqlite:///" in caplog.text
+
+
+def test_a_folder_that_a_deployment_has_removed_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """A program that was started there goes on in it."""
+    (tmp_path / "release").mkdir()
+    monkeypatch.chdir(tmp_path / "release")
+    (tmp_path / "release").rmdir()
+    assert "the folder in which this was started is gone: write the whole path" in refused("sqlite:///leases.db")
+
+
+@pytest.mark.parametrize(
+    "store",
+    [
+        "host=localhost dbname=app password=hunter2",
+        "host=localhost password = 'a hunter2' sslrootcert=/etc/ca.pem",
+        "localhost:6380,password=hunter2,ssl=True",
+        "Server=localhost;Uid=app;Pwd={a;hunter2}",
+        "jdbc:postgresql://localhost/app?user=app&Password=hunter2",
+        "app:hunter2@tcp(localhost:3306)/app",
+        "app/hunter2@localhost",
+        '{"host": "localhost", "password": "hunter2"}',
+        "memcached://localhost:11211,password=hunter2",
+        "postgresql://localhost/app;password=hunter2",
+        "postgresql://localhost/app?password=a&hunter2=b",
+        "postgresql://app:[hunter2@localhost/app",
+        "postgresql:///app:hunter2@localhost/app",
+        "mysql://app@server:hunter2@localhost/app?colour=blue",
+        "mysql://localhost/app?password=a&hunter2=b",
+        "mysql://localhost/app?ssl=true;password=hunter2",
+        "redis://hunter2@localhost/x",
+        b"redis://:hunter2@localhost",
+        {"host": "localhost", "password": "hunter2"},
+    ],
+    ids=str,
+)
+@pytest.mark.parametrize("use", [find_store, lambda store: find_store(servers=[store]), Queue])
+def test_errors_never_quote_a_password(store, use, caplog):
+    with pytest.raises(BadStoreURL) as caught:
+        use(store)
+    assert "hunter2" not in "".join(traceback.format_exception(caught.value)) + caplog.text
+
+
+@pytest.mark.parametrize(
+    ("url", "shown"),
+    [
+        ("redis://:a@b@localhost:6379/0", "redis://:***@localhost:6379/0"),
+        ("postgresql:///app?password=a&b&host=localhost", "postgresql:///app?password=***&host=localhost"),
+        ("postgresql://app@localhost:5432/app?application_name=a@b", None),
+        ("memcached://token:11211,pass:11211", None),
+        ("sqlite:///C:/a@b/leases.db", None),
+    ],
+)
+def test_redaction_keeps_the_rest_of_the_url(url, shown):
+    assert redacted(url) == (shown or url)
+
+
+@pytest.mark.parametrize(
+    ("url", "keyword"),
+    [
+        ("memcached://localhost/staging", "/staging"),
+        ("memcacheds://a,b#staging", "#staging"),
+        ("quorum+memcached://a,b,c/staging", "/staging"),
+        ("etcd://localhost/${STAGE}", "${STAGE}"),
+        ("postgresql://$USER:$ecret@localhost/app", "$USER"),
+        ("redis+unix:///$RUN/redis.sock", "$RUN"),
+        ("mysql://app@localhost/app?ca=", "empty option ca"),
+        ("postgresql://app@:5432/app", "empty host"),
+        ("redis://localhost:/0", "empty port"),
+        ("memcached://a:1,", "empty server"),
+        ("memcached://localhost/", None),
+        ("memcached:///run/memcached.sock", None),
+        ("redis://:${not}<a>$variable@localhost", None),
+        ("postgresql://host$@localhost/caf%C3%A9?password=$ecret", None),
+    ],
+)
+def test_suspicious_urls_are_logged_once(url, keyword, caplog):
+    warn_once.cache_clear()
+    open_register(url), open_register(url)
+    assert [keyword in message for message in caplog.messages] == ([True] if keyword else [])
+    assert "$ecret" not in caplog.text
+
+
+def test_doctor_reports_an_ignored_path():
+    finding = next(of_store(open_register("memcached://localhost/staging"), True, 10, []))
+    assert (finding.level, "/staging" in finding.text) == ("advice", True)
+
+
+@pytest.mark.parametrize("use", [open_register, Queue])
+@pytest.mark.parametrize("directory", ["$HOME", "${STATE}", "app-%STAGE%"])
+def test_sqlite_path_with_a_variable_opens_only_if_it_exists(use, directory, tmp_path, caplog):
+    url = f"sqlite:///{tmp_path}/{directory}/app.db"
+    with pytest.raises(BadStoreURL, match="variable"):
+        use(url)
+    assert not any(tmp_path.iterdir())
+    (tmp_path / directory).mkdir()
+    use(url).close()
+    assert directory in caplog.text

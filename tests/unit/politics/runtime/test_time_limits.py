@@ -1,0 +1,374 @@
+"""Work that takes too long: what is said, when it is stopped, and who goes on."""
+
+import asyncio
+import itertools
+import math
+import queue
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from election import BadPolicy, Candidate, Event, LeadershipLost
+from election.events import EventKind
+from election.stores.memory import MemoryRegister
+from election.testing import FakeClock
+from politics import Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker, lead
+from politics.leading import leader_loop
+from politics.leading.while_leading import WhileLeading
+from politics.runtime.time_limits import TIME_OVER, GivenUp, Overseer, Step, WorkWatch, steps, whereabouts
+from politics.sharding.shard_worker import ShardOptions
+from politics.testing import TwoWorkers, WorkerClock
+from politics.worker.token_worker import WorkerOptions
+from tests.support.logs import logs_warning
+from tests.support.waiting import DEADLINE, until
+
+Told = list[tuple[EventKind, int | None]]
+
+
+def test_warnings_become_rare_and_the_limit_has_two_steps() -> None:
+    """The first comes when the next slot is due, and each pause is twice the one before."""
+    found = [(at, step.name) for at, step in itertools.islice(steps(100.0, due=110.0, limit=45.0, grace=10.0), 6)]
+    warned = [(110.0, "WARN"), (120.0, "WARN"), (140.0, "WARN"), (180.0, "WARN")]
+    assert found == sorted([*warned, (145.0, "STOP"), (155.0, "GIVE_UP")])
+    assert next(steps(100.0, due=math.inf, limit=math.inf, grace=10.0))[0] == math.inf
+    assert next(steps(0.0, due=math.inf, limit=5.0, grace=math.inf)) == (5.0, Step.STOP)
+
+
+def test_a_machine_that_has_slept_warns_once_and_leaves_the_work_its_grace() -> None:
+    """Although all moments have passed when it wakes up."""
+    clock, told, term = FakeClock(), list[str](), Candidate(MemoryRegister(), "slept").campaign()
+
+    def tell(what: str) -> Callable[[float, str], None]:
+        return lambda seconds, _where: told.append(f"{what} after {seconds:.0f} s")
+
+    overseer = Overseer(clock, lambda _work: None)
+    watch = WorkWatch(overseer, term, due=10, limit=1000, grace=5, warn=tell("warned"), give_up=tell("given up"))
+
+    def work() -> None:
+        for seconds in (900, 5000, 5004, 5006):
+            watch.attend(clock.now() + seconds)
+
+    with pytest.raises(GivenUp), watch:
+        work()
+    assert term.reason == TIME_OVER
+    assert told == ["warned after 900 s", "given up after 5006 s", "warned after 5006 s"]
+
+
+class Fetch(TokenWorker):
+    """Its first work waits for a partner that does not answer for a long time."""
+
+    group, iteration_length, sticky = "fetch", 60, True
+    clock: WorkerClock
+    hangs = True
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self.runs: list[tuple[int, bool]] = []
+        self.events: list[Event] = []
+
+    def perform(self, term: Term) -> None:
+        """Hang, or be quick."""
+        self.runs.append((term.iteration, term.takeover))
+        hangs, Fetch.hangs = Fetch.hangs, False
+        if hangs:
+            self.clock.advance(1000)
+
+    def on_event(self, event: Event) -> None:
+        """Remember it."""
+        self.events.append(event)
+
+    def told(self) -> Told:
+        """What was told of slots."""
+        return [(event.kind, event.slot) for event in self.events if event.kind.startswith("slot_")]
+
+
+@pytest.fixture
+def fetch(fake_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch) -> type[Fetch]:
+    """Its clock is that of the test."""
+    monkeypatch.setattr(Fetch, "clock", fake_clock, raising=False)
+    monkeypatch.setattr(Fetch, "hangs", True)
+    return Fetch
+
+
+def test_work_that_still_runs_when_the_next_slot_is_due_is_named(
+    fetch: type[Fetch], fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    """With the place where it stands, again and again, but less and less often."""
+    worker = fetch()
+    worker.start()
+    fake_clock.advance(990)
+    late = [event.seconds for event in worker.events if event.kind is EventKind.SLOT_OVERDUE]
+    assert [round(seconds or 0) for seconds in late] == [60, 120, 240, 480, 960]
+    said = [record.getMessage() for record in caplog.records if "has been running" in record.getMessage()]
+    assert len(said) == 5
+    assert said[0].startswith("fetch: the work of slot 1 has been running for 60 s, and the next one is due. It is at ")
+    assert said[0].endswith("in perform: self.clock.advance(1000)")
+
+
+@pytest.mark.parametrize(("on_error", "then"), [("done", (2, False)), ("retry", (1, True))])
+def test_a_worker_whose_work_hangs_is_replaced_when_its_time_is_over(
+    fetch: type[Fetch], two_workers: TwoWorkers, fake_clock: WorkerClock, on_error: str, then: tuple[int, bool]
+) -> None:
+    """The slot has failed, once, and counts as `on_error` says. When the work has returned, the worker stands by."""
+    first, second = two_workers(fetch, time_limit=30, grace=5, on_error=on_error)
+    fake_clock.advance(34)
+    assert second.runs == []
+    fake_clock.advance(40)
+    assert (first.runs, second.runs[0]) == ([(1, False)], then)
+    assert first.told() == [(EventKind.SLOT_STARTED, 1), (EventKind.SLOT_FAILED, 1), (EventKind.SLOT_OVERDUE, 1)]
+    assert first.events[-2].reason == "its time limit is over"
+    fake_clock.advance(1000)
+    assert first.running
+    assert len(first.runs) == 1
+    second.stop()
+    fake_clock.advance(120)
+    assert len(first.runs) > 1
+
+
+WHERE = """
+import gc, threading
+from politics.runtime.stack import frame_of
+threads = [threading.Thread(target=threading.Event().wait, daemon=True) for _ in range(50)]
+for thread in threads:
+    thread.start()
+gc.collect()
+gc.disable()
+garbage = []
+garbage.append((garbage, threading.local()))
+del garbage
+gc.set_threshold(gc.get_count()[0] + 10)  # it is collected while the frames are listed
+gc.enable()
+assert frame_of(threads[0].ident)
+assert frame_of(0) is None
+assert gc.isenabled()
+"""
+
+
+def test_to_look_where_work_stands_stops_no_process() -> None:
+    """Python 3.11.8 and earlier may stop for ever if they collect garbage meanwhile."""
+    subprocess.run([sys.executable, "-c", WHERE], timeout=DEADLINE, check=True)
+
+
+def test_a_hook_that_hangs_is_named_too(fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture) -> None:
+    """The lease is held meanwhile, and no work is run."""
+
+    class Slow(TokenWorker):
+        group, perform = "slow", lambda self, term: None
+
+        def on_elected(self, term: Term) -> None:
+            fake_clock.advance(100)
+
+    Slow().start()
+    fake_clock.advance(70)
+    assert "slow: on_elected has been running for 60 s. It is at test_overtime.py:" in caplog.text
+
+
+def test_a_library_that_traces_threads_is_not_taken_for_the_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Sentry and OpenTelemetry call the `run` of each thread from a function of their own."""
+    library, places = {"__name__": "tracing", "run": threading.Thread.run}, queue.Queue[str]()
+    exec(compile("def traced(thread): run(thread)", "/lib/tracing.py", "exec"), library)
+    monkeypatch.setattr(threading.Thread, "run", library["traced"])
+    worker = TokenWorker(group="traced", store="memory://traced", announce=False)
+    worker.start(lambda _term: places.put(whereabouts(threading.get_ident())))
+    try:
+        assert "It is at test_overtime.py:" in places.get(timeout=DEADLINE)
+    finally:
+        worker.stop()
+
+
+def test_async_work_is_named_by_its_own_line(fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture) -> None:
+    """And not by that of the event loop, which waits for it."""
+
+    async def fetch() -> None:
+        await asyncio.Event().wait()
+
+    async def work(_term: Term) -> None:
+        await fetch()
+
+    TokenWorker(group="async", iteration_length=60).start(work)
+    fake_clock.advance(70)
+    assert "It is at test_overtime.py:" in caplog.text
+    assert " in fetch: await asyncio.Event().wait()" in caplog.text
+
+
+def test_work_that_listens_has_failed_and_the_next_slot_is_run(fake_clock: WorkerClock) -> None:
+    """Async work is cancelled. What returns by itself is done."""
+    told: Told = []
+
+    class Slow(TokenWorker):
+        group, iteration_length, time_limit = "slow", 60, 20
+
+        async def perform(self, term: Term) -> None:
+            try:
+                await asyncio.sleep(1000)
+            except asyncio.CancelledError:
+                if term.iteration != 2:
+                    raise
+
+    Slow(on_event=lambda event: told.append((event.kind, event.slot))).start()
+    fake_clock.advance(170)
+    ends = [each for each in told if each[0] in (EventKind.SLOT_FAILED, EventKind.SLOT_DONE)]
+    assert ends == [(EventKind.SLOT_FAILED, 1), (EventKind.SLOT_DONE, 2), (EventKind.SLOT_FAILED, 3)]
+
+
+def test_a_job_that_hangs_is_left_to_others_and_stops_no_other(
+    fake_clock: WorkerClock, two_workers: TwoWorkers
+) -> None:
+    """Its ticks are run by another process, and again here when it has returned."""
+    jobs, hung = Scheduler("shop", grace=5), list[Term]()
+    runs: dict[str, list[tuple[str, bool]]] = {"bill": [], "drain": []}
+
+    def who() -> str:
+        return str(id(getattr(threading.current_thread(), "owner", None)))
+
+    @jobs.every(60, time_limit=20)
+    def bill(term: Term) -> None:
+        runs["bill"].append((who(), term.takeover))
+        if not hung:
+            hung.append(term)
+            fake_clock.advance(3600)
+
+    @jobs.every(60)
+    def drain(term: Term) -> None:
+        runs["drain"].append((who(), term.takeover))
+
+    pair = two_workers(jobs)
+    fake_clock.advance(1830)
+    assert hung
+    assert not hung[0].valid
+    assert len(runs["bill"]) == 30
+    victim = runs["bill"][0][0]
+    assert victim not in {each for each, _ in runs["bill"][1:]}
+    assert len(runs["drain"]) == 30
+    assert not any(takeover for _, takeover in runs["bill"])
+    next(each for each in pair if str(id(each)) != victim).stop()
+    fake_clock.advance(3600)
+    assert runs["bill"][-1][0] == victim
+
+
+def test_a_shard_whose_work_hangs_goes_to_another(fake_clock: WorkerClock, two_workers: TwoWorkers) -> None:
+    """Also if that one has its share already: it gets back another shard for it."""
+    hung: list[int] = []
+
+    class Index(ShardWorker):
+        group, shards, time_limit, grace = "index", 4, 30, 5
+
+        def perform(self, shard: int, term: Term) -> None:
+            if shard == 0 and not hung:
+                hung.append(shard)
+                fake_clock.advance(10_000)
+
+    first, second = two_workers(Index)
+    fake_clock.advance(120)
+    assert sorted(first.owned + second.owned) == [0, 1, 2, 3]
+    assert hung
+    assert len(first.owned) == len(second.owned) == 2
+
+
+def test_a_bucket_whose_work_hangs_has_failed(fake_clock: WorkerClock, two_workers: TwoWorkers) -> None:
+    """Its worker ends, and the others do the rest."""
+    told: Told = []
+
+    class Share(StaticQueueWorker):
+        group, buckets, iteration_length, time_limit, grace = "share", 6, 3600, 30, 5
+
+        def perform(self, bucket: int, term: Term) -> None:
+            fake_clock.advance(10_000 if bucket == 2 else 1)
+
+    first, second = two_workers(Share, on_event=lambda event: told.append((event.kind, event.bucket)))
+    fake_clock.advance(300)
+    assert sorted(bucket for kind, bucket in told if kind is EventKind.BUCKET_DONE) == [0, 1, 3, 4, 5]
+    assert [bucket for kind, bucket in told if kind is EventKind.BUCKET_FAILED] == [2]
+    assert [kind for kind, _ in told].count(EventKind.SLOT_DONE) == 1
+    assert {first.running, second.running} == {True, False}
+
+
+def test_a_block_that_takes_too_long_is_cancelled() -> None:
+    """As if the lease were lost, and the error says why."""
+
+    async def work() -> None:
+        async with lead("block", store="memory://overtime", time_limit=0.1):
+            await asyncio.sleep(3600)
+
+    with pytest.raises(LeadershipLost, match="its time limit is over"):
+        asyncio.run(work())
+
+
+def test_a_block_that_holds_up_its_loop_loses_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing can cancel it. Others lead when its grace is over, and its term proves nothing any more."""
+    monkeypatch.setattr(leader_loop, "GRACE", 0.1)
+    elected = threading.Event()
+
+    async def work() -> None:
+        async with lead("loop", store="memory://overtime", time_limit=0.1) as term:
+            with WhileLeading("loop", elected.set, lambda: None, store="memory://overtime"):
+                assert elected.wait(60)
+                assert not term.valid
+            await asyncio.sleep(3600)
+
+    with pytest.raises(LeadershipLost, match="its time limit is over"):
+        asyncio.run(work())
+
+
+def test_a_worker_whose_work_was_given_up_is_not_waited_for() -> None:
+    """`stop` returns at once."""
+    over, options = threading.Event(), {"store": "memory://overtime", "announce": False}
+    worker = TokenWorker(group="given up", time_limit=0.1, grace=0.1, **options)
+    worker.start(lambda _term: over.wait(60))
+    until(lambda: worker._run and worker._run.hangs)
+    worker.stop(grace=600)
+    assert worker.running
+    over.set()
+    until(lambda: not worker.running)
+
+
+def test_what_runs_on_the_leader_is_stopped_when_its_time_is_over(caplog: pytest.LogCaptureFixture) -> None:
+    """If it does not end, the lease is handed over all the same."""
+    over, calls = threading.Event(), list[str]()
+    options: dict[str, Any] = {"store": "memory://overtime", "time_limit": 0.1, "grace": 0.1}
+    with WhileLeading("server", lambda: over.wait(60), lambda: calls.append("stop"), **options):
+        until(lambda: "something still runs" in caplog.text)
+        with WhileLeading("server", lambda: calls.append("start"), lambda: None, **options):
+            until(lambda: "start" in calls)
+        over.set()
+    until(lambda: "stop" in calls)
+
+
+def make_class(base: type, **attributes: object) -> Callable[..., Any]:
+    """A program's class."""
+    needed: dict[str, Any] = {"group": "own", "announce": False, "perform": lambda *_: None}
+    return type("Own", (base,), needed | ({"shards": 1} if base is ShardWorker else {}) | attributes)
+
+
+@pytest.mark.parametrize("base", [TokenWorker, ShardWorker])
+def test_a_program_may_have_a_time_limit_of_its_own(base: type, caplog: pytest.LogCaptureFixture) -> None:
+    """It is older than the setting. If a method uses the name, or it is no number, there is a warning and no limit."""
+
+    def own(self: Any) -> object:
+        return self.time_limit
+
+    for attributes in ({"time_limit": own}, {"time_limit": "5m"}, {"time_limit": 5, "fetch": own}):
+        with logs_warning(caplog, "Own.time_limit is ignored"):
+            assert make_class(base, **attributes)(store="memory://own")._most_seconds is None
+    with logs_warning(caplog, "did you mean time_limit?"):
+        make_class(base, time_limits=[5])(store="memory://own")
+    caplog.clear()
+    assert make_class(base, time_limit=5)(store="memory://own")._most_seconds == 5
+    assert make_class(base, fetch=own)(store="memory://own", time_limit=6)._most_seconds == 6
+    assert not caplog.records
+
+
+@pytest.mark.parametrize("value", [0, -1, True, "5", math.nan])
+def test_a_time_limit_that_cannot_work_is_refused(value: Any) -> None:
+    """Wherever there is one."""
+    with pytest.raises(BadPolicy, match="time_limit must be a positive number of seconds"):
+        make_class(TokenWorker)(store="memory://own", time_limit=value)
+    with pytest.raises(BadPolicy, match="time_limit must be a positive number of seconds"):
+        Scheduler("own").every(60, time_limit=value)
+    with pytest.raises(BadPolicy, match="time_limit must be a positive number of seconds"):
+        lead("own", time_limit=value)
+    assert "time_limit" in WorkerOptions.__annotations__.keys() & ShardOptions.__annotations__.keys()

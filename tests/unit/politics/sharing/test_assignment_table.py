@@ -1,0 +1,179 @@
+"""Which consumer gets which item, and when an item is assigned again."""
+
+import math
+
+import pytest
+
+from politics.sharing.assignment_table import FENCES, FIRST_PAUSE, Ending, ItemAssignment, Return, Table, first_fence
+from politics.sharing.progress import WINDOW, Progress
+
+TIMEOUT, FENCE = 10.0, first_fence(7)
+
+
+def table(progress: Progress | None = None, size: int = 4, now: float = 0.0, again: bool = True) -> Table:
+    """A table with two consumers, a and b, who have just come."""
+    made = Table(progress or Progress(), size=size, fence=FENCE, timeout=TIMEOUT, now=now, again=again)
+    for consumer in "ab":
+        made.join(consumer, f"host:{consumer}", {}, now)
+    return made
+
+
+def numbers(assignments: list[ItemAssignment]) -> list[int]:
+    """The items alone."""
+    return [assignment.number for assignment in assignments]
+
+
+def test_each_item_is_assigned_once_in_order_and_with_a_larger_fence() -> None:
+    """Nobody gets what somebody else has, and the fences are above all of earlier leaders."""
+    shared = table()
+    assignments = shared.assign("a", 1, 0) + shared.assign("b", 2, 0) + shared.assign("a", 5, 0)
+    assert numbers(assignments) == [0, 1, 2, 3]
+    assert [assignment.fence for assignment in assignments] == [FENCE + n for n in (1, 2, 3, 4)]
+    assert not any(assignment.takeover for assignment in assignments)
+    assert shared.assign("b", 1, 0) == []
+
+
+def test_it_is_over_when_all_items_are_done() -> None:
+    """In whichever order, and however often that is said."""
+    shared = table()
+    for left, (number, fence, *_) in reversed([*enumerate(shared.assign("a", 4, 0))]):
+        assert not shared.over
+        for _ in range(2):
+            shared.end("a", number, fence, Ending.DONE, 0)
+            assert shared.progress().unfinished() == list(range(left))
+    assert shared.over
+    assert shared.progress() == Progress(4, 4)
+
+
+@pytest.mark.parametrize("silent", [False, True], ids=["who has left", "who is silent"])
+def test_the_items_of_a_session_that_has_ended_are_assigned_again_as_takeovers(silent: bool) -> None:
+    """At once if the consumer has left. If it is silent, when its session has run out, and not before."""
+    shared = table()
+    (first,) = shared.assign("a", 1, 0)
+    shared.renew("b", 5)
+    if silent:
+        assert shared.due(5) == TIMEOUT
+        assert numbers(shared.assign("b", 1, TIMEOUT - 0.1)) == [1]
+        now = TIMEOUT
+    else:
+        shared.leave("a", now := 5)
+    assert shared.assign("b", 1, now) == [ItemAssignment(0, first.fence + 2 - (not silent), takeover=True)]
+    assert shared.returns == [Return(0, f"host:a has {'been silent' if silent else 'ended'}", again=True)]
+    assert not shared.renew("a", now)
+
+
+def test_work_that_is_done_counts_unless_somebody_else_has_it_now() -> None:
+    """A consumer that was silent comes back, and reports two items. One of them was assigned to another consumer."""
+    shared = table()
+    mine = shared.assign("a", 2, 0)
+    shared.renew("b", 5)
+    assert numbers(shared.assign("b", 1, TIMEOUT)) == [0]
+    for number, fence, *_ in mine:
+        shared.end("a", number, fence, Ending.DONE, TIMEOUT)
+    assert shared.progress().unfinished() == [0]
+
+
+def test_an_item_that_failed_is_assigned_to_others_first_after_pauses_that_grow() -> None:
+    """So no process spins on an item that always fails, and another one may be able to do it."""
+    shared = table(size=1)
+    (assignment,) = shared.assign("a", 1, 0)
+    shared.end("a", 0, assignment.fence, Ending.FAILED, 0)
+    assert (shared.assign("b", 1, 0), shared.due(0)) == ([], FIRST_PAUSE)
+    assert shared.assign("a", 1, FIRST_PAUSE) == []
+    (assignment,) = shared.assign("b", 1, FIRST_PAUSE)
+    assert assignment.takeover
+    shared.end("b", 0, assignment.fence, Ending.FAILED, FIRST_PAUSE)
+    assert shared.assign("a", 1, 2.9 * FIRST_PAUSE) == []
+    assert shared.assign("a", 1, 3 * FIRST_PAUSE)
+
+
+def test_an_interrupted_item_is_given_up_where_nothing_may_run_twice() -> None:
+    """It counts as done, and this is reported."""
+    shared = table(again=False, size=2)
+    shared.assign("a", 1, 0)
+    shared.leave("a", 0)
+    assert shared.returns == [Return(0, "host:a has ended", again=False)]
+    assert numbers(shared.assign("b", 2, 0)) == [1]
+
+
+OLD = Progress(mark=1, assigned=5, done=0b100, free=(4,))
+"""From an earlier leader: 0 and 3 are done, 4 is free, and 1 and 2 are in doubt."""
+
+
+def test_a_new_leader_waits_before_it_assigns_what_is_in_doubt() -> None:
+    """Until all sessions with the earlier leader have run out. It assigns all other items at once."""
+    shared = table(OLD, size=7)
+    assert [assignment[::2] for assignment in shared.assign("a", 9, 0)] == [(4, True), (5, False), (6, False)]
+    assert shared.assign("b", 9, TIMEOUT - 0.1) == []
+    shared.renew("b", TIMEOUT - 0.1)
+    assert [assignment[::2] for assignment in shared.assign("b", 2, TIMEOUT)] == [(1, True), (2, True)]
+
+
+def test_work_on_an_item_in_doubt_counts_when_nobody_has_claimed_the_item() -> None:
+    """The consumer was silent for so long that another one may have got its item."""
+    shared = table(Progress(assigned=2), size=2)
+    for number in (0, 1):
+        shared.end("a", number, 55, Ending.DONE, 1.0)
+    assert shared.join("b", "host:b", {1: 56}, 2.0) == [1]
+    assert shared.progress().unfinished() == [0, 1]
+    shared.renew("b", 9.0)
+    shared.expire(TIMEOUT)
+    assert (shared.progress().unfinished(), shared.returns) == ([1], [])
+
+
+def test_a_consumer_keeps_the_items_that_it_claims_in_time() -> None:
+    """With their fences. It cannot claim items that are done, free, or with another consumer."""
+    shared = table(OLD, size=7)
+    assert shared.join("c", "host:c", {1: 55, 3: 56, 4: 57}, 1.0) == [1]
+    assert shared.join("d", "host:d", {1: 55, 2: 58}, 1.0) == [2]
+    shared.end("c", 1, 55, Ending.DONE, 2.0)
+    assert shared.progress().mark == 2
+    shared.renew("b", 9.0)
+    assert numbers(shared.assign("b", 9, TIMEOUT)) == [4, 5, 6]
+
+
+def test_a_consumer_whose_session_has_run_out_gets_no_items() -> None:
+    """It needs a new session. No item is lost."""
+    shared = table(size=1)
+    with pytest.raises(LookupError):
+        shared.assign("a", 1, TIMEOUT)
+    shared.join("a", "host:a", {}, TIMEOUT)
+    assert numbers(shared.assign("a", 1, TIMEOUT)) == [0]
+
+
+def test_a_consumer_with_a_new_session_keeps_only_the_items_that_it_claims() -> None:
+    """It does not know of an item whose answer was lost."""
+    shared = table()
+    (known,), _lost = shared.assign("a", 1, 0), shared.assign("a", 1, 0)
+    assert shared.join("a", "host:a", {0: known.fence, 3: 1}, 1.0) == [0]
+    assert numbers(shared.assign("b", 1, 1.0)) == [1]
+
+
+def test_the_items_of_the_leader_itself_end_with_its_lease() -> None:
+    """So its session never runs out, and its items are free for the next leader."""
+    shared = table()
+    shared.join("me", "host:me", {}, 0, own=True)
+    assert numbers(shared.assign("me", 1, 0) + shared.assign("a", 1, 0)) == [0, 1]
+    assert shared.progress("me") == Progress(0, 2, 0, (0,))
+    shared.expire(1000 * TIMEOUT)
+    assert list(shared.sessions) == ["me"]
+    assert shared.due(1000 * TIMEOUT) == math.inf
+
+
+def test_items_stay_within_a_window_above_the_first_that_is_not_done() -> None:
+    """So their progress fits into a record, however many items there are."""
+    shared = table(size=3 * WINDOW)
+    first, *_ = shared.assign("a", 3 * WINDOW, 0)
+    assert shared.progress().assigned == WINDOW
+    shared.end("a", 0, first.fence, Ending.DONE, 0)
+    assert numbers(shared.assign("a", 9, 0)) == [WINDOW]
+
+
+def test_a_leader_that_has_used_up_its_fences_assigns_no_more() -> None:
+    """The fences of the next leader are larger."""
+    shared = table(size=FENCES)
+    shared.fence += FENCES - 2
+    assert (numbers(shared.assign("a", 5, 0)), shared.spent) == ([0], True)
+    assert shared.assign("a", 1, 0) == []
+    assert first_fence(8) > shared.fence
+    assert first_fence(2**43 - 1) < 2**63

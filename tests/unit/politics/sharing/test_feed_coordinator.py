@@ -1,0 +1,415 @@
+"""What a feeder writes into the record and reads there, and what its table does that one for buckets does not."""
+
+import contextlib
+import json
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from decimal import Decimal
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from election import Candidate, open_register
+from election.clock import SystemClock
+from election.record import MAX_HOST, MAX_NUMBER, MAX_STORE, Record, State
+from election.rules import View
+from politics import feed
+from politics.sharing.assignment_table import FIRST_PAUSE, Ending, batch, first_fence
+from politics.sharing.coordinator import Endpoint
+from politics.sharing.feeds.attempts import Trial
+from politics.sharing.feeds.coordinator import MAX_POSITION, MAX_REASON, FeedCoordinator
+from politics.sharing.feeds.failure_store import Shelf
+from politics.sharing.feeds.iterables import as_source
+from politics.sharing.feeds.position import SignedPosition
+from politics.sharing.feeds.state import FeedState
+from politics.sharing.feeds.streaming_table import GrowingTable
+from politics.sharing.progress import MOST_FREE, WINDOW, Progress
+from tests.support.waiting import SOON, until
+
+TIMEOUT = 2.0
+
+
+def record(note: dict[str, Any], state: State = State.HELD) -> Record:
+    """A record with the longest of everything else."""
+    text = {"holder": "h" * 16, "host": "x" * MAX_HOST, "store": "s" * MAX_STORE}
+    return Record(
+        MAX_NUMBER - 1, seq=MAX_NUMBER, ttl_ms=3_600_000, state=state, pid=4**11, at_ms=2**41, note=note, **text
+    )
+
+
+@pytest.mark.parametrize("over", [False, "w" * MAX_REASON])
+def test_the_longest_note_fits_into_the_longest_record(over: bool | str) -> None:
+    """So a feed never stops because its position is long, or its window full of gaps."""
+    mark = MAX_NUMBER - 2 * WINDOW
+    full = Progress(mark, mark + WINDOW, (1 << WINDOW) - 32, tuple(range(mark, mark + MOST_FREE)))
+    position = "p" * (MAX_POSITION - 2)
+    state = FeedState(Progress(mark, mark) if over else full, position, over)
+    written = record(state.note("remote://255.255.255.255:65535/" + "i" * 16))
+    found = FeedState.of(replace(written, note=json.loads(written.encode())["note"]))
+    assert (found.progress.mark, found.progress.done, found.position, found.over) == (
+        mark,
+        state.progress.done,
+        position,
+        over,
+    )
+
+
+def test_what_comes_before_a_position_has_a_sign_in_the_record() -> None:
+    """Beside the position, since earlier versions know the bare number only, and may feed next."""
+    note = json.loads(json.dumps(FeedState(Progress(3, 3), SignedPosition(300, 77)).note("")))
+    found = FeedState.of(Record("x", "me", 1, 1, 1.0, State.HELD, note=note)).position
+    assert (note["at"], found, found.sign) == (300, 300, 77)
+
+
+def test_a_vacant_record_may_be_older_than_the_last_assignment() -> None:
+    """Then no item counts as free, and nothing new is assigned for a while."""
+    state = FeedState(Progress(3, 9, free=(4, 5)), 3)
+    assert FeedState.of(record(state.note("a"))) == state
+    assert FeedState.of(record(state.note("a"), State.VACANT)) == replace(state, progress=Progress(3, 9), lost=True)
+
+
+def test_a_standby_remembers_what_the_store_has_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It goes on from the record that it has last seen, and not from an older one or from an empty cell."""
+    standby = feed("numbers", [], store="memory://lost")
+    monkeypatch.setattr(standby, "_network", SimpleNamespace(address="a"), raising=False)
+    seen = FeedState(Progress(30, 31, free=(30,)), 30)
+    for found in (record(seen.note("b")), None, record(FeedState(Progress(2, 2), 2).note("b"), State.VACANT)):
+        assert standby._plan(View(found))
+        assert standby._note
+    assert standby._note.start == replace(seen, progress=Progress(30, 31), lost=True)
+
+
+@pytest.mark.parametrize("note", [{}, {"dealt": [1, 2]}, {"dealt": [0, 0, ""], "over": 7}, {"slot": 3}])
+def test_a_note_that_no_feeder_has_written_is_ignored(note: dict[str, Any]) -> None:
+    """The feed begins at the beginning."""
+    assert FeedState.of(record(note)) == FeedState.of(None) == FeedState()
+
+
+def grown(size: int, progress: Progress = Progress()) -> GrowingTable:  # noqa: B008 - it is frozen
+    """A table with so many items, and two consumers."""
+    table = GrowingTable(progress, size=progress.mark, fence=first_fence(1), timeout=TIMEOUT, now=0.0)
+    for consumer in "ab":
+        table.join(consumer, consumer, {}, 0.0)
+    while table.size < size:
+        assert table.grow(size)
+    return table
+
+
+def test_a_table_is_not_over_while_there_may_be_more() -> None:
+    """Only the source knows where the end is."""
+    table = grown(1)
+    (assignment,) = table.assign("a", 1, 0)
+    table.end("a", 0, assignment.fence, Ending.DONE, 0)
+    assert (table.all_done, table.over) == (True, False)
+    table.more = False
+    assert table.over
+
+
+def test_no_consumer_gets_more_than_its_share() -> None:
+    """So all of them work, even if there are few items."""
+    table = grown(5)
+    assert [len(table.assign(consumer, 256, 0)) for consumer in "abab"] == [3, 1, 1, 0]
+
+
+def test_reading_ahead_has_a_limit() -> None:
+    """For the items that wait, and for those above the low-water mark."""
+    table = grown(3)
+    assert not table.grow(3)
+    table.assign("a", 1, 0)
+    assert table.grow(3)
+    assert not grown(WINDOW).grow(2 * WINDOW)
+
+
+def test_a_free_item_is_assigned_when_it_has_been_read_again() -> None:
+    """The record has told the new feeder the number of the item, but not the item itself."""
+    table = grown(0, Progress(2, 5, free=(2, 3)))
+    assert table.assign("a", 9, 0) == []
+    table.grow(9)
+    assert [assignment.number for assignment in table.assign("a", 9, 0)] == [2]
+
+
+def test_a_result_counts_once() -> None:
+    """While the result is used, nobody gets the item, and a second report of it changes nothing."""
+    table = grown(1)
+    (assignment,) = table.assign("a", 1, 0)
+    assert table.accept("a", 0, assignment.fence)
+    assert not table.accept("a", 0, assignment.fence)
+    assert table.assign("b", 1, 0.9 * TIMEOUT) == []
+    table.end("a", 0, assignment.fence, Ending.DONE, 0)
+    assert table.all_done
+    assert not table.accept("a", 0, assignment.fence)
+
+
+def test_an_item_whose_result_is_refused_is_assigned_again() -> None:
+    """After a pause, as if the work had failed."""
+    table = grown(1)
+    (assignment,) = table.assign("a", 1, 0)
+    assert table.accept("a", 0, assignment.fence)
+    table.fail(0, "reduce() failed", 0.0)
+    assert table.assign("b", 1, 0.9 * FIRST_PAUSE) == []
+    assert [again.number for again in table.assign("b", 1, FIRST_PAUSE)] == [0]
+
+
+def test_an_item_that_was_not_begun_is_assigned_again_silently() -> None:
+    """There is no reason to report it."""
+    table = grown(1)
+    (assignment,) = table.assign("a", 1, 0)
+    table.end("a", 0, assignment.fence, Ending.UNTOUCHED, 0)
+    assert table.returns == [(0, "", True)]
+    assert [again.number for again in table.assign("b", 1, 0)] == [0]
+
+
+@given(st.integers(0, 256), st.floats(0, 1e6), st.integers(1, 256))
+def test_a_batch_is_never_empty_nor_too_long(done: int, seconds: float, most: int) -> None:
+    """And at most twice as long as the last one."""
+    assert 1 <= batch(done, seconds, most) <= max(1, min(most, 2 * done))
+
+
+def test_a_batch_is_a_twentieth_of_a_second_of_work() -> None:
+    """Quick items come together, slow ones alone."""
+    assert [batch(8, seconds, 256) for seconds in (0.0, 0.05, 0.1, 8.0)] == [16, 8, 4, 1]
+
+
+@contextlib.contextmanager
+def coordinator(
+    numbers: object,
+    reduce: Callable[[Any], object] = print,
+    state: FeedState | None = None,
+    attempts: int = 5,
+    store: str = "memory://feeding",
+) -> Iterator[FeedCoordinator]:
+    """A feeder of numbers, with the consumers a and b."""
+    with Candidate(open_register(store), "numbers").campaign() as lead:
+        source, clock = as_source(numbers), SystemClock()
+        shelf = Shelf(open_register(store), "numbers")
+        feeding = FeedCoordinator(
+            lead,
+            state or FeedState(),
+            source,
+            reduce=reduce,
+            record=lambda: True,
+            clock=clock,
+            timeout=60.0,
+            near_timeout=30.0,
+            shelf=shelf,
+            attempts=attempts,
+        )
+        thread = threading.Thread(target=feeding.run)
+        thread.start()
+        for consumer in "ab":
+            feeding.join(consumer, f"{consumer}:1", 0, {})
+        yield feeding
+        lead.ask_to_stop("the test is over")
+        thread.join()
+
+
+def test_an_item_that_was_given_back_goes_to_a_consumer_that_waits() -> None:
+    """At once, although nothing is reported."""
+    with coordinator(range(1)) as feeding:
+        assignments = feeding.exchange("a", [], 1)
+        assert assignments
+        waiting = ThreadPoolExecutor(1).submit(feeding.exchange, "b", [], 1)
+        until(lambda: feeding._waiting)
+        feeding.exchange("a", [(0, assignments[0].fence, "untouched", None)], 0)
+        again = waiting.result(SOON)
+        assert again
+        assert again[0].data == "0"
+
+
+def test_a_result_is_used_before_the_record_says_that_its_item_is_done() -> None:
+    """So a feeder that dies at any moment loses no result. A second report changes nothing."""
+    seen: list[tuple[int, int]] = []
+    with coordinator(range(3), lambda result: seen.append((result, feeding.state().progress.count()))) as feeding:
+        ended: list[tuple[int, int, str, str | None]] = []
+        while assignments := feeding.exchange("a", ended + ended, 1):
+            ended = [(assignment.number, assignment.fence, "done", assignment.data) for assignment in assignments]
+        assert seen == [(0, 0), (1, 1), (2, 2)]
+        assert feeding.state().over is True
+
+
+def test_others_end_what_a_new_feeder_has_not_read_again() -> None:
+    """The record goes on from what was read. What has failed meanwhile is found again, when that is ordered."""
+    read = threading.Event()
+
+    def slowly() -> Iterator[int]:
+        read.wait()
+        yield from range(100, 109)
+
+    state = FeedState(Progress(5, 8, 0b100), 5)
+    with coordinator(slowly, state=state, attempts=1) as feeding:
+        assert feeding.join("a", "a:1", 0, {5: 7, 6: 8}, 2)[1] == [5, 6]
+        feeding.exchange("a", [(5, 7, "done", None), (6, 8, "failed", "KeyError")], 0, 2)
+        assert feeding.state() == FeedState(Progress(5, 8, 0b111), 5, aside=1)
+        read.set()
+        until(lambda: feeding.state().position == 8)
+        (last,) = feeding.exchange("a", [], 9, 2) or ()
+        assert (last.number, last.data) == (8, "108")
+        assert feeding.exchange("a", [(8, last.fence, "done", None)], 1, 2) is None
+    with coordinator(slowly, state=replace(feeding.state(), over=False, order="again")) as feeding:
+        (again,) = feeding.exchange("a", [], 9) or ()
+        assert (again.number, again.data) == (6, "106")
+
+
+def test_a_source_may_leave_out_what_is_done() -> None:
+    """As files that are moved away. Nobody gets an item that somebody has, and none is left out."""
+    left = [0, 2, 4, 5]
+    newest = [each[1] for each in as_source(range(6)).begin(None) if each][-1]
+    state = FeedState(Progress(0, 5, 0b01010, free=(0, 4)), newest=newest)
+    assert FeedState.of(record(state.note("a"))) == state
+    with coordinator(lambda: [*left], state=state, store="memory://left") as feeding:
+        assert feeding.join("a", "a:1", 0, {2: 7}, 2)[1] == [2]
+        waiting = ThreadPoolExecutor(1).submit(feeding.exchange, "b", [], 1)
+        until(lambda: feeding._waiting)
+        left.remove(2)
+        feeding.exchange("a", [(2, 7, "done", None)], 0, 2)
+        given, assignments = list[Any](), waiting.result(SOON)
+        while assignments:
+            given += [each.data for each in assignments]
+            assignments = feeding.exchange("b", [(each.number, each.fence, "done", None) for each in assignments], 1)
+        assert given == ["0", "4", "5"]
+
+
+def test_what_has_failed_is_known_again_where_others_are_left_out() -> None:
+    """So a bad file that has ended two loops does not end a third one."""
+    source = as_source(range(6))
+    first = source.start
+    newest = [each[1] for each in source.begin(first) if each][-1]
+    Shelf(open_register("memory://bad"), "numbers").keep(Trial(0, first, attempts=2, consumer="gone"))
+    state = FeedState(Progress(0, 5, 0b01110, free=(0, 4)), first, newest=newest)
+    given = list[Any]()
+    with coordinator(lambda: [0, 4, 5], state=state, store="memory://bad") as feeding:
+        while len(given) < 2:
+            given += [each.data for each in feeding.exchange("a", [], 1) or ()]
+        assert given == ["4", "5"]
+        assert [*feeding._table.trials] == [0]
+
+
+def test_a_source_may_leave_out_what_is_done_and_have_others() -> None:
+    """As a folder into which files are put meanwhile. The first item, which was not done, is found again."""
+    files = ["a", "b", "c"]
+    with coordinator(lambda: [*files], store="memory://more") as feeding:
+        first, *others = [each for _ in range(3) for each in feeding.exchange("a", [], 1) or ()]
+        assert first.data == '"a"'
+        feeding.exchange("a", [(each.number, each.fence, "done", None) for each in others], 0)
+        state = replace(feeding.state(), progress=Progress(0, 3, 0b110, free=(0,)))
+    files = ["a", "d", "e", "f"]
+    with coordinator(lambda: [*files], state=FeedState.of(record(state.note("a"))), store="memory://more") as feeding:
+        given = [each.data for _ in range(4) for each in feeding.exchange("a", [], 1) or ()]
+    assert given == ['"a"', '"d"', '"e"', '"f"']
+
+
+@pytest.mark.parametrize("number", [0.0, False, Decimal(0)])
+def test_a_stranger_cannot_make_an_item_disappear(number: Any) -> None:
+    """A value that is equal to the number of an item, but of another type, is refused. Then the item is still there."""
+    with Candidate(open_register("memory://strangers"), "numbers").campaign() as lead:
+        source, clock = as_source(range(1)), SystemClock()
+        shelf = Shelf(open_register("memory://strangers"), "numbers")
+        feeding = FeedCoordinator(
+            lead,
+            FeedState(),
+            source,
+            reduce=None,
+            record=lambda: True,
+            clock=clock,
+            timeout=60.0,
+            near_timeout=30.0,
+            shelf=shelf,
+        )
+        thread = threading.Thread(target=feeding.run)
+        thread.start()
+        endpoint = Endpoint()
+        endpoint.coordinator = feeding
+        endpoint.join("stranger", "host:1", 0, []).next_batch()
+        first = endpoint.exchange("stranger", [], 1)
+        assert first
+        with pytest.raises(ValueError, match="whole numbers"):
+            endpoint.exchange("stranger", [[number, first[0][1], "done", None]], 0)
+        endpoint.join("stranger", "host:1", 0, []).next_batch()
+        again = endpoint.exchange("stranger", [], 1)
+        assert again
+        assert again[0][0] == 0
+        assert endpoint.exchange("stranger", [[*again[0][:2], "done", None]], 1) is None
+        thread.join()
+
+
+@pytest.mark.parametrize("paused_after", ["_settle", "_record"])
+def test_last_result_is_acknowledged_when_the_coordinator_exits_first(paused_after, monkeypatch):
+    """The feed finishes while the consumer's last request is in progress. The result is recorded and acknowledged."""
+    exhausted, recorded = threading.Event(), []
+
+    def items():
+        yield "only"
+        exhausted.wait()
+
+    with Candidate(open_register("memory://last"), "numbers").campaign() as lead:
+        feeding = FeedCoordinator(
+            lead,
+            FeedState(),
+            as_source(items),
+            reduce=None,
+            record=lambda: recorded.append(feeding.state().progress.mark) or True,
+            clock=SystemClock(),
+            timeout=60.0,
+            near_timeout=30.0,
+            shelf=Shelf(open_register("memory://last"), "numbers"),
+        )
+        thread = threading.Thread(target=feeding.run)
+        thread.start()
+        feeding.join("a", "host:1", 0, {})
+        (item,) = feeding.exchange("a", [], 1)
+        step = getattr(feeding, paused_after)
+
+        def pause(*args):
+            step(*args)
+            if threading.current_thread() is not thread:
+                exhausted.set()
+                thread.join()
+
+        monkeypatch.setattr(feeding, paused_after, pause)
+        assert feeding.exchange("a", [(item.number, item.fence, "done", None)], 1) is None
+        assert recorded[-1] == 1
+
+
+@pytest.mark.parametrize(
+    ("consumer", "ended"),
+    [
+        ("x" * 65, []),
+        (["x"], []),
+        ("x", [[number, 1, "done", None] for number in range(WINDOW + 1)]),
+        ("x", range(10**15)),
+        ("x", [range(4)]),
+        ("x", [[1, 1, 1]]),
+    ],
+)
+def test_a_message_that_no_worker_sends_is_refused_at_once(consumer: Any, ended: Any) -> None:
+    """Otherwise it would be kept in memory, or hold up the coordinator."""
+    with pytest.raises(ValueError, match=r"at most|parts"):
+        Endpoint().exchange(consumer, ended, 0)
+    with pytest.raises(ValueError, match=r"at most|parts"):
+        Endpoint().join(consumer, "host:1", 0, ended)
+
+
+def test_what_was_with_the_process_of_a_dead_feeder_is_dealt_again_first() -> None:
+    """Nobody else tells that this process has died. What is with others may be claimed for longer."""
+    progress = Progress(mark=0, assigned=6, done=0b000010)
+    state = FeedState(progress, near=(0, 2, 3))
+    assert FeedState.of(record(state.note("a"))).near == (0, 2, 3)
+    table = GrowingTable(
+        progress, size=6, fence=first_fence(2), timeout=TIMEOUT, now=0.0, near=state.near, near_timeout=1.0
+    )
+    assert table.join("alive", "a:1", {3: 7, 4: 8}, 0.5) == [3, 4]
+    assert table.assign("alive", 9, 0.9) == []
+    assert table.due(0.9) == 1.0
+    table.expire(1.0)
+    assert table.deaths == [(0, "")], "it may have died of the first one"
+    table.settle(table.tried(0, "", "", "its worker has died", None), 1.0)
+    assert [each.number for _ in range(2) for each in table.assign("alive", 9, 1.0)] == [0, 2]
+    assert table.renew("alive", 1.5)
+    assert table.progress().free == ()
+    table.expire(TIMEOUT)
+    assert table.deaths == [(0, ""), (5, "")]

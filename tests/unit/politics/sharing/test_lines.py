@@ -1,0 +1,246 @@
+"""Lines of files as people and programs leave them: saved in many ways, still growing, moved by logrotate."""
+
+import bz2
+import codecs
+import gzip
+import lzma
+import os
+import re
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from discovery.errors import CannotTravel
+from politics import lines
+from politics.sharing.feeds import partial_line
+from politics.sharing.feeds.encoding import Joined, pack, packed
+from politics.sharing.feeds.textfile import BLOCK
+from tests.support.processes import python
+
+TEXT = "id;name\r\n1;Müller\r\n2;Łódź €\r\n"
+LINES = ["id;name", "1;Müller", "2;Łódź €"]
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> Path:
+    return tmp_path / "access.log"
+
+
+def dealt(path: Path, position: Any = None, **options: Any) -> list[list[str]]:
+    """All items."""
+    return [found[0] for found in lines(path, **options).begin(position) if found]
+
+
+@pytest.mark.parametrize(
+    ("saved", "encoding"),
+    [
+        (TEXT.encode(), "utf-8"),
+        (TEXT.encode(), "utf-8-sig"),
+        (TEXT.encode("utf-8-sig"), "utf-8"),
+        (TEXT.encode("utf-8-sig"), "cp1252"),
+        (TEXT.encode("utf-16"), "utf-8"),
+        (codecs.BOM_UTF16_BE + TEXT.encode("utf-16-be"), "utf-8"),
+        (TEXT.encode("utf-16-le"), "utf-16-le"),
+        (TEXT.encode("cp1250"), "cp1250"),
+        (TEXT.replace("\r", "").encode(), "utf-8"),
+        (TEXT.replace("\r", "\r\r").encode(), "utf-8"),
+        (TEXT.replace("\n", "").encode(), "utf-8"),
+        (gzip.compress(TEXT.encode()), "utf-8"),
+        (gzip.compress(TEXT[:13].encode("utf-16")) + gzip.compress(TEXT[13:].encode("utf-16-le")), "utf-8"),
+        (bz2.compress(TEXT.encode()), "utf-8"),
+        (lzma.compress(TEXT.encode()), "utf-8"),
+        (lzma.compress(TEXT.encode(), lzma.FORMAT_ALONE), "utf-8"),
+        (b"\0" * 5000 + TEXT.encode(), "utf-8"),
+    ],
+)
+def test_text_is_read_as_people_save_it(path: Path, saved: bytes, encoding: str) -> None:
+    """With each line end and byte-order mark, compressed by logrotate, or after a crash. Others can go on anywhere."""
+    path.write_bytes(saved)
+    assert dealt(path, encoding=encoding) == [LINES]
+    source = lines(path, per_item=1, encoding=encoding)
+    found = list(source.begin(None))
+    assert [each and each[0] for each in found] == [[line] for line in LINES]
+    for number, each in enumerate(found, 1):
+        assert each
+        assert list(source.begin(each[1])) == found[number:]
+
+
+@pytest.mark.parametrize(
+    ("saved", "advice"),
+    [
+        (
+            TEXT.encode("cp1250", "replace"),
+            r"not in UTF-8: line 2 has b'M\\xfcller'. If 'Müller' is meant, write encoding='cp1252'",
+        ),
+        (TEXT.encode("utf-16-le"), "write encoding='utf-16-le'"),
+        (TEXT.encode("utf-16-be"), "write encoding='utf-16-be'"),
+        (b"PK\x03\x04", "a workbook of Excel: .* save it as CSV"),
+        (gzip.compress(TEXT.encode())[:-9], "the end of its compressed data is missing"),
+        (gzip.compress(TEXT.encode()) + b"more", r"access\.log is damaged"),
+        (gzip.compress(b"access.log".ljust(257, b"\0") + b"ustar\0"), "an archive of tar: unpack it"),
+        (b"SQLite format 3\0", r"read it with rows\(\)"),
+    ],
+)
+def test_text_that_is_not_certain_is_refused(path: Path, saved: bytes, advice: str) -> None:
+    """At once, with what to write."""
+    path.write_bytes(saved)
+    with pytest.raises((ValueError, EOFError), match=advice):
+        lines(path)
+
+
+ZSTD = b"(\xb5/\xfd \nQ\x00\x00eins\nzwei\n"
+
+
+def test_zstd_is_read_where_python_can(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """From 3.14 on; for others there is a package."""
+    path.write_bytes(ZSTD)
+    if sys.version_info >= (3, 14):
+        assert dealt(path) == [["eins", "zwei"]]
+    for module in ("compression.zstd", "backports.zstd"):
+        monkeypatch.setitem(sys.modules, module, None)
+    with pytest.raises(ValueError, match=r"unpack it, or install backports\.zstd"):
+        lines(path)
+
+
+def test_bytes_that_are_no_text_can_be_read(path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """Between text in UTF-8 and in a line of binary data, with a warning; and if somebody wants them."""
+    for line, options in ((b"vi\xc3\xabr\xff", {}), (b"\x16\x03\xff", {}), (b"M\xfc", {"errors": "backslashreplace"})):
+        path.write_bytes(line + b"\n")
+        caplog.clear()
+        assert dealt(path, **options) == [[line.decode(errors="backslashreplace")]]
+        assert ("bytes that are no utf-8 are read as they are" in caplog.text) is not bool(options)
+
+
+def test_a_pipe_is_refused(path: Path) -> None:
+    """Without waiting for its writer."""
+    os.mkfifo(path)
+    with pytest.raises(ValueError, match=rf"write feed\(…, open\({re.escape(repr(str(path)))}\)\)"):
+        lines(path)
+
+
+def test_many_files_are_refused(tmp_path: Path) -> None:
+    """People know such a name from `ls`. The message says how to share the work on them."""
+    for path in (tmp_path, tmp_path / "*.log"):
+        with pytest.raises(FileNotFoundError, match=r"feed\(…, sorted\(Path\(…\)\.glob\(…\)\)\)"):
+            lines(path)
+
+
+def test_a_record_of_several_lines_is_mentioned(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """Otherwise half an address is noticed weeks later."""
+    path = tmp_path / "customers.csv"
+    path.write_text('id;address\n1;"a ""road"""\n2;"a road\na town"\n')
+    lines(path)
+    assert f"{path}: line 3 ends within quotes" in caplog.text
+    for text, is_array in (
+        ('[{"a": 1}]', True),
+        ("[\n1,\n2]\n", True),
+        ('["a", 1]\n["b", 2]\n', False),
+        ("{}\n", False),
+    ):
+        caplog.clear()
+        (path := tmp_path / "customers.json").write_text(text)
+        lines(path)
+        assert ("is one array of JSON" in caplog.text) is is_array
+
+
+def test_an_item_has_as_many_lines_as_fit(path: Path) -> None:
+    """Half as many, and half of these. A line that is too long for any item is named."""
+    path.write_text(f"{'x' * 50_000}\n" * 150)
+    assert [len(item) for item in dealt(path)] == [50, 50, 50]
+    path.write_text(f"short\nshort\n{'x' * 4_000_000}\n")
+    with pytest.raises(CannotTravel, match=r"line 3 of .* has more than 4,000,000 bytes"):
+        dealt(path)
+
+
+@given(st.lists(st.text(st.characters(exclude_characters="\n")), min_size=1))
+@example(['"', "\\", "\\n", "\x00\r\u2028", "\udce9"])
+def test_lines_travel_alike_whether_they_were_joined_or_not(lines: list[str]) -> None:
+    """One way is only faster."""
+    assert packed(Joined("\n".join(lines))) == pack(lines)
+
+
+@pytest.fixture
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Files are quiet after a moment."""
+    monkeypatch.setattr(partial_line, "POLL", 0.01)
+    monkeypatch.setattr(partial_line, "QUIET", 0.05)
+
+
+@pytest.mark.usefixtures("quick")
+def test_a_growing_log_is_not_dealt_by_halves(path: Path) -> None:
+    """The last line waits as long as its program has the file open."""
+    go_on = path.with_name("go on")
+    writing = f"""
+import os, time
+with open({str(path)!r}, "w") as log:
+    log.write("one\\ntw")
+    log.flush()
+    print("begun")
+    while not os.path.exists({str(go_on)!r}):
+        time.sleep(0.01)
+    log.write("o\\nthr")
+"""
+    with python(writing) as writer:
+        writer.line("begun")
+        found = lines(path, per_item=1).begin(0)
+        assert next(found) == (["one"], 4)
+        assert [next(found) for _ in range(3)] == [None] * 3
+        go_on.touch()
+        assert [each for each in found if each] == [(["two"], 8), (["thr"], 11)]
+
+
+@pytest.mark.usefixtures("quick")
+def test_a_program_may_feed_a_file_that_it_has_not_closed(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It may do nothing more before the feed is over."""
+    monkeypatch.setattr(partial_line, "PATIENCE", 0.1)
+    with path.open("w") as file:
+        file.write("one\ntwo")
+        file.flush()
+        assert dealt(path) == [["one", "two"]]
+
+
+def test_a_log_may_be_renamed_while_it_is_read(path: Path) -> None:
+    """All of it is dealt, and nothing of the next one. Who takes over is told that this is another file."""
+    path.write_text("one\ntwo\nthree\n")
+    found = lines(path, per_item=1).begin(None)
+    first = next(found)
+    path.rename(path.with_name("access.log.1"))
+    path.write_text("fours\nfive\n")
+    assert [each and each[0] for each in found] == [["two"], ["three"]]
+    assert first
+    for later in ("fours\nfive\n", "six\nfive\n"):
+        path.write_text(later)
+        with pytest.raises(ValueError, match=r"not what was read before byte 4: is it another file\? .* its new name"):
+            dealt(path, first[1])
+    old = path.with_name("access.log.1")
+    assert dealt(old, first[1]) == [["two", "three"]]
+    old.write_bytes(gzip.compress(old.read_bytes()))
+    assert dealt(old, first[1]) == [["two", "three"]]
+
+
+@pytest.mark.parametrize("later", ["new\n", "new\n" * BLOCK])
+def test_a_log_that_was_emptied_has_not_ended(path: Path, later: str) -> None:
+    """As logrotate does it with `copytruncate`: what was not read yet would be lost silently."""
+    path.write_text("one\ntwo\n" * BLOCK)
+    found = lines(path).begin(None)
+    first = next(found)
+    path.write_text(later)
+    with pytest.raises(ValueError, match=rf"has {len(later)} bytes, and .* \d+: is it another file\?"):
+        list(found)
+    assert first
+    path.write_text("new\n")
+    with pytest.raises(ValueError, match=r"has 4 bytes, and was already read up to 400: is it another file\?"):
+        dealt(path, first[1])
+
+
+def test_a_file_can_be_read_again_and_again(path: Path) -> None:
+    """With `rescan` the first line follows the last one, also after logrotate."""
+    path.write_text("one\ntwo\nthree\n")
+    found = lines(path, per_item=2, rescan=True).begin(0)
+    assert [next(found) for _ in range(3)] == [(["one", "two"], 8), (["three"], 14), (["one", "two"], 8)]
+    path.write_text("new\n")
+    assert next(each for each in found if each and each[0] != ["three"]) == (["new"], 4)

@@ -1,0 +1,90 @@
+"""How far numbered items are: written into the record, read from it, and refused if we have not written it."""
+
+import json
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from election.record import MAX_BYTES, Record, State
+from politics.sharing.agenda import COORDINATOR, PROGRESS, ItemNote
+from politics.sharing.progress import WINDOW, Progress, read
+from politics.worker.attempts import Attempts
+from politics.worker.cron.ticks import LONGEST_TRIGGER, MOST_SKIPS, Skip, Tick
+from politics.worker.slots import LONGEST_ERROR, Failures
+
+
+@st.composite
+def progresses(draw: st.DrawFn) -> Progress:
+    """Any state of up to so many items."""
+    mark = draw(st.integers(0, 10**12))
+    assigned = mark + draw(st.integers(0, WINDOW))
+    done = draw(st.integers(0, (1 << (assigned - mark)) - 1))
+    unfinished = Progress(mark, assigned, done).unfinished()
+    free = draw(st.lists(st.sampled_from(unfinished), unique=True, max_size=4)) if unfinished else []
+    return Progress(mark, assigned, done, tuple(free))
+
+
+@given(progresses())
+def test_what_is_written_is_read_again(progress: Progress) -> None:
+    """Through the JSON of a record, for any state."""
+    assert read(json.loads(json.dumps(progress.note()))) == progress
+
+
+@pytest.mark.parametrize(
+    "note",
+    [
+        *(None, 7, "text", {}, [], [0, 0], [0, 0, 7], [1, 0, ""], [-1, 5, ""], [0, WINDOW + 1, ""], [True, 5, ""]),
+        *([0, 5, "\n"], [0, 5, "~~~~~"], [0, 5, "0" * 600], [0, 1, Progress(0, 2, 2).note()[2]]),
+        *([0, 5, "", 5], [0, 5, "", "0"], [0, 5, "", -2], [0, 5, Progress(0, 5, 2).note()[2], 1], [0, 2**53, ""]),
+    ],
+    ids=str,
+)
+def test_a_note_that_we_have_not_written_is_refused(note: object) -> None:
+    """As a whole: no part of it is believed."""
+    assert read(note) is None
+
+
+HALF = Progress(0, WINDOW, int("10" * (WINDOW // 2), 2), (0, 2, 4, 6))
+"""The longest progress: every second item is done."""
+
+
+@pytest.mark.parametrize("skips", [0, MOST_SKIPS])
+def test_the_progress_of_2048_items_fits_into_any_record(skips: int) -> None:
+    """With the longest host, trigger, orders and address, on a schedule, also while skipped ticks are reported."""
+    at = 1764036000000
+    skipped = tuple(Skip(at + n, 100, "interrupted") for n in range(skips))
+    tick = Tick(
+        at,
+        through=at + 1,
+        doubt=at + 2,
+        trigger="t" * LONGEST_TRIGGER,
+        skipped=skipped,
+        following=at,
+        due=at + 3,
+        failures=Failures(999).after("☃" * LONGEST_ERROR),
+        attempts=Attempts(4),
+        succeeded=at,
+    )
+    note = ItemNote(tick.note(), lambda: f"remote://192.168.100.100:54321/{'x' * 16}", HALF, WINDOW)
+    written: dict[str, Any] = dict(note(0.0))
+    record = Record(
+        fence=at, holder="h" * 32, seq=10**9, ttl_ms=3_600_000, state=State.HELD, host="h" * 64, pid=4_194_304,
+        at_ms=at, note=written, orders={"paused": True, "trigger": "t" * LONGEST_TRIGGER}, store="s" * 64,
+    )  # fmt: skip
+    data = record.encode()
+    assert len(data) <= MAX_BYTES
+    assert json.loads(data)["orders"] == record.orders, "they were left out, for want of room"
+    found = read(written[PROGRESS])
+    assert found
+    assert (found.mark, found.assigned, found.done) == (HALF.mark, HALF.assigned, HALF.done)
+    assert written[COORDINATOR].startswith("remote://")
+
+
+def test_a_usual_note_leaves_nothing_out() -> None:
+    """Sixteen buckets and a skipped tick leave room for all."""
+    tick = Tick(1764036000000, skipped=(Skip(1764035000000, 3, "overrun"),), following=1764037000000)
+    progress = Progress(3, 16, 0b1010, (3, 5))
+    written = ItemNote(tick.note(), lambda: "remote://10.0.0.5:54321/abcdefghijklmnop", progress, 16)(0.0)
+    assert (written["skipped"], read(written[PROGRESS])) == ([[1764035000000, 3, "overrun"]], progress)

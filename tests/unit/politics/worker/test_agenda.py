@@ -1,0 +1,243 @@
+"""What a leader's agenda says of ticks and slots, given a record and a clock."""
+
+import logging
+from collections.abc import Iterator
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from election import LeasePolicy
+from election.record import Record, State
+from election.rules import View
+from election.testing import FakeClock
+from politics.worker import agenda
+from politics.worker.agenda import SlotAgenda, TickAgenda
+from politics.worker.cron.schedule import Cron, Every
+from politics.worker.cron.ticks import Rules
+
+MINUTE = 60_000
+T = 30_000_000 * MINUTE
+HELD = Record(fence=7, holder="other", seq=3, ttl_ms=10_000, state=State.HELD)
+RULES = Rules("job", Every(60))
+
+
+class Wall:
+    """A wall clock that tests set, in minutes after T."""
+
+    minutes = 0.5
+
+    def __call__(self) -> int:
+        return T + round(self.minutes * MINUTE)
+
+
+@pytest.fixture
+def wall() -> Iterator[Wall]:
+    """The wall clock of the agenda under test."""
+    clock = Wall()
+    with patch.object(agenda, "wall_ms", clock):
+        yield clock
+
+
+def view(state: State = State.HELD, orders: dict[str, Any] | None = None, **note: Any) -> View:
+    """What a candidate sees of a record with this note."""
+    record = Record(7, "other", 3, 10_000, state, note=note, orders=orders or {})
+    return View().see(record, "version", 100.0)
+
+
+def ticks_of(store_remembers: bool = True, rules: Rules = RULES) -> tuple[TickAgenda, list[float]]:
+    """An agenda, and for how many seconds the store was asked whether it remembers."""
+    asked: list[float] = []
+
+    def remembers(seconds: float) -> bool:
+        asked.append(seconds)
+        return store_remembers
+
+    return TickAgenda(rules, LeasePolicy(10.0), FakeClock(100.0), remembers), asked
+
+
+def test_a_leader_goes_on_from_the_recorded_tick(wall: Wall) -> None:
+    """With what is due by its own clock, and in the record before it begins."""
+    mine, asked = ticks_of()
+    seen = view(tick=T, work="ran")
+    mine.learn(seen, "me")
+    assert not mine.take(seen).run
+    wall.minutes = 1
+    assignment = mine.take(seen)
+    assert (assignment.run, assignment.takeover, assignment.tick) == (True, False, agenda.as_time(T + MINUTE))
+    assert callable(assignment.note)
+    assert assignment.note(0.0) == {"tick": T + MINUTE, "work": "running", "next": T + 2 * MINUTE}
+    assert asked == []
+
+
+@pytest.mark.parametrize("known", [True, False])
+def test_whoever_knows_of_no_tick_asks_the_store_whether_there_may_have_been_one(wall: Wall, known: bool) -> None:
+    """For longer than a lease: a leader that was lost a minute ago may have had a clock that was ahead."""
+    mine, asked = ticks_of(store_remembers=known)
+    empty = View().see(None, None, 100.0)
+    assignment = mine.take(empty)
+    assert asked == [pytest.approx(70.0, rel=0.02)]
+    assert callable(assignment.note)
+    assert ("doubt" in assignment.note(0.0)) is not known
+    mine.begin(assignment)
+    wall.minutes = 1
+    assert mine.next({}).takeover is not known
+
+
+def test_what_is_skipped_is_in_the_note_until_the_work_begins(wall: Wall) -> None:
+    """By then it has been reported. A successor that reads it before that reports it again, as a takeover."""
+    mine, _ = ticks_of()
+    seen = view(tick=T, work="ran")
+    mine.learn(seen, "me")
+    wall.minutes = 3
+    assignment = mine.take(seen)
+    assert callable(assignment.note)
+    assert [dict(each.about or {})["count"] for each in assignment.skipped] == [2]
+    note = assignment.note(0.0)
+    mine.begin(assignment)
+    assert "skipped" not in assignment.note(0.0)
+    successor, _ = ticks_of()
+    successor.learn(view(**note), "me")
+    again = successor.take(view(**note))
+    assert (again.run, again.takeover, again.news) == (True, True, True)
+    assert [dict(each.about or {})["takeover"] for each in again.skipped] == [True]
+
+
+def test_an_end_counts_before_it_is_written_and_what_it_skips_does_not(wall: Wall) -> None:
+    """So a leader that lost the lease meanwhile runs nothing twice, and leaves nothing out."""
+    mine, _ = ticks_of()
+    seen = view(tick=T, work="ran")
+    mine.learn(seen, "me")
+    wall.minutes = 1
+    mine.begin(mine.take(seen))
+    wall.minutes = 2.5
+    ended = mine.end(mine.next({}))
+    assert len(ended.skipped) == 1
+    later = mine.take(view(tick=T + MINUTE, work="running"))
+    assert (later.run, later.number) == (True, T + 2 * MINUTE)
+    mine.begin(ended)
+    assert not mine.next({}).run
+
+
+def test_a_changed_schedule_is_news_once_for_each_process(wall: Wall) -> None:
+    """Otherwise old and new processes would write in turns. Each goes on by its own schedule all the same."""
+    hourly, _ = ticks_of(rules=Rules("job", Every(3600)))
+    mine, _ = ticks_of()
+    mine.learn(seen := view(tick=T, work="ran", next=T + 60 * MINUTE), "me")
+    wall.minutes = 20.5
+    changed = mine.take(seen)
+    assert (changed.run, changed.news, changed.skipped) == (False, True, ())
+    assert callable(changed.note)
+    mine.begin(changed)
+    hourly.learn(seen, "other")
+    assert not hourly.take(seen).news
+    hourly.learn(mine_now := view(**changed.note(0.0)), "other")
+    assert not hourly.take(mine_now).news, "it was there before"
+    wall.minutes = 60
+    assert (hourly.take(mine_now).run, hourly.take(mine_now).number) == (True, T + 60 * MINUTE)
+    mine.learn(seen := view(tick=T + 60 * MINUTE, work="ran", next=T + 120 * MINUTE), "me")
+    assert not mine.take(seen).news
+    assert mine.due() == T + 61 * MINUTE
+
+
+def test_a_tick_far_ahead_is_an_error_once_a_minute(wall: Wall, caplog: pytest.LogCaptureFixture) -> None:
+    """It names the tick, and the command that helps if the record is wrong."""
+    mine = TickAgenda(RULES, LeasePolicy(10.0), FakeClock(100.0), store="sqlite:///my leases.db")
+    seen = view(tick=T + 60 * MINUTE, work="ran")
+    mine.learn(seen, "me")
+    with caplog.at_level(logging.ERROR):
+        for _ in range(3):
+            assert not mine.take(seen).run
+    [line] = caplog.messages
+    assert line.startswith("job: the record has the tick 2027-01-15T09:00:00Z, which is 3570 s ahead of this machine's")
+    assert line.endswith("If it is the record, say `politics forget job --store 'sqlite:///my leases.db'`")
+
+
+def test_the_first_thing_in_the_log_is_what_may_surprise(caplog: pytest.LogCaptureFixture) -> None:
+    """With the name of the group, since one process may have many."""
+    ticks_of(rules=Rules("job", Cron("* 3 * * *")))
+    [line] = caplog.messages
+    assert line.startswith("job: the schedule may surprise you: the * for the minute means each minute of that hour")
+
+
+def test_a_clock_that_was_not_set_is_the_wrong_one(wall: Wall, caplog: pytest.LogCaptureFixture) -> None:
+    """So nobody is told to change the record."""
+    mine, _ = ticks_of()
+    mine.learn(seen := view(tick=T, work="ran"), "me")
+    wall.minutes = 1 - T / MINUTE
+    assert not mine.take(seen).news
+    assert "not been set since the machine was started" in caplog.text
+    assert "forget" not in caplog.text
+
+
+def test_a_group_forgets_the_tick_of_a_wrong_clock_when_it_is_told_to(wall: Wall) -> None:
+    """The leader at once, and a standby that remembers it as soon as the record has another one."""
+    leader, standby, far = *(ticks_of()[0] for _ in range(2)), T + 10**6 * MINUTE
+    wrong = view(tick=far, work="ran", next=far + MINUTE)
+    for each in (leader, standby):
+        each.learn(wrong, "me")
+        assert not each.take(wrong).news
+    assert not leader.next({"void": far - MINUTE}).news, "another tick was meant"
+    told = leader.next({"void": far})
+    assert (told.run, told.news, told.what.following) == (False, True, T + MINUTE)
+    leader.begin(told)
+    assert callable(told.note)
+    standby.learn(mended := view(orders={"void": far}, **told.note(0.0)), "me")
+    wall.minutes = 2.5
+    assert (standby.take(mended).number, standby.take(mended).takeover) == (T + 2 * MINUTE, False)
+
+
+def test_an_order_to_forget_is_ignored_once_its_tick_has_come(wall: Wall) -> None:
+    """And where another clock than that of the operator does not find it ahead."""
+    mine, _ = ticks_of()
+    seen = view(orders={"void": T}, tick=T, work="ran", next=T + MINUTE)
+    mine.learn(seen, "me")
+    assert not mine.take(seen).news
+
+
+def test_a_clock_that_was_not_set_yet_owes_nothing_when_it_is(wall: Wall) -> None:
+    """A machine without a battery begins in 1970, and fifty years of ticks are not missed."""
+    mine, _ = ticks_of(rules=Rules("job", Every(60), catch_up="all"))
+    empty, wall.minutes = View().see(None, None, 100.0), 2.5 - T / MINUTE
+    mine.begin(mine.take(empty))
+    wall.minutes = 0.5
+    begun = mine.next({})
+    assert (begun.run, begun.news, begun.skipped, begun.what.following) == (False, True, (), T + MINUTE)
+
+
+@pytest.mark.parametrize("trigger", [7, "x" * 65, "\n", None])
+def test_an_order_with_an_odd_name_is_ignored(wall: Wall, trigger: object) -> None:
+    """Whoever can write to the store can write anything."""
+    mine, _ = ticks_of()
+    seen = view(orders={"trigger": trigger}, tick=T, work="ran")
+    mine.learn(seen, "me")
+    assert not mine.take(seen).run
+
+
+@pytest.mark.parametrize(
+    ("waited", "text"), [(130.0, "slot 2 has passed unused"), (190.0, "slots 2 to 3 have passed unused")]
+)
+def test_slots_that_passed_are_told(waited: float, text: str) -> None:
+    """One, or several."""
+    clock = FakeClock(100.0)
+    slots = SlotAgenda(60.0, LeasePolicy(10.0), clock, rerun=True, sticky=True)
+    free = view(State.OPEN, {})
+    first = slots.take(free)
+    slots.begin(first)
+    slots.end(first)
+    clock.advance(waited)
+    assert [each.text for each in slots.take(free).skipped] == [text]
+
+
+def test_a_paused_group_begins_no_slot() -> None:
+    """The slot counts as done, and its event says why; an interrupted slot is not rerun."""
+    clock = FakeClock(100.0)
+    slots = SlotAgenda(60.0, LeasePolicy(10.0), clock, rerun=True, sticky=True)
+    assignment = slots.take(view(State.OPEN, {"paused": True}))
+    assert (assignment.run, [each.text for each in assignment.skipped]) == (
+        False,
+        ["slot 1 is not run: the group is paused"],
+    )
+    seen = view(State.OPEN, {"paused": True}, slot=7, work="running", left_ms=1000)
+    slots.learn(seen, "me")
+    assert not slots.take(seen).run

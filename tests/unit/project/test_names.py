@@ -1,0 +1,216 @@
+"""The names that users import: all there, in order, explained, one root error per package, and imported late."""
+
+import ast
+import importlib
+import inspect
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+import discovery
+import election
+import politics
+from tests.support.processes import ROOT
+from tests.support.waiting import DEADLINE
+from tests.unit.project.test_architecture import MOVED
+
+PACKAGES = [
+    name
+    for name in (
+        *("election", "election.testing", "politics", "politics.leading", "politics.testing"),
+        *("discovery", "discovery.tuples", "discovery.remote", "discovery.rings", "discovery.registry"),
+        "politics.jobs",
+    )
+    if list(ROOT.glob(f"{name.replace('.', '/')}*")) and hasattr(importlib.import_module(name), "__all__")
+]
+
+
+@pytest.fixture(params=PACKAGES)
+def package(request: pytest.FixtureRequest) -> ModuleType:
+    """Each of the public packages."""
+    return importlib.import_module(request.param)
+
+
+def test_election_is_public() -> None:
+    """This test sees the packages that it is about."""
+    assert {"election", "election.testing"} <= set(PACKAGES)
+
+
+def test_all_is_sorted(package: ModuleType) -> None:
+    """`__all__` names each thing once, in alphabetical order, what is in capitals first."""
+    assert package.__all__ == sorted(set(package.__all__), key=lambda name: (not name.isupper(), name))
+
+
+def test_all_is_complete(package: ModuleType) -> None:
+    """`__all__` names everything public that the package's own file imports or defines, and only what is there."""
+    assert all(hasattr(package, name) for name in package.__all__)
+    if not (package.__file__ or "").endswith("__init__.py"):
+        return
+    tree = ast.parse(Path(package.__file__ or "").read_text())
+    ours = {
+        alias.name
+        for node in imports(tree)
+        if isinstance(node, ast.ImportFrom)
+        and (node.module or "").split(".")[0] in ("election", "politics", "discovery")
+        for alias in node.names
+        if not alias.asname  # which are old names
+    }
+    ours |= {node.name for node in tree.body if isinstance(node, ast.ClassDef | ast.FunctionDef)}
+    assert {name for name in ours if not name.startswith("_")} == set(package.__all__)
+
+
+def imports(tree: ast.Module) -> Iterator[ast.stmt]:
+    """The statements of a module, and those that only a type checker sees."""
+    for node in tree.body:
+        checking = isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"
+        yield from node.body if isinstance(node, ast.If) and checking else [node]
+
+
+@pytest.mark.parametrize("lazy", [discovery, election, politics], ids=lambda package: package.__name__)
+def test_lazy_names_are_those_that_type_checkers_see(lazy: ModuleType) -> None:
+    """The package finds each name where its block for type checkers says, keeps it, and lists it."""
+    tree = ast.parse(Path(lazy.__file__ or "").read_text())
+    seen = {
+        alias.name: node.module
+        for node in imports(tree)
+        if isinstance(node, ast.ImportFrom) and (node.module or "").split(".")[0] in PACKAGES
+        for alias in node.names
+        if not alias.asname
+    }
+    assert seen == lazy._HOMES
+    for name, home in seen.items():
+        assert getattr(lazy, name) is getattr(importlib.import_module(home or ""), name)
+    assert set(lazy.__all__) <= set(dir(lazy))
+    with pytest.raises(AttributeError, match="no attribute 'nothing'"):
+        _ = lazy.nothing
+
+
+def test_modules_need_no_import_of_their_own() -> None:
+    """`import election` is enough for `election.errors`, whatever has been imported before."""
+    subprocess.run([sys.executable, "-c", "import election; election.errors.BadPolicy"], check=True, timeout=DEADLINE)
+
+
+def old_names(module: str) -> Iterator[str]:
+    """The old names of a module that type checkers see: `from a import b as b`, `old = new`, or a function."""
+    for node in imports(ast.parse(Path(importlib.import_module(module).__file__ or "").read_text())):
+        if isinstance(node, ast.ImportFrom):
+            yield from (alias.name for alias in node.names if alias.asname == alias.name)
+        elif found := re.match(r"(\w+) = \w+$|def (open_register)\(", ast.unparse(node)):
+            yield found[1] or found[2]
+
+
+OLD = [
+    (module, name)
+    for module in (
+        *("politics", "discovery", "election"),
+        *(f"election.{each}" for each in ("candidate", "errors", "events", "register", "term")),
+    )
+    for name in old_names(module)
+]
+
+
+@pytest.mark.parametrize(("module", "name"), OLD, ids=map(".".join, OLD))
+def test_an_old_name_leads_to_the_new_one(module: str, name: str) -> None:
+    """A warning says where it is today, and points to the line that uses it."""
+    with pytest.warns(DeprecationWarning, match=rf"^{module}\.{name} is now [\w.]+$") as told:
+        found = getattr(importlib.import_module(module), name)
+    assert told[0].filename == __file__
+    home, _, new = str(told[0].message).split()[-1].rpartition(".")
+    assert found is getattr(importlib.import_module(home), new)
+    assert name not in getattr(importlib.import_module(module), "__all__", ())
+
+
+def test_an_old_module_leads_to_the_new_one() -> None:
+    """Whoever imports it first is told where its names are today."""
+    modules = [".".join(path.with_suffix("").parts) for path in MOVED]
+    command = [sys.executable, "-W", "always", "-c", "\n".join(f"import {module}" for module in modules)]
+    run = subprocess.run(command, check=True, capture_output=True, text=True, timeout=DEADLINE)
+    for line, module in enumerate(modules, 1):
+        assert re.search(rf"^<string>:{line}: DeprecationWarning: {module}[.\w]* is now ", run.stderr, re.MULTILINE)
+
+
+def test_type_checkers_see_every_old_name() -> None:
+    """Those of `discovery` and `politics` are in a table, which has to agree with what is imported for them."""
+    for package in (discovery, politics):
+        assert set(old_names(package.__name__)) == package._MOVED.keys()
+
+
+HEAVY = ["discovery.beacon", "discovery.registry", "zeroconf", "rich", "typer", "platformdirs", "sqlite3"]
+
+
+@pytest.mark.parametrize(
+    ("code", "unwanted"),
+    [
+        ("import politics", ["election", "discovery", "logging", "tenacity", *HEAVY]),
+        ("from politics import TokenWorker; import election", ["discovery", "asyncio", *HEAVY]),
+        ("import politics.pytest_plugin", ["politics.testing", "politics.worker", "election", "discovery", *HEAVY]),
+        ("import discovery, discovery.signals, discovery.errors", ["discovery.tuples", "discovery.remote", *HEAVY]),
+        (
+            "import politics.cli; politics.cli.app(['--help'], standalone_mode=False)",
+            ["election", "discovery", "rich", "politics.cli.common", *HEAVY[:3], "sqlite3"],
+        ),
+    ],
+)
+def test_imports_are_light(code: str, unwanted: list[str]) -> None:
+    """What a program does not use is not imported: `politics` alone imports nothing of `discovery`."""
+    script = f"{code}\nimport json, sys; print(json.dumps(list(sys.modules)))"
+    run = subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, text=True, timeout=DEADLINE)
+    assert not set(unwanted) & set(json.loads(run.stdout.splitlines()[-1]))
+
+
+def test_everything_is_explained(package: ModuleType) -> None:
+    """Everything that is exported says what it is for, and so does each public method of a class."""
+    modules = (ROOT / package.__name__.partition(".")[0]).rglob("*.py")
+    code = "".join(path.read_text() for path in modules)
+    for name in package.__all__:
+        thing = getattr(package, name)
+        if inspect.isclass(thing) or inspect.isfunction(thing):
+            assert thing.__doc__, name
+        else:
+            assert re.search(rf'^{name}\b.* = .*\n"""', code, re.MULTILINE), f"{name} has no docstring below it"
+        if inspect.isclass(thing) and thing.__module__.split(".")[0] == package.__name__.split(".")[0]:
+            for member, value in vars(thing).items():
+                if not member.startswith("_") and (inspect.isfunction(value) or isinstance(value, property)):
+                    assert value.__doc__, f"{name}.{member}"
+
+
+def test_everything_is_in_the_reference(package: ModuleType) -> None:
+    """A page is made of the package and so shows whatever it exports, or says where each name is described."""
+    pages = [path.read_text() for path in ROOT.glob("docs/reference/*.md")]
+    (page,) = [page for page in pages if f"::: {package.__name__}" in page.splitlines()]
+    assert "members: false" not in page or [name for name in package.__all__ if f"`{name}`" not in page] == []
+
+
+def test_no_two_public_classes_share_a_name() -> None:
+    """The name of a public class says which class is meant, without its module."""
+    homes: dict[str, list[str]] = {}
+    for package in ("election", "discovery", "politics"):
+        for path in sorted((ROOT / package).rglob("*.py")):
+            for name in re.findall(r"^class ([^\W_]\w*)", path.read_text(), re.MULTILINE):
+                homes.setdefault(name, []).append(str(path.relative_to(ROOT)))
+    assert len(homes) > 100
+    assert {name: paths for name, paths in homes.items() if len(paths) > 1} == {}
+
+
+@pytest.mark.parametrize("name", ["election", "politics", "discovery"])
+def test_one_root_error(name: str) -> None:
+    """All errors of a package have one root in it, which is a plain Exception."""
+    try:
+        errors = importlib.import_module(f"{name}.errors")
+    except ModuleNotFoundError:
+        errors = importlib.import_module(name)
+    own = [
+        thing
+        for thing in vars(errors).values()
+        if inspect.isclass(thing) and issubclass(thing, Exception) and thing.__module__.split(".")[0] == name
+    ]
+    roots = [error for error in own if not any(issubclass(error, other) for other in own if other is not error)]
+    assert len(roots) == bool(own)
+    assert all(Exception in root.__bases__ for root in roots)
+    assert {error.__name__ for error in roots} <= set(importlib.import_module(name).__all__)
