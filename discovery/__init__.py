@@ -21,11 +21,11 @@ The names that most programs need can be imported from `discovery`. Each is load
 from typing import TYPE_CHECKING
 
 try:
-    from election.runtime.lazy_imports import late_names as _late_names
+    from election.runtime.lazy_imports import lazy_getattr as _late_names
 except ImportError:  # a program may have its own module called `election`: then name its file in the error
-    from politics.name_clash import check_neighbours
+    from politics.name_clash import check_name_clash
 
-    check_neighbours()
+    check_name_clash()
     raise
 
 if TYPE_CHECKING:

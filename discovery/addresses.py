@@ -19,7 +19,7 @@ from election.clock import uptime
 Interface = IPv4Interface | IPv6Interface
 """An address of this machine, with its network."""
 
-ANYWHERE = ("", "0.0.0.0", "::")
+WILDCARD_HOSTS = ("", "0.0.0.0", "::")
 """The hosts that stand for all addresses of a machine. With the last two a server listens for one family alone."""
 FRESH = 1.0
 """Seconds for which the answer of the system is used again."""
@@ -43,7 +43,7 @@ _looks: dict[tuple[tuple[str, ...] | None, tuple[str, ...]], _Look] = {}
 _names: dict[str, tuple[float, str]] = {}  # the address of each name, and when to look it up again
 
 
-def chosen_interfaces(given: Sequence[str] | None = None) -> list[str] | None:
+def configured_interfaces(given: Sequence[str] | None = None) -> list[str] | None:
     """Return what to use, see `interfaces`: the given ones, or else `$POLITICS_INTERFACES`; None means all."""
     if given is not None:
         return list(given)
@@ -51,24 +51,24 @@ def chosen_interfaces(given: Sequence[str] | None = None) -> list[str] | None:
     return ["127.0.0.1" if each == "localhost" else each for each in named if each] or None
 
 
-def own_interfaces(chosen: Sequence[str] | None = None) -> list[Interface]:
+def local_interfaces(chosen: Sequence[str] | None = None) -> list[Interface]:
     """Return the addresses that this machine has now, in the order of `chosen` or of the system."""
     return list(_look(chosen, ()).own)
 
 
-def none_of(chosen: Sequence[str]) -> str:
+def explain_unusable_interfaces(chosen: Sequence[str]) -> str:
     """Return why none of the chosen interfaces can be used; "" if one can, as far as is known."""
-    if own_interfaces(chosen):
+    if local_interfaces(chosen):
         return ""
     names = " or ".join(chosen)
-    if own_interfaces():
-        return f"this machine has no {names}: it has {system.shown(system.interfaces())}"
-    if any(map(is_address, chosen)):
+    if local_interfaces():
+        return f"this machine has no {names}: it has {system.format_interfaces(system.interfaces())}"
+    if any(map(is_ip_address, chosen)):
         return ""
     return f"the system does not tell what {names} is: name an address, or add AF_NETLINK to RestrictAddressFamilies="
 
 
-def own_hosts(chosen: Sequence[str] | None = None, toward: Sequence[str] = ()) -> list[str]:
+def advertised_hosts(chosen: Sequence[str] | None = None, toward: Sequence[str] = ()) -> list[str]:
     """Return the addresses under which others reach this machine now, the most likely one first.
 
     Args:
@@ -79,7 +79,7 @@ def own_hosts(chosen: Sequence[str] | None = None, toward: Sequence[str] = ()) -
     return list(_look(chosen, toward).hosts)
 
 
-def is_to_tell(address: str, chosen: Sequence[str] | None = None) -> bool:
+def is_advertisable(address: str, chosen: Sequence[str] | None = None) -> bool:
     """Return whether any machine may be told of an address of ours, which is one of the `chosen` interfaces."""
     look = _look(chosen, ())
     if not look.own:  # the system does not tell
@@ -92,14 +92,14 @@ def _look(chosen: Sequence[str] | None, toward: Sequence[str]) -> _Look:
     last = _looks.get(key, _Look())
     if uptime() < last.until:
         return last
-    default = [] if chosen else [address_toward(host) for host in _NOWHERE]
-    ways, found = [*(address_toward(_known_address(host)) for host in toward), *default], last.found
+    default = [] if chosen else [source_address_for(host) for host in _NOWHERE]
+    ways, found = [*(source_address_for(_known_address(host)) for host in toward), *default], last.found
     with contextlib.suppress(OSError, ImportError):  # use the last answer
         found = [each for text in chosen for each in system.interfaces([text])] if chosen else system.interfaces()
     if (found, ways) != (last.found, last.ways):
         own = list(dict.fromkeys(address for each in found for address in each.addresses))
         outer = outside(own if chosen else _without_inner(found, default) or own)
-        hosts = to_tell(outer, ways) or last.hosts or [*filter(is_address, chosen or default)] or ["127.0.0.1"]
+        hosts = to_tell(outer, ways) or last.hosts or [*filter(is_ip_address, chosen or default)] or ["127.0.0.1"]
         last = _Look(0.0, found, ways, own, frozenset(str(each.ip) for each in outer), hosts)
     alone = all(each.is_loopback for each in last.own)  # the network may come at any moment
     _looks[key] = last = last._replace(until=uptime() + (0.0 if alone else FRESH))
@@ -131,7 +131,7 @@ def _is_inner(interface: system.Interface) -> bool:
 
 def _known_address(host: str) -> str:
     """Return the IP address of a host; "" while it is not known. To look a name up may take long, so a thread does."""
-    if is_address(host):
+    if is_ip_address(host):
         return host
     known = _names.get(host)
     if known is None or uptime() >= known[0]:
@@ -148,7 +148,7 @@ def _look_up(host: str) -> None:
         _names[host] = uptime() + AGAIN, str(place[0])
 
 
-def address_toward(host: str) -> str:
+def source_address_for(host: str) -> str:
     """Return the address from which this machine calls a host, or "" if it cannot. Nothing is sent."""
     with contextlib.suppress(OSError, UnicodeError):
         family, kind, _, _, place = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
@@ -158,21 +158,21 @@ def address_toward(host: str) -> str:
     return ""
 
 
-def best_first(hosts: Sequence[str]) -> list[str]:
+def sort_by_reachability(hosts: Sequence[str]) -> list[str]:
     """Return the addresses that another machine has told, in the order in which to call them; see `to_call`."""
-    return to_call(hosts, "", own_interfaces(), with_a_way(hosts)) if len(hosts) > 1 else list(hosts)
+    return to_call(hosts, "", local_interfaces(), with_a_way(hosts)) if len(hosts) > 1 else list(hosts)
 
 
 def with_a_way(hosts: Sequence[str]) -> list[str]:
     """Return those addresses of others to which a route of its own leads, as through a VPN, and not the default one."""
-    default = {"", *map(address_toward, _NOWHERE)}
-    return [host for host in hosts if is_address(host) and address_toward(host) not in default]
+    default = {"", *map(source_address_for, _NOWHERE)}
+    return [host for host in hosts if is_ip_address(host) and source_address_for(host) not in default]
 
 
 # What follows is pure.
 
 
-def hosts_of(url: str) -> list[str]:
+def store_hosts(url: str) -> list[str]:
     """Return the hosts in the URL of a store. A file has none, and neither has a socket with a path."""
     place = re.match(r"[\w+]+:(?://)?(?:[^/?]*@)?([^/?]+)", url)
     found = re.findall(r"(?:\[([^\]]+)\]|([^\s,;\[\]:]+))(?::\d+)?", place[1]) if place else []
@@ -215,7 +215,7 @@ def to_call(hosts: Sequence[str], source: str, own: Sequence[Interface], ways: S
     bare, ours = source.partition("%")[0], {str(each.ip) for each in own}
     if bare in hosts:  # a network with the same numbers may be another one, but this one is ours
         return [source]
-    if bare and bare not in ours and is_address(hosts[0]) and ip_address(hosts[0]).is_loopback:
+    if bare and bare not in ours and is_ip_address(hosts[0]) and ip_address(hosts[0]).is_loopback:
         return []
     # Many machines may have the same address, such as that of a bridge or behind a virtual router. So one that is ours,
     # too, is that of this machine only if there is no other.
@@ -223,7 +223,7 @@ def to_call(hosts: Sequence[str], source: str, own: Sequence[Interface], ways: S
     return sorted(theirs, key=lambda host: host not in ways and not any(_is_in(host, each) for each in own))
 
 
-def is_address(text: str) -> bool:
+def is_ip_address(text: str) -> bool:
     """Return whether a text is an IP address, and not a name."""
     with contextlib.suppress(ValueError):
         return bool(ip_address(text))

@@ -56,7 +56,7 @@ def interfaces(chosen: Sequence[str] | None = None) -> list[Interface]:
     return [Interface(each.name, each.number, addresses) for each, addresses in used if addresses]
 
 
-def shown(found: Sequence[Interface], most: int = 4) -> str:
+def format_interfaces(found: Sequence[Interface], most: int = 4) -> str:
     """Return the names of interfaces, each with an address, for a message; at most so many."""
     texts = [f"{each.name} ({each.addresses[0].ip})" for each in found]
     more = f" and {len(texts) - most} more" if len(texts) > most else ""

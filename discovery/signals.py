@@ -8,7 +8,7 @@ import socket
 from typing import Any
 
 from election.clock import uptime
-from election.runtime.forks import call_in_children
+from election.runtime.forks import call_after_fork
 
 _inside: list["SignalQueue"] = []
 """The queues that handle signals now, in the order in which their blocks began."""
@@ -103,4 +103,4 @@ def _in_child() -> None:
         _inside.pop()._restore()
 
 
-call_in_children(_in_child)
+call_after_fork(_in_child)

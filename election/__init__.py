@@ -21,7 +21,7 @@ docs/leases.md says how to choose the times, and docs/proof.md why the promise h
 
 from typing import TYPE_CHECKING
 
-from election.runtime.lazy_imports import late_names as _late_names
+from election.runtime.lazy_imports import lazy_getattr as _late_names
 
 if TYPE_CHECKING:
     from election.candidate import Candidate

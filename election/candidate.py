@@ -17,13 +17,13 @@ from election.errors import BadRecord, NotElected, StoreUnavailable
 from election.events import Event, EventKind, OnEvent, tell
 from election.lease import Lease, LeasePolicy
 from election.record import MAX_NUMBER, Record, State, check_name, no_room
-from election.register import Register, completed
+from election.register import Register, with_default_methods
 from election.renewer import renew_in_background
-from election.retries import Silence
-from election.rules import Adopt, Ask, Post, Take, View, Wait, after_hint, is_own_takeover, next_look, next_step
+from election.retries import OutageTracker
+from election.rules import Adopt, Ask, PostVacancy, Take, View, Wait, after_hint, is_own_takeover, next_look, next_step
 from election.runtime.forks import fork_detector
-from election.runtime.lazy_imports import late_names
-from election.term import ASKED, LeaseTerm, Note, metadata_at
+from election.runtime.lazy_imports import lazy_getattr
+from election.term import RESIGN_REQUESTED, LeaseTerm, Note, metadata_at
 
 log = logging.getLogger("election")
 
@@ -85,7 +85,7 @@ class Candidate:
             renew_with = keep
         self.name = check_name(name)
         self.policy = policy or LeasePolicy()
-        self._register = completed(register.shard(name))
+        self._register = with_default_methods(register.shard(name))
         self._clock = clock or SystemClock()
         self._renew_with, self._on_event, self._rng = renew_with, on_event, chance
         self._begin()
@@ -98,7 +98,7 @@ class Candidate:
         self._leftover: tuple[Record, Any, float, str] | None = None
         self._wake = threading.Event()
         self._hints_full = 0.0
-        self._silence = Silence(
+        self._silence = OutageTracker(
             log,
             self.name,
             self._clock,
@@ -157,7 +157,7 @@ class Candidate:
                     return None
                 case Ask(seconds):
                     remembers = self._register.remembers(seconds)
-                case Post(fence):
+                case PostVacancy(fence):
                     if not self._post(fence):
                         return None
                     if self.view.record and self.view.record.orders:  # the plan has not seen the restored orders
@@ -231,7 +231,7 @@ class Candidate:
             event = Event(EventKind.ELECTED, self.name, term.fence, takeover=takeover, until=lease.deadline)
             log.debug("%s: elected (fence %d)", self.name, term.fence, extra=tell(self._on_event, event))
         if lease.record.asked:
-            term.ask_to_stop(ASKED)
+            term.ask_to_stop(RESIGN_REQUESTED)
         try:
             self._renew_with(self._register, term)
         except BaseException:  # there is no thread left, say: others need not wait for the end of the lease
@@ -268,7 +268,7 @@ class Candidate:
         """Wait until this candidate leads, and return its term: `with candidate.campaign() as term: …`.
 
         While the store does not answer, it is asked again after pauses that grow and are random, which is logged: see
-        `election.retries.Silence`.
+        `election.retries.OutageTracker`.
 
         Args:
             timeout: seconds to wait at most; None: for as long as it takes.
@@ -381,4 +381,4 @@ if TYPE_CHECKING:
     from election.cell import ask_to_resign as ask_to_resign
     from election.cell import look as look
 else:
-    __getattr__ = late_names(__name__, ask_to_resign="election.ask_to_resign", look="election.look")
+    __getattr__ = lazy_getattr(__name__, ask_to_resign="election.ask_to_resign", look="election.look")

@@ -22,8 +22,17 @@ from tenacity import retry_if_result
 
 from election.clock import Clock, SystemClock, wall_ms
 from election.errors import BadPolicy, BadRecord
-from election.record import Record, State, check_name, decode, find_fence, is_usable, refuse_newer, standing_orders
-from election.register import Cell, Register, completed
+from election.record import (
+    Record,
+    State,
+    check_name,
+    decode,
+    find_fence,
+    is_usable,
+    reject_newer_format,
+    standing_orders,
+)
+from election.register import Cell, Register, with_default_methods
 from election.retries import retrying
 
 T = TypeVar("T")
@@ -166,10 +175,10 @@ def read_record(register: Register, name: str) -> tuple[Record | None, Any]:
         BadRecord: the cell holds something that is not ours.
     """
     cell = register.read(name)
-    return (None, None) if cell is None else (record_of(register, name, cell), cell.version)
+    return (None, None) if cell is None else (decode_cell(register, name, cell), cell.version)
 
 
-def record_of(register: Register, name: str, cell: Cell) -> Record:
+def decode_cell(register: Register, name: str, cell: Cell) -> Record:
     """Return the record in a cell that was read from `register`, as `read_record` does."""
     return decode(name, cell.data).found_in(register.generation(cell.version))
 
@@ -194,21 +203,21 @@ def forget(register: Register, name: str, *, newer: bool = False, clock: Clock |
         StoreUnavailable: the store did not answer. The vacant record may have been written, or may still be.
         BadRecord: a newer version has written the record, and `newer` is false.
     """
-    shard = completed(register.shard(check_name(name)))
+    shard = with_default_methods(register.shard(check_name(name)))
 
     def replace_it() -> tuple[bool, Record | None]:
         cell = shard.read(name)
         if cell is None or is_usable(name, cell.data):
             return True, None
         if not newer:
-            refuse_newer(name, cell.data)
+            reject_newer_format(name, cell.data)
         vacant = LeaseCell(shard, name).forgotten(find_fence(cell.data, wall_ms()), cell.version)
         return shard.swap(name, vacant.encode(), cell.version) is not None, vacant
 
-    return until_settled(replace_it, clock)
+    return retry_until_settled(replace_it, clock)
 
 
-def order(
+def write_orders(
     register: Register,
     name: str,
     change: Callable[[Record], Mapping[str, Any]],
@@ -247,7 +256,7 @@ def look(register: Register, name: str) -> Record | None:
         StoreUnavailable: the store did not answer.
         BadRecord: the cell holds something that is not ours.
     """
-    return read_record(completed(register.shard(check_name(name))), name)[0]
+    return read_record(with_default_methods(register.shard(check_name(name))), name)[0]
 
 
 def ask_to_resign(register: Register, name: str, *, clock: Clock | None = None) -> Record | None:
@@ -284,7 +293,7 @@ def _rewrite(
     Raises:
         BadRecord: the cell holds something else, or a record that could not be written again.
     """
-    shard = completed(register.shard(check_name(name)))
+    shard = with_default_methods(register.shard(check_name(name)))
 
     def attempt() -> tuple[bool, Record | None]:
         """Return whether it is settled, and with which record."""
@@ -299,10 +308,10 @@ def _rewrite(
             raise BadRecord(f"the lease in the cell {name!r} could not be written again: {exc}") from exc
         return shard.swap(name, data, cell.version) is not None, changed
 
-    return until_settled(attempt, clock)
+    return retry_until_settled(attempt, clock)
 
 
-def until_settled(work: Callable[[], tuple[bool, T]], clock: Clock | None) -> T:
+def retry_until_settled(work: Callable[[], tuple[bool, T]], clock: Clock | None) -> T:
     """Repeat `work` until it returns True with its result, and return that result.
 
     `work` returns False if somebody else wrote at the same moment. Between two tries is a short random pause.

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Protocol
 
 from election.durations import Duration, total_seconds
-from election.runtime.overrides import handed_in, machine_of_test
+from election.runtime.overrides import current_fake_machine, handed_in
 
 # time.monotonic() stands still on Linux and macOS while a laptop or a virtual machine sleeps: a leader would wake up
 # and believe in a lease that others took over long ago. macOS has no CLOCK_BOOTTIME. Its CLOCK_MONOTONIC counts through
@@ -43,13 +43,13 @@ class SystemClock:
 
     def now(self) -> float:
         """Return the seconds since the machine started, including those in which it slept."""
-        if handed_in and (test := machine_of_test()):
+        if handed_in and (test := current_fake_machine()):
             return test.now()
         return time.clock_gettime(_NUMBER) if CLOCK else time.monotonic()  # tests of programs may replace these
 
     def wait(self, event: threading.Event, seconds: float) -> bool:
         """Wait for `event`, at most `seconds`. Signal handlers run meanwhile, so Ctrl-C is prompt."""
-        if handed_in and (test := machine_of_test()):
+        if handed_in and (test := current_fake_machine()):
             return test.wait(event, seconds)
         if sys.platform == "win32" and threading.current_thread() is threading.main_thread():
             # On Windows, Ctrl-C is handled only after the main thread has stopped waiting.
@@ -66,7 +66,7 @@ uptime: Callable[[], float] = partial(time.clock_gettime, _NUMBER) if CLOCK else
 
 def wall_ms() -> int:
     """Return the wall clock in milliseconds: for people to read, and as the least that a new fence can be."""
-    test = machine_of_test()
+    test = current_fake_machine()
     return (test.time_ns() if test else time.time_ns()) // 1_000_000
 
 

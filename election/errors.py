@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from election.runtime.lazy_imports import late_names
+from election.runtime.lazy_imports import lazy_getattr
 
 
 class ElectionError(Exception):
@@ -63,4 +63,4 @@ class StaleFence(ElectionError):
 if TYPE_CHECKING:
     BadAddress = BadStoreURL
 else:
-    __getattr__ = late_names(__name__, BadAddress="election.errors.BadStoreURL")
+    __getattr__ = lazy_getattr(__name__, BadAddress="election.errors.BadStoreURL")

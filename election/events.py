@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from election.runtime.lazy_imports import late_names
+from election.runtime.lazy_imports import lazy_getattr
 
 log = logging.getLogger("election")
 
@@ -108,4 +108,4 @@ def tell(hook: OnEvent | None, event: Event) -> dict[str, Any]:
 if TYPE_CHECKING:
     Kind = EventKind
 else:
-    __getattr__ = late_names(__name__, Kind="election.events.EventKind")
+    __getattr__ = lazy_getattr(__name__, Kind="election.events.EventKind")

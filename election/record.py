@@ -29,14 +29,14 @@ from typing import Any
 from election.errors import BadPolicy, BadRecord
 
 FORMAT = 1
-MAX_BYTES = 1024
-MAX_CELL = 60_000
+MAX_RECORD_BYTES = 1024
+MAX_CELL_BYTES = 60_000
 """The most bytes that every store can keep in a cell: MySQL has 65,535. Others than leases may need them."""
 MAX_NAME_BYTES = 80
 MAX_TTL = 3600
 YEAR = 366 * 24 * 3600 * 1000
-MAX_HOST = 64
-MAX_STORE = 64
+MAX_HOST_LENGTH = 64
+MAX_GENERATION_LENGTH = 64
 MAX_DEPTH = 32
 REMEDY = "; `politics forget` replaces it"
 MAX_NUMBER = 2**53 - 1
@@ -124,7 +124,7 @@ class Record:
         """Return the bytes for the cell.
 
         Raises:
-            BadPolicy: the note is not JSON, or makes the record longer than `MAX_BYTES`; or `store` is too long.
+            BadPolicy: the note is not JSON, or makes the record longer than `MAX_RECORD_BYTES`; or `store` is too long.
         """
         return self.rewriter()(self.seq, self.at_ms, self.note)
 
@@ -137,7 +137,9 @@ class Record:
             BadPolicy: an unknown field is not JSON, or the name of the store's generation could not be read again.
         """
         if not _is_generation(self.store):
-            raise BadPolicy(f"a store's generation has {MAX_STORE} printable ASCII characters at most: {self.store!r}")
+            raise BadPolicy(
+                f"a store's generation has {MAX_GENERATION_LENGTH} printable ASCII characters at most: {self.store!r}"
+            )
         # Numbers and words, so a third of the time of an encoder is enough.
         fixed = f'{{"v":{FORMAT},"fence":{self.fence},"holder":{_ENCODE(self.holder)},"ttl_ms":{self.ttl_ms}'
         fixed += f',"state":"{self.state}","host":{_ENCODE(self.host)},"pid":{self.pid}'
@@ -153,7 +155,7 @@ class Record:
         # `asked` is always written, and `true` is shorter than `false`. So every record has room for the request.
         asked = "true" if self.asked else "false"
         # If a record fits in one state, it must fit in every other.
-        room = MAX_BYTES - LONGEST_STATE + len(self.state)
+        room = MAX_RECORD_BYTES - LONGEST_STATE + len(self.state)
 
         def rewrite(seq: int, at_ms: int, note: Mapping[str, Any]) -> bytes:
             text = _encode(note, "the note")
@@ -164,8 +166,8 @@ class Record:
                 data = f'{head},"seq":{seq},"at_ms":{at_ms},"asked":{asked},"note":{text}}}'.encode()
                 if len(data) <= room:
                     return data
-            size = len(data) + MAX_BYTES - room
-            raise BadPolicy(f"the record would have {size} bytes, {MAX_BYTES} at most: shorten the note")
+            size = len(data) + MAX_RECORD_BYTES - room
+            raise BadPolicy(f"the record would have {size} bytes, {MAX_RECORD_BYTES} at most: shorten the note")
 
         return rewrite
 
@@ -217,7 +219,7 @@ def _deeper(value: object, levels: int) -> bool:
 
 
 def _is_generation(text: str) -> bool:
-    return len(text) <= MAX_STORE and text.isascii() and text.isprintable()
+    return len(text) <= MAX_GENERATION_LENGTH and text.isascii() and text.isprintable()
 
 
 def _finite(text: str) -> float:
@@ -245,7 +247,7 @@ def _encode(value: Mapping[str, Any], what: str) -> str:
 _BEGINNING = re.compile(rb'\{"v":([1-9][0-9]{0,8})[,}]')
 
 
-def refuse_newer(name: str, data: bytes) -> None:
+def reject_newer_format(name: str, data: bytes) -> None:
     """Raise `BadRecord` if a newer version of this library has written what is in the cell `name`."""
     found = _BEGINNING.match(data)
     if found and int(found[1]) > FORMAT:
@@ -255,7 +257,7 @@ def refuse_newer(name: str, data: bytes) -> None:
         )
 
 
-_TYPES: dict[str, type] = {
+_FIELD_TYPES: dict[str, type] = {
     "fence": int, "holder": str, "seq": int, "ttl_ms": int, "state": str,
     "host": str, "pid": int, "at_ms": int, "note": dict, "asked": bool,
     "forgotten": bool, "orders": dict, "store": str,
@@ -270,18 +272,18 @@ def decode(name: str, data: bytes) -> Record:
     Raises:
         BadRecord: the cell holds something that is not a lease; the message names the cell.
     """
-    refuse_newer(name, data)
+    reject_newer_format(name, data)
     fields = None
     with contextlib.suppress(ValueError, RecursionError):
-        if len(data) <= MAX_BYTES:
+        if len(data) <= MAX_RECORD_BYTES:
             text = data.decode()
             fields = _DECODE(text)
             fields = None if _is_deep(text, fields, MAX_DEPTH) else fields
     if not isinstance(fields, dict) or fields.pop("v", None) != FORMAT:
         raise BadRecord(f"the cell {name!r} holds something that is not a lease of ours: {data[:40]!r}{REMEDY}")
-    known = {key: fields.pop(key) for key in _TYPES if key in fields}
+    known = {key: fields.pop(key) for key in _FIELD_TYPES if key in fields}
     wrong = [key for key in _REQUIRED if key not in known]
-    wrong += [key for key, value in known.items() if type(value) is not _TYPES[key]]
+    wrong += [key for key, value in known.items() if type(value) is not _FIELD_TYPES[key]]
     if not wrong and known["state"] not in _STATES:
         wrong.append("state")
     # Refuse numbers that are too large to compute with, and leases that last for ever.
@@ -293,7 +295,7 @@ def decode(name: str, data: bytes) -> Record:
     if wrong:
         raise BadRecord(f"the lease in the cell {name!r} has no usable {', '.join(wrong)}: {data[:200]!r}{REMEDY}")
     # The host is only for people, so a bad one is no error. But it must not control a log or a terminal.
-    host = known.get("host", "")[:MAX_HOST]
+    host = known.get("host", "")[:MAX_HOST_LENGTH]
     if not host.isprintable():
         host = "".join(each if each.isprintable() else "\ufffd" for each in host)
     known["host"] = host
@@ -319,7 +321,7 @@ def find_fence(data: bytes, wall_ms: int) -> int:
     Fences begin at the wall clock in milliseconds. A number that is more than a year ahead of ours, `wall_ms`, is
     ignored.
     """
-    found = re.search(rb'"fence"\s*:\s*(\d{1,16})\s*[,}]', data[:MAX_BYTES])
+    found = re.search(rb'"fence"\s*:\s*(\d{1,16})\s*[,}]', data[:MAX_RECORD_BYTES])
     fence = int(found[1]) if found else 0
     return fence if fence <= wall_ms + YEAR else 0
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from election.errors import BadPolicy, StoreUnavailable
 from election.record import check_name
-from election.runtime.lazy_imports import late_names
+from election.runtime.lazy_imports import lazy_getattr
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ class Hints(Protocol):
         ...
 
 
-def identity_of(kind: str, raw: bytes) -> str:
+def store_identity(kind: str, raw: bytes) -> str:
     """Return the identity of a store that keeps `raw` as its random name.
 
     If `raw` is not a name that we write, a hash stands for it. Others may write anything into the store, and the
@@ -64,7 +64,7 @@ def identity_of(kind: str, raw: bytes) -> str:
     return f"{kind}:{name.decode()}"
 
 
-def names_of(keys: Iterable[bytes]) -> list[str]:
+def lease_names(keys: Iterable[bytes]) -> list[str]:
     """Return the names of the leases that a store keeps as `keys`, sorted, without keys that somebody else wrote."""
     names = list[str]()
     for key in keys:
@@ -82,7 +82,7 @@ class Register(Protocol):
 
     Nothing connects before the first call. After a `fork` the child makes connections of its own, and none of the locks
     that other threads of its parent held keeps it waiting. This includes locks on files, which a child inherits with
-    the open file: `close_at_forks` in `election/stores/sqlite/forks.py` closes such a file before each fork.
+    the open file: `close_before_fork` in `election/stores/sqlite/forks.py` closes such a file before each fork.
 
     An adapter subclasses this. It inherits `version`, `versions` and `swap_many`, and may replace them by something
     quicker. It also inherits `generation` and `watch`, and replaces them if the store has generations or sends hints.
@@ -184,7 +184,7 @@ class Register(Protocol):
 
 
 class FullRegister(Register, Protocol):
-    """A register with the methods that came later. Our adapters subclass this, and `completed` adds them to others."""
+    """A register with the methods that came later. Our adapters subclass this, and `with_default_methods` adds them to others."""
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
         """Return for each name what `read` returns. Raises if the store does not answer for one of them."""
@@ -199,7 +199,7 @@ class FullRegister(Register, Protocol):
         return None
 
 
-def completed(register: Register) -> FullRegister:
+def with_default_methods(register: Register) -> FullRegister:
     """Return `register` with all methods that it lacks. A class that does not inherit those of `Register` is warned."""
     kind, younger = type(register), ("version", "versions", "swap_many", "generation", "watch")
     if not all(hasattr(register, name) for name in younger):
@@ -293,4 +293,4 @@ if TYPE_CHECKING:
 
     def open_register(url: str) -> Register: ...
 else:
-    __getattr__ = late_names(__name__, open_register="election.open_register")
+    __getattr__ = lazy_getattr(__name__, open_register="election.open_register")

@@ -8,12 +8,12 @@ import threading
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from election.cell import record_of
+from election.cell import decode_cell
 from election.clock import Clock, SystemClock
 from election.errors import BadRecord
 from election.lease import LeasePolicy
 from election.record import Record, decode
-from election.register import Register, completed
+from election.register import Register, with_default_methods
 from election.rules import View
 
 PART = 1000
@@ -41,13 +41,13 @@ def find_removable(register: Register, names: Sequence[str], clock: Clock | None
     clock = clock or SystemClock()
     for begin in range(0, len(names), PART):
         part = names[begin : begin + PART]
-        cells = completed(register).read_many(part)
+        cells = with_default_methods(register).read_many(part)
         received = clock.now()
         for name, cell in zip(part, cells, strict=True):
             if cell:
                 with contextlib.suppress(BadRecord):
                     if not decode(name, cell.data).forgotten:
-                        record = record_of(register, name, cell)
+                        record = decode_cell(register, name, cell)
                         yield Removable(name, record, cell.version, free_at(record, received))
 
 
@@ -68,4 +68,4 @@ def remove(register: Register, found: Sequence[Removable], clock: Clock | None =
     left = max((each.free_at for each in found), default=0.0) - clock.now()
     if left > 0:
         clock.wait(threading.Event(), left)
-    return completed(register).remove([(each.name, each.version) for each in found])
+    return with_default_methods(register).remove([(each.name, each.version) for each in found])

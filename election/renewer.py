@@ -31,8 +31,8 @@ from election.clock import Clock, SystemClock
 from election.errors import BadRecord, ElectionError, StoreUnavailable
 from election.events import Event, EventKind
 from election.register import Hints, Register
-from election.rules import FEWER, after_hint
-from election.runtime.forks import fork_detector, warn_of_threads
+from election.rules import HINTED_POLL_FACTOR, after_hint
+from election.runtime.forks import fork_detector, warn_if_uwsgi_will_fork
 from election.runtime.greenlets import RealThreads, end_thread, process_ends, real_threads, start_real_thread
 from election.runtime.overrides import new_thread
 from election.term import LeaseTerm, Renewal
@@ -304,7 +304,9 @@ class LeaseRenewer:
         now, every = self._clock.now(), max(watch.every(), rarest)
         due = term.written_at + every  # what was just written need not be looked at
         if heard and term.writing:
-            due = now + term.policy.poll / FEWER  # by then it is known whether our own write has caused the hint
+            due = (
+                now + term.policy.poll / HINTED_POLL_FACTOR
+            )  # by then it is known whether our own write has caused the hint
         elif due <= now or (heard and not watch.is_echo(heard, now)):
             due, heard = self._look_now(term, now, every, heard, renewal_due)
         else:
@@ -402,7 +404,7 @@ class TermWatch:
         except Exception:  # a user's own store may raise anything
             log.exception("%s: cannot tell whether hints are live", self.term.name)
             live = False
-        return self.term.policy.poll * (FEWER if live else 1)
+        return self.term.policy.poll * (HINTED_POLL_FACTOR if live else 1)
 
     def is_echo(self, heard: int, now: float) -> bool:
         """Return whether the hints that were heard come only from the holder's own last write.
@@ -465,5 +467,5 @@ def renew_in_background(register: Register, term: LeaseTerm) -> None:
         # A forked child has no thread of its parent, and must not renew the terms of its parent.
         renewer = _renewers[id(register)] = new
     renewer.add(term)
-    warn_of_threads()
+    warn_if_uwsgi_will_fork()
     renewer.start()

@@ -80,7 +80,7 @@ class LogThrottle:
         return trouble is not None
 
 
-class Silence:
+class OutageTracker:
     """A store that does not answer: when to ask it again, and who is told that it is silent.
 
     The log says when the silence begins, once a minute that it lasts, and when it ends. Events tell of its beginning
@@ -193,7 +193,7 @@ def retrying(
     )
 
 
-def keep_trying(
+def retry_forever(
     stop: threading.Event,
     *,
     first: float = 0.1,

@@ -63,7 +63,7 @@ class Wait:
 
 
 @dataclass(frozen=True, slots=True)
-class Post:
+class PostVacancy:
     """Write a vacant record with this fence into the empty cell, and wait for that record to stay unchanged (rule 5).
 
     The write may land much later. So its fence is only the highest that this candidate has seen, not a new one.
@@ -96,9 +96,9 @@ class Adopt:
     sent: float
 
 
-Step = Wait | Post | Ask | Take | Adopt
+Step = Wait | PostVacancy | Ask | Take | Adopt
 
-FEWER = 10
+HINTED_POLL_FACTOR = 10
 """While hints arrive, a leader's record is looked at only once in so many polls. This is also how many looks hints may
 cause at once, and after that in each poll: see `after_hint`."""
 
@@ -112,7 +112,7 @@ def next_look(view: View, policy: LeasePolicy, now: float, live: bool) -> float:
     """
     led = view.record is not None and view.record.state is State.HELD
     free_in = view.free_at(policy) - now
-    return min(FEWER * policy.poll, free_in) if live and led and free_in > 0 else policy.poll
+    return min(HINTED_POLL_FACTOR * policy.poll, free_in) if live and led and free_in > 0 else policy.poll
 
 
 def after_hint(full: float, policy: LeasePolicy, now: float) -> tuple[float, float]:
@@ -121,7 +121,7 @@ def after_hint(full: float, policy: LeasePolicy, now: float) -> tuple[float, flo
     However many hints come, they cause ten looks at once, and then one in each tenth of a poll. `full` is when ten
     looks at once are possible again. It begins at 0.0.
     """
-    step = policy.poll / FEWER
+    step = policy.poll / HINTED_POLL_FACTOR
     look_at = max(now, full - policy.poll + step)
     return look_at, max(look_at, full) + step
 
@@ -146,7 +146,7 @@ def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int
     """
     record = view.record
     if record is None:
-        return Post(fence=view.fence)
+        return PostVacancy(fence=view.fence)
     if view.attempt is not None and is_own_takeover(view, me):
         sent = view.attempt[1]
         if now < sent + policy.trusted and record.state is State.HELD:

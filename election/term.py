@@ -24,11 +24,11 @@ from election.record import Record, State, carry_on
 from election.register import Register, Swap
 from election.rules import Lost, expired, reconcile, renewed
 from election.runtime.forks import fork_detector
-from election.runtime.lazy_imports import late_names
+from election.runtime.lazy_imports import lazy_getattr
 
 log = logging.getLogger("election")
 
-ASKED = "asked to hand over"
+RESIGN_REQUESTED = "asked to hand over"
 """The reason of a term that ends because somebody has asked its leader to resign (`ask_to_resign`)."""
 
 MOMENT = 0.1
@@ -91,7 +91,7 @@ class LeaseTerm:
 
     @property
     def orders(self) -> Mapping[str, Any]:
-        """What operators have ordered (`election.cell.order`), as of the last look at the record."""
+        """What operators have ordered (`election.cell.write_orders`), as of the last look at the record."""
         return self._record.orders
 
     @property
@@ -334,7 +334,7 @@ class LeaseTerm:
             if isinstance(verdict, Lost):
                 return self._end(verdict.reason)
             if verdict.asked:
-                self.ask_to_stop(ASKED)
+                self.ask_to_stop(RESIGN_REQUESTED)
             if found is None:
                 expected = self._post(written)
             elif (record := carry_on(self._record, found)) != self._record:
@@ -415,4 +415,4 @@ if TYPE_CHECKING:
 
     Term = LeaseTerm
 else:
-    __getattr__ = late_names(__name__, Term="election.LeaseTerm", wall_ms="election.clock.wall_ms")
+    __getattr__ = lazy_getattr(__name__, Term="election.LeaseTerm", wall_ms="election.clock.wall_ms")

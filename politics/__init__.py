@@ -88,14 +88,14 @@ def __getattr__(name: str) -> Any:
     """
     if name not in _HOMES and name not in _MOVED:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from politics.name_clash import check_neighbours
+    from politics.name_clash import check_name_clash
 
-    check_neighbours()
+    check_name_clash()
     from election.runtime.lazy_imports import (
-        late_names,  # here, since `import politics` has to work beside another `election`
+        lazy_getattr,  # here, since `import politics` has to work beside another `election`
     )
 
-    return late_names(__name__, _HOMES, stacklevel=3, **_MOVED)(name)
+    return lazy_getattr(__name__, _HOMES, stacklevel=3, **_MOVED)(name)
 
 
 def __dir__() -> list[str]:

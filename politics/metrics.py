@@ -36,13 +36,13 @@ BUCKET_RESULTS = {
 LATENCIES = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 DURATIONS = (0.01, 0.1, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14400.0)
 
-CONNECTIONS = 16
+MAX_CONNECTIONS = 16
 """How many connections there are at most. A new one ends the oldest, so silent clients keep nobody out."""
 TIMEOUT = 5.0
 """Seconds after which a silent connection ends."""
 
 
-class Families:
+class MetricFamilies:
     """The metrics of all groups in a process, each with the label `group`. They are in `registry`."""
 
     def __init__(self) -> None:
@@ -84,7 +84,7 @@ class Metrics:
     def __init__(
         self,
         group: str,
-        families: Families | Callable[[], float] | None = None,
+        families: MetricFamilies | Callable[[], float] | None = None,
         now: Callable[[], float] | None = None,
         wall: Callable[[], float] = time.time,
     ) -> None:
@@ -96,7 +96,7 @@ class Metrics:
         self._until = 0.0
         self._leaderless_since: float | None = self._now()
         self._begun: float | None = None
-        all_groups = families or Families()
+        all_groups = families or MetricFamilies()
         self.registry = all_groups.registry
         all_groups.is_leader.labels(group).set_function(lambda: float(self.leads))
         all_groups.remaining.labels(group).set_function(self._remaining)
@@ -219,7 +219,7 @@ class MetricsServer(socketserver.ThreadingMixIn, HTTPServer):
             self._end_oldest(keep=0)
             time.sleep(0.2)
             raise
-        self._end_oldest(keep=CONNECTIONS - 1)
+        self._end_oldest(keep=MAX_CONNECTIONS - 1)
         with self._lock:
             self._open.append(request)
         return request, client
@@ -259,7 +259,7 @@ def serve(metrics: Any, *where: Any, **options: Any) -> AbstractContextManager[i
     `/` is the same as `/healthz`. GET, HEAD and OPTIONS get the same status, and a query is ignored.
 
     Args:
-        metrics: the metrics of all groups. They must share one `Families`.
+        metrics: the metrics of all groups. They must share one `MetricFamilies`.
         host: the address to listen on; an IPv6 address has colons, 0.0.0.0 means every interface.
         port: the port; 0 takes any free one.
         healthy: returns whether the workers run, for `/healthz`.

@@ -10,7 +10,7 @@ ROOMS = {"election": "stores", "discovery": "beacon"}
 """Our other two packages, each with a folder that is in it."""
 
 
-def check_neighbours() -> None:
+def check_name_clash() -> None:
     """Raise an error if `import election` or `import discovery` would find another module. This imports neither.
 
     Raises:

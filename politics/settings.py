@@ -4,18 +4,18 @@ import os
 
 from election import BadPolicy
 from election.durations import parse_duration
-from election.stores.default_store import choose_store, default_store, find_store, open_store, unnamed
+from election.stores.default_store import choose_store, default_store, explain_default_store, find_store, open_store
 
 __all__ = [
     "HEARTBEAT",
     "choose_store",
     "default_store",
+    "explain_default_store",
     "find_store",
     "heartbeat",
     "interfaces",
     "open_store",
     "service_manager",
-    "unnamed",
 ]
 
 HEARTBEAT = 3.0
@@ -37,9 +37,11 @@ def heartbeat() -> float:
 
 def interfaces() -> list[str] | None:
     """Return the addresses of the interfaces on which we announce and hear: `$POLITICS_INTERFACES`; None means all."""
-    from discovery.addresses import chosen_interfaces  # here, because a worker that announces nothing does not need it
+    from discovery.addresses import (
+        configured_interfaces,  # here, because a worker that announces nothing does not need it
+    )
 
-    return chosen_interfaces()
+    return configured_interfaces()
 
 
 def service_manager() -> tuple[str, float, int]:

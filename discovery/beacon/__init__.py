@@ -18,10 +18,10 @@ import secrets
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 
-from discovery.addresses import chosen_interfaces, is_address
+from discovery.addresses import configured_interfaces, is_ip_address
 from discovery.beacon.dnssd import service_type
 from discovery.beacon.engine import Engine, Own
-from discovery.beacon.format import MAX_SIZE, TYPE, Change, Sighting, head, pack, parse
+from discovery.beacon.format import MAX_SIZE, SERVICE_TYPE, Change, Sighting, pack, parse, txt_header
 from discovery.beacon.network import multicast_errors
 from discovery.beacon.timing import ANSWERED, LIFETIME, LONGEST, PERIOD, PERIODS, SHORTEST
 from discovery.errors import BadAnnouncement, BadTime, MulticastUnavailable
@@ -86,7 +86,7 @@ class Beacon:
     """
 
     def __init__(self, interfaces: Sequence[str] | None = None, period: Duration = PERIOD) -> None:
-        self.interfaces, self.period = chosen_interfaces(interfaces), checked_period(total_seconds(period))
+        self.interfaces, self.period = configured_interfaces(interfaces), checked_period(total_seconds(period))
         self._engine: Engine | None = None
         self._forked = fork_detector()
 
@@ -165,11 +165,11 @@ class Beacon:
             BadAnnouncement: an argument is invalid.
             MulticastUnavailable: the beacon is not started.
         """
-        if (qualified := service_type(type_)) == TYPE:
+        if (qualified := service_type(type_)) == SERVICE_TYPE:
             raise BadAnnouncement(f"{type_!r} is reserved. Use announce(), or another service type.")
         if not isinstance(port, int) or not 0 <= port <= 65535:
             raise BadAnnouncement(f"port must be an integer from 0 to 65535, not {port!r}")
-        if not all(map(is_address, addresses)):
+        if not all(map(is_ip_address, addresses)):
             raise BadAnnouncement(f"addresses must be a list of IP addresses, not {addresses!r}")
         unscoped = tuple(address.partition("%")[0] for address in addresses)
         return self._add(Own(new_name("dnssd"), name, port, pack(properties or {}), qualified, unscoped))
@@ -259,4 +259,4 @@ def checked_period(period: object) -> float:
 def understand(name: str, text: bytes) -> Sighting | None:
     """The old form of `parse`, with the name and the packed properties as two arguments."""
     warnings.warn("discovery.beacon.understand is now discovery.beacon.parse", DeprecationWarning, stacklevel=2)
-    return parse(head(name.partition(".")[0], (), PERIOD, 0) + text)
+    return parse(txt_header(name.partition(".")[0], (), PERIOD, 0) + text)

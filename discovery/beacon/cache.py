@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from discovery.beacon.format import Change, Sighting, goodbye, name_in, parse, with_period
+from discovery.beacon.format import Change, Sighting, goodbye, parse, peek_name, with_period
 from discovery.beacon.timing import MAX_REPLY_DELAY_SECONDS, PERIODS
 
 MAX_HEARD = 10_000
@@ -98,7 +98,7 @@ class SightingCache:
 
     def receive(self, text: bytes, source: str, *, ended: bool) -> None:
         """Take in the text of a record that came from the address `source`; `ended` if its lifetime is 0."""
-        name = name_in(text)
+        name = peek_name(text)
         known = self.known.get(name)
         if ended or text == goodbye(name):
             if known:

@@ -14,7 +14,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from discovery.addresses import chosen_interfaces
+from discovery.addresses import configured_interfaces
 from discovery.beacon.loop import available_loop
 from discovery.beacon.network import MdnsNetwork, multicast_errors
 from discovery.errors import BadAnnouncement, BadTime
@@ -74,7 +74,7 @@ def browse(
         BadTime: the timeout is negative or not finite.
         MulticastUnavailable: no interface is usable.
     """
-    qualified, chosen = service_type(type_), chosen_interfaces(interfaces)
+    qualified, chosen = service_type(type_), configured_interfaces(interfaces)
     if not 0 <= (seconds := total_seconds(timeout)) < math.inf:
         raise BadTime(f"timeout must be a finite, non-negative number of seconds, not {timeout!r}")
     with multicast_errors(chosen), available_loop() as loop:

@@ -27,10 +27,17 @@ from typing import Any
 
 from discovery.beacon.cache import ASK, TICKS, Callback, SightingCache
 from discovery.beacon.error_hints import explain
-from discovery.beacon.format import TYPE, ServiceRecords, goodbye, head, instance, service_key
+from discovery.beacon.format import SERVICE_TYPE, ServiceRecords, goodbye, instance, service_key, txt_header
 from discovery.beacon.loop import running_loop
 from discovery.beacon.network import MdnsNetwork
-from discovery.beacon.timing import CROWD, MAX_REPLY_DELAY_SECONDS, next_pace, rest, seconds_to_live, spread
+from discovery.beacon.timing import (
+    CROWD,
+    MAX_REPLY_DELAY_SECONDS,
+    next_heartbeat_seconds,
+    record_ttl_seconds,
+    reply_window_seconds,
+    rest,
+)
 
 PATIENCE = 1 / 3
 """The part of a period after which a beacon that is in no hurry has asked."""
@@ -51,7 +58,7 @@ class Own:
         subject: what is announced, for people.
         port: where the announced thing listens.
         packed: its properties.
-        type: its DNS-SD type. Under any type but `TYPE`, the TXT record holds only the properties.
+        type: its DNS-SD type. Under any type but `SERVICE_TYPE`, the TXT record holds only the properties.
         addresses: where the service runs, if not on this host.
         title: the first part of the name of its DNS records, for people.
         revision: the number of its last update.
@@ -62,7 +69,7 @@ class Own:
     subject: str
     port: int
     packed: bytes
-    type: str = TYPE
+    type: str = SERVICE_TYPE
     addresses: tuple[str, ...] = ()
     title: str = ""
     revision: int = 0
@@ -197,7 +204,7 @@ class Engine:
         with self.logging_errors():
             if self.cache.tick >= self.next_beat:
                 self.repeat()
-                pace, self.pace = self.pace, next_pace(self.pace, self.period, len(self.cache.known))
+                pace, self.pace = self.pace, next_heartbeat_seconds(self.pace, self.period, len(self.cache.known))
                 last = round(TICKS * self.pace / self.period)
                 # Many beacons may have been started together, or have changed their pace together.
                 first = math.ceil(last / 2) if self.pace != pace or not self.cache.tick else last
@@ -215,11 +222,11 @@ class Engine:
         self.send_soon(0)
 
     def answer_soon(self) -> None:
-        """Answer at a random moment, and not right after another answer. See `spread` and `rest`."""
+        """Answer at a random moment, and not right after another answer. See `reply_window_seconds` and `rest`."""
         self.asked = bool(self.own)
         if self.asked and not self.answering:
             self.answering = True
-            self.loop.call_later(random.uniform(0, spread(len(self.cache.known))), self.answer)
+            self.loop.call_later(random.uniform(0, reply_window_seconds(len(self.cache.known))), self.answer)
 
     def answer(self) -> None:
         """Repeat all announcements if another beacon has asked since the last answer."""
@@ -260,10 +267,10 @@ class Engine:
     def service(self, own: Own) -> ServiceRecords:
         """Return an announcement's records. They live for three periods, so browsers notice a crash when beacons do."""
         text = own.packed or b"\0"  # a TXT record is never empty: RFC 6763, section 6.1
-        if own.type == TYPE:
-            text = head(own.name, self.network.addresses, self.pace, own.revision) + own.packed
+        if own.type == SERVICE_TYPE:
+            text = txt_header(own.name, self.network.addresses, self.pace, own.revision) + own.packed
         host = f"{own.name}.local." if own.addresses else self.host[1]
-        return ServiceRecords(own.type, own.title, host, own.port, text, seconds_to_live(self.pace), own.addresses)
+        return ServiceRecords(own.type, own.title, host, own.port, text, record_ttl_seconds(self.pace), own.addresses)
 
     def send_change(self, key: str) -> None:
         """Queue the current state of a service."""
@@ -332,7 +339,7 @@ class Engine:
         A standard PTR query is too slow: responders hold back a record for a second after each heartbeat.
         """
         name = f"{ASK}-{secrets.token_hex(8)}"
-        query = [(name, head(name, self.network.addresses, self.period, next(self.revisions)))]
-        ttl = seconds_to_live(self.period)
+        query = [(name, txt_header(name, self.network.addresses, self.period, next(self.revisions)))]
+        ttl = record_ttl_seconds(self.period)
         self.network.signal(query, ttl)
         self.loop.call_later(RETRANSMIT_SECONDS, self.network.signal, query, ttl)

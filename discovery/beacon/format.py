@@ -28,10 +28,10 @@ MAX_ADDRESSES = 8
 """The most addresses in an announcement."""
 MAX_LABEL = 63
 """The most bytes in one part of a DNS name."""
-TYPE = "_politics._tcp.local."
+SERVICE_TYPE = "_politics._tcp.local."
 """The DNS-SD service type of all announcements."""
-SIGNAL_TYPE = f"_to{TYPE}"
-"""The type of beacon-to-beacon messages. Browsers of `TYPE` ignore it; older beacons only check the suffix."""
+SIGNAL_TYPE = f"_to{SERVICE_TYPE}"
+"""The type of beacon-to-beacon messages. Browsers of `SERVICE_TYPE` ignore it; older beacons only check the suffix."""
 
 Change = Literal["added", "changed", "removed"]
 """What happened to an announcement."""
@@ -101,7 +101,7 @@ def pack(properties: Mapping[str, str]) -> bytes:
     return packed
 
 
-def head(name: str, addresses: Sequence[str], period: float, revision: int) -> bytes:
+def txt_header(name: str, addresses: Sequence[str], period: float, revision: int) -> bytes:
     """Return what the beacon sends before the properties: as many of the addresses, from the first on, as have room.
 
     `revision` is the number of the update.
@@ -137,7 +137,7 @@ def with_period(text: bytes, period: float) -> bytes:
     return text
 
 
-def name_in(text: bytes) -> str:
+def peek_name(text: bytes) -> str:
     """Return the name of the announcement in a text, without reading the rest; "" if it is no announcement of ours."""
     named = _NAME.fullmatch(text[1 : 1 + text[0]]) if text else None
     return named[1].decode() if named else ""
@@ -145,7 +145,7 @@ def name_in(text: bytes) -> str:
 
 def parse(text: bytes) -> Sighting | None:
     """Return the announcement in a text, or None if it is no announcement of ours."""
-    name = name_in(text)
+    name = peek_name(text)
     if not name or len(text) > MAX_SIZE + MAX_HEAD:
         return None
     found: dict[str, str] = {}

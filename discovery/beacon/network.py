@@ -16,7 +16,7 @@ from discovery.beacon.error_hints import REMEDIES, explain
 from discovery.beacon.format import ServiceRecords
 from discovery.beacon.links import Wire, announced, wires
 from discovery.errors import MulticastUnavailable
-from discovery.interfaces import Interface, interfaces, shown
+from discovery.interfaces import Interface, format_interfaces, interfaces
 
 # Import now, not on the beacon's thread: a child forked during an import would deadlock on that module. A failure
 # (zeroconf needs ctypes) must not stop an election, so `refresh` reports it.
@@ -138,7 +138,7 @@ def multicast_errors(chosen: Sequence[str] | None) -> Iterator[None]:
     """Check that the chosen interfaces exist, and convert any error in the block to `MulticastUnavailable`."""
     try:
         if unknown := [each for each in chosen or () if not interfaces([each])]:
-            has = shown(interfaces())
+            has = format_interfaces(interfaces())
             raise MulticastUnavailable(f"not an address of this machine: {', '.join(unknown)} (it has {has})")
         yield
     except MulticastUnavailable:

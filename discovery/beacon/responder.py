@@ -26,7 +26,7 @@ from zeroconf import (  # type: ignore[attr-defined]  # the DNS* classes are pub
 )
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
-from discovery.beacon.format import SIGNAL_TYPE, TYPE, ServiceRecords
+from discovery.beacon.format import SERVICE_TYPE, SIGNAL_TYPE, ServiceRecords
 from discovery.beacon.links import Wire
 from discovery.beacon.loop import THREAD_NAME, transport_factory
 from discovery.beacon.packet_filter import FilteredTransport
@@ -149,7 +149,7 @@ class Responder(RecordUpdateListener):
             record = update.new
             if record is update.old:  # expired from zeroconf's cache, not received
                 continue
-            if isinstance(record, DNSText) and record.key.endswith(TYPE):
+            if isinstance(record, DNSText) and record.key.endswith(SERVICE_TYPE):
                 self._texts.append((record.key, record.text, record.ttl == 0))
             elif isinstance(record, DNSService) and record.ttl and record.key in self._services:
                 ours, _ = self._services[record.key]

@@ -36,7 +36,7 @@ MAX_REPLY_DELAY_SECONDS = 1.3
 """How long zeroconf may queue a reply (1.2 s, plus a margin). The reply carries the records from when it was queued."""
 
 
-def next_pace(pace: float, period: float, heard: int) -> float:
+def next_heartbeat_seconds(pace: float, period: float, heard: int) -> float:
     """Return the seconds until the next heartbeat.
 
     They grow with the square root of the number of announcements: to twice the period at 160, to sixteen times at
@@ -54,12 +54,12 @@ def next_pace(pace: float, period: float, heard: int) -> float:
     return min(wanted, pace * STEP)
 
 
-def seconds_to_live(period: float) -> int:
+def record_ttl_seconds(period: float) -> int:
     """Return the lifetime of a DNS record: whole seconds, and more than the 1 second of a goodbye."""
     return max(2, math.ceil(PERIODS * period))
 
 
-def spread(heard: int) -> float:
+def reply_window_seconds(heard: int) -> float:
     """Return the seconds within which every beacon answers a question, each at a random moment.
 
     An answer is a multicast packet, and serves all who have asked until then. If all answered at once, the buffer of a

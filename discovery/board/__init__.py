@@ -45,8 +45,8 @@ from discovery.board.cells import ROSTER, Notices, Properties, Sheet, pulse_of, 
 from discovery.board.reader import Others
 from discovery.board.writer import OwnCells
 from election.clock import uptime
-from election.register import FullRegister, Hints, Register, completed
-from election.retries import keep_trying
+from election.register import FullRegister, Hints, Register, with_default_methods
+from election.retries import retry_forever
 from election.runtime.greenlets import join_thread
 from election.stores import address_of
 
@@ -188,7 +188,7 @@ class Board:
             self._wake.wait(self._pause())
             self._wake.clear()
             first = 0.02 if self._is_hasty() else self._period  # a busy store has leases to keep
-            keep_trying(self._ended, first=first, longest=self._period, failed=self._failed)(self._look)
+            retry_forever(self._ended, first=first, longest=self._period, failed=self._failed)(self._look)
         if self._hints:
             self._hints.close()
         try:
@@ -250,7 +250,7 @@ class Board:
         for left in [left for left in self._left if left is not store]:
             self._left.remove(left)
             left.close()  # its user may have done so, but our last look has opened it again
-        return completed(store.shard(ROSTER))
+        return with_default_methods(store.shard(ROSTER))
 
     def _look(self) -> None:
         """Read what has changed, write what is new, and do what is due every heartbeat."""

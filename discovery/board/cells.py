@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from discovery.beacon.timing import CROWD, LONGEST, PERIODS
 from discovery.errors import BadAnnouncement
-from election.record import MAX_CELL
+from election.record import MAX_CELL_BYTES
 
 Properties = Mapping[str, str]
 Notices = Mapping[str, Properties]
@@ -44,7 +44,7 @@ class Roster(NamedTuple):
             BadAnnouncement: there is no room for one more.
         """
         data = json.dumps(self, separators=(",", ":")).encode()
-        if len(data) > MAX_CELL:
+        if len(data) > MAX_CELL_BYTES:
             raise BadAnnouncement(f"{len(self.revisions)} processes announce something in this store: it has no room")
         return data
 
@@ -64,9 +64,9 @@ class Sheet(NamedTuple):
         """
         text = json.dumps(self, separators=(",", ":")).encode()
         data = zlib.compress(text, 1)
-        if len(data) > MAX_CELL or len(text) > MAX_TEXT:
+        if len(data) > MAX_CELL_BYTES or len(text) > MAX_TEXT:
             raise BadAnnouncement(
-                f"a process can announce {MAX_CELL} bytes in a store, and these {len(self.notices)} announcements need "
+                f"a process can announce {MAX_CELL_BYTES} bytes in a store, and these {len(self.notices)} announcements need "
                 f"{len(data)}: shorten the descriptions, or use a process more"
             )
         return data

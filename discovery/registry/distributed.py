@@ -9,7 +9,7 @@ import threading
 from typing import Any, TypeVar
 
 from discovery.registry.registry import Registry
-from election.runtime.forks import call_in_children
+from election.runtime.forks import call_after_fork
 
 T = TypeVar("T", bound=type)
 _registry: Registry | None = None
@@ -83,4 +83,4 @@ def _forked() -> None:
 Distributed = _Distributed()
 """`Distributed.User` is `default_registry().find("User")`: the service `User` of any app. If there are several, you get
 each in turn."""
-call_in_children(_forked)
+call_after_fork(_forked)

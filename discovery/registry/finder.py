@@ -11,7 +11,7 @@ from dataclasses import replace
 from math import inf
 from typing import Any
 
-from discovery.addresses import own_interfaces, with_a_way
+from discovery.addresses import local_interfaces, with_a_way
 from discovery.errors import (
     BadMessage,
     CallTimeout,
@@ -75,7 +75,7 @@ class Finder:
             certain: see `ServiceView.put`.
         """
         ways = () if source or len(offer.hosts) < 2 else with_a_way(offer.hosts)
-        known, seen = self.view.get(offer.name), offer.seen(source, own_interfaces(self._interfaces), ways)
+        known, seen = self.view.get(offer.name), offer.seen(source, local_interfaces(self._interfaces), ways)
         if seen is None:
             return  # its provider soon tells an address that others can use
         self.view.put(seen, certain)

@@ -18,7 +18,7 @@ from discovery.errors import BadAddress, BadAnnouncement, BadURL
 from discovery.registry import url
 from discovery.remote.address import SCHEME, Address
 
-KIND = "service"
+ANNOUNCEMENT_KIND = "service"
 """The kind of these announcements."""
 SKEW = 300.0
 """The most seconds between the time in a signature and our wall clock. So clocks may differ by that much."""

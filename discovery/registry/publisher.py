@@ -18,7 +18,7 @@ from typing import Any
 from discovery import beacon
 from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry.loan import Lendable, LoanQueue
-from discovery.registry.offer import KIND, RESIGN, Offer, Service
+from discovery.registry.offer import ANNOUNCEMENT_KIND, RESIGN, Offer, Service
 from discovery.registry.transport import Transport
 from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceView
@@ -210,9 +210,9 @@ class Offering:
             address = None if target is None else Address.parse(self._server.serve(target))
             lender = str(self._server.lend(self.loans, keep=inf))
             service = Service(where.app, where.service, endpoint or str(address), description)
-            name = beacon.new_name(KIND)
+            name = beacon.new_name(ANNOUNCEMENT_KIND)
             if wins:
-                name = f"{KIND}-0000{name[-12:]}"
+                name = f"{ANNOUNCEMENT_KIND}-0000{name[-12:]}"
             mine = self._mine = Offer(name, service, lender, unique=unique)
             self._served[where.service] = address
             lent = endpoint if target is None else target

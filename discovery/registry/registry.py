@@ -26,7 +26,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from discovery import beacon
-from discovery.addresses import chosen_interfaces
+from discovery.addresses import configured_interfaces
 from discovery.beacon import dnssd
 from discovery.errors import BadTime, DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry import offer, url
@@ -41,7 +41,7 @@ from discovery.registry.transport import MulticastTransport, Properties, Transpo
 from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceView, Watch
 from discovery.remote.client import Client
-from discovery.remote.proxy import checked_timeout
+from discovery.remote.proxy import validate_timeout
 from discovery.remote.security import TLS, Access, client_tls
 from discovery.remote.server import Server
 from discovery.signals import SignalQueue
@@ -49,7 +49,7 @@ from discovery.tuples.entry import Expiry
 from discovery.tuples.template import Fields
 from election.clock import uptime
 from election.durations import Duration, to_seconds, total_seconds
-from election.runtime.forks import call_in_children
+from election.runtime.forks import call_after_fork
 
 if TYPE_CHECKING:
     from election.register import Register
@@ -116,7 +116,7 @@ class Registry:
         secret = signing_secret(secret)
         self._given = {name: value for name, value in locals().items() if name != "self"}  # for a forked child
         heartbeat = total_seconds(heartbeat)
-        interfaces = chosen_interfaces(interfaces)
+        interfaces = configured_interfaces(interfaces)
         if store is not None and ring is not None:
             raise TypeError("services are announced in a store or in a ring, not in both")
         self.app = url.name(app or f"{socket.gethostname()}_{os.getpid()}", "an app")
@@ -134,7 +134,7 @@ class Registry:
         trusted = client_tls(tls)
         self._client = Client(
             tls=trusted,
-            timeout=None if timeout is None else checked_timeout(timeout),
+            timeout=None if timeout is None else validate_timeout(timeout),
             connect_timeout=2.0,
             server=lambda: self._server,
             lost=lambda address: self._finder.lost(address),
@@ -162,7 +162,7 @@ class Registry:
         self._offering = Offering(self._view, self._server, self._transport, self._secret, self._closed, heartbeat)
         if store is not None:
             self._offering.listen = 0.0  # it says at once what there is
-        call_in_children(self._in_child)
+        call_after_fork(self._in_child)
 
     def start(self) -> Registry:
         """Begin to listen. A second call does nothing.

@@ -9,18 +9,18 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
-from discovery.addresses import hosts_of
+from discovery.addresses import store_hosts
 from discovery.beacon import PERIODS, checked_period, pack
 from discovery.errors import BadMessage, DiscoveryError, RequestExpired
-from discovery.registry.offer import KIND, Offer, Refused, parse
+from discovery.registry.offer import ANNOUNCEMENT_KIND, Offer, Refused, parse
 from discovery.registry.transport import Heard, Properties, is_for_others
 from discovery.remote.client import Client
 from discovery.rings.finder import RingFinger, Stop
 from discovery.rings.space import RemoteEntry, RemoteEvents, RemoteSpace
 from election.clock import uptime
-from election.retries import keep_trying
+from election.retries import retry_forever
 
-TEMPLATE = (KIND, str, dict)
+TEMPLATE = (ANNOUNCEMENT_KIND, str, dict)
 LOOKUP = 2.0
 """Seconds after which one attempt to find the ring fails."""
 log = logging.getLogger("discovery")
@@ -35,7 +35,7 @@ class RingTransport:
     """
 
     def __init__(self, ring: str, client: Client, heard: Heard, heartbeat: float) -> None:
-        where, self.hosts = f"the ring {ring}", hosts_of(f"ring://{ring}")
+        where, self.hosts = f"the ring {ring}", store_hosts(f"ring://{ring}")
         self._client, self._ended, heartbeat = client, Stop(), checked_period(heartbeat)
         self._writer = _Writer(where, self._ended, heartbeat)
         finger = RingFinger([ring], client=client)
@@ -115,7 +115,7 @@ class _Writer:
 
     def _run(self) -> None:
         while not self._ended.is_set():
-            keep_trying(self._ended, longest=self._heartbeat, failed=self._failed)(self._write)
+            retry_forever(self._ended, longest=self._heartbeat, failed=self._failed)(self._write)
             self._wake.wait(max(0.0, self._due - uptime()) if self._ring else None)
             self._wake.clear()
         for name, (_, entry) in self._written.items():
@@ -137,7 +137,7 @@ class _Writer:
             there = entry is not None and (not renew or entry.renew(PERIODS * self._heartbeat))
             if written == properties and there:
                 continue
-            added = ring.write((KIND, name, dict(properties)), PERIODS * self._heartbeat)
+            added = ring.write((ANNOUNCEMENT_KIND, name, dict(properties)), PERIODS * self._heartbeat)
             self._written[name] = properties, added
             if entry is not None and there:
                 entry.cancel()
@@ -210,7 +210,7 @@ class _Listener:
 
     def _run(self) -> None:
         while not self._ended.is_set():
-            keep_trying(self._ended, longest=self._heartbeat, failed=self._failed)(self._step)
+            retry_forever(self._ended, longest=self._heartbeat, failed=self._failed)(self._step)
 
     def _step(self) -> None:
         """Find the ring, and follow it for a heartbeat. In the next steps, follow it until it is lost."""
@@ -273,7 +273,7 @@ class _Listener:
 
     def _look(self, ring: RemoteSpace, name: str) -> None:
         """Look for an offer in the ring. After a deletion it may still be there: the tuple may have been one of two."""
-        found = ring.read_all((KIND, name, dict), skip=True)
+        found = ring.read_all((ANNOUNCEMENT_KIND, name, dict), skip=True)
         if found:
             self._here(*_offered(found[-1]))
         else:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from discovery.addresses import hosts_of
+from discovery.addresses import store_hosts
 from discovery.beacon import checked_period, pack
 from discovery.board import Board, Voice, join
-from discovery.registry.offer import KIND
+from discovery.registry.offer import ANNOUNCEMENT_KIND
 from discovery.registry.transport import Heard, Properties, is_for_others
 from election.register import Register
 from election.stores import address_of, open_register
@@ -26,9 +26,9 @@ class StoreTransport:
     def __init__(self, store: str | Register, heard: Heard, heartbeat: float) -> None:
         register = open_register(store) if isinstance(store, str) else store
         self._address = address_of(register)
-        self.hosts = hosts_of(self._address)
+        self.hosts = store_hosts(self._address)
         self._offers: dict[str, Properties] = {}  # replaced and never changed, since the thread of the board reads it
-        self._voice = Voice(KIND, register, lambda: self._offers, heard, closes=isinstance(store, str))
+        self._voice = Voice(ANNOUNCEMENT_KIND, register, lambda: self._offers, heard, closes=isinstance(store, str))
         self._period = checked_period(heartbeat)
         self._board: Board | None = None
 

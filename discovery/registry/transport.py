@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Protocol
 
-from discovery.addresses import is_address
+from discovery.addresses import is_ip_address
 from discovery.beacon import Announcement, Beacon, Change, Sighting
 from discovery.errors import MulticastUnavailable
-from discovery.registry.offer import KIND, remote_address
+from discovery.registry.offer import ANNOUNCEMENT_KIND, remote_address
 from discovery.remote.listener import RareWarnings
 
 Properties = Mapping[str, str]
@@ -39,7 +39,7 @@ def is_for_others(properties: Properties, place: Sequence[str]) -> bool:
 
 
 def _is_loopback(host: str) -> bool:
-    return ip_address(host).is_loopback if is_address(host) else host == "localhost"
+    return ip_address(host).is_loopback if is_ip_address(host) else host == "localhost"
 
 
 class Transport(Protocol):
@@ -95,7 +95,7 @@ class MulticastTransport:
 
     def start(self) -> None:
         try:
-            self._beacon.start().browse(KIND, self._on_change)
+            self._beacon.start().browse(ANNOUNCEMENT_KIND, self._on_change)
         except MulticastUnavailable as exc:
             raise MulticastUnavailable(
                 f"{exc}; where multicast does not reach, name the store that keeps your leases: Registry(store='…'). "
@@ -121,7 +121,9 @@ class MulticastTransport:
             address = remote_address(properties["url"]) or remote_address(properties["lender"])
             port = address.port if address else 0
             subject = properties["name"]
-            self._announced[name] = self._beacon.announce(KIND, properties, name, subject=subject, port=port)
+            self._announced[name] = self._beacon.announce(
+                ANNOUNCEMENT_KIND, properties, name, subject=subject, port=port
+            )
 
     def withdraw(self, name: str) -> None:
         self._announced.pop(name).withdraw()

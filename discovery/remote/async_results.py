@@ -10,7 +10,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
 from discovery.remote.deferred import Stream
-from election.runtime.forks import call_in_children
+from election.runtime.forks import call_after_fork
 
 __all__ = ["RUNNING", "Loops"]
 
@@ -167,4 +167,4 @@ def _in_child() -> None:
     _lock, _own = threading.Lock(), None
 
 
-call_in_children(_in_child)
+call_after_fork(_in_child)

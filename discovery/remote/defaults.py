@@ -7,7 +7,7 @@ from discovery.remote.address import Address
 from discovery.remote.client import Client
 from discovery.remote.proxy import Proxy
 from discovery.remote.server import Server
-from election.runtime.forks import call_in_children
+from election.runtime.forks import call_after_fork
 
 __all__ = ["connect", "default_client", "default_server", "serve"]
 
@@ -55,4 +55,4 @@ _lock = threading.Lock()
 _default_server: Server | None = None
 default_client: Client = _DefaultClient(server=default_server)
 """The client that `connect` uses. It uses no TLS, and calls may take for ever."""
-call_in_children(_in_child)
+call_after_fork(_in_child)

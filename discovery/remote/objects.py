@@ -7,11 +7,11 @@ from functools import partial, partialmethod, singledispatchmethod
 from types import MethodType
 from typing import Any, TypeVar
 
-from discovery.addresses import own_interfaces
+from discovery.addresses import local_interfaces
 from discovery.errors import NoSuchMethod, NoSuchObject
 from discovery.remote.address import Address
 from discovery.remote.proxy import TRUTH
-from election.runtime.forks import call_in_children
+from election.runtime.forks import call_after_fork
 
 __all__ = ["ObjectTable", "address_of", "by_reference", "found_at", "goes_by_reference", "method", "readable"]
 
@@ -68,7 +68,7 @@ class ObjectTable:
 
     def is_called(self, host: str) -> bool:
         """Return whether that host is this machine, as far as others may know it."""
-        return host in self._told or host in {str(each.ip) for each in own_interfaces()}
+        return host in self._told or host in {str(each.ip) for each in local_interfaces()}
 
     def add(self, target: Any, object_id: str | None = None) -> Address:
         """Serve an object, by default under an id that nobody can guess.
@@ -268,4 +268,4 @@ def _forget() -> None:
     _objects.clear()
 
 
-call_in_children(_forget)  # a forked child serves none of its parent's objects
+call_after_fork(_forget)  # a forked child serves none of its parent's objects

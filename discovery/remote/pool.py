@@ -12,13 +12,13 @@ import threading
 from collections.abc import Callable, Sequence
 from operator import itemgetter
 
-from discovery.addresses import best_first, own_interfaces
+from discovery.addresses import local_interfaces, sort_by_reachability
 from discovery.errors import BadMessage, ConnectionLost
 from discovery.remote.address import Address
 from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import Role
 from election.clock import uptime
-from election.runtime.forks import call_in_children
+from election.runtime.forks import call_after_fork
 
 __all__ = ["ConnectionPool"]
 
@@ -64,7 +64,7 @@ class ConnectionPool:
         self._size = 0
         self._places: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}  # where a server may be, see `follow`
         self._closed = False  # whether `close` was called since the last call
-        call_in_children(self._in_child)
+        call_after_fork(self._in_child)
 
     def acquire(self, address: Address, within: float | None) -> MessageSocket:
         """Return a connection that is open: an idle one, or a new one that is made within so many seconds.
@@ -149,7 +149,9 @@ class ConnectionPool:
     def _connect(self, address: Address, within: float) -> MessageSocket:
         """Connect to a server at the first of its places that answers, and remember that one."""
         server, lost, end = address[1:], list[ConnectionLost](), self._clock() + within
-        places = self._places.get(server) or [(host, address.port) for host in best_first(address.host.split(","))]
+        places = self._places.get(server) or [
+            (host, address.port) for host in sort_by_reachability(address.host.split(","))
+        ]
         for number, place in enumerate(places):
             rest = max(0.05, end - self._clock())
             try:
@@ -201,7 +203,7 @@ class ConnectionPool:
 
 def _is_ours(sock: socket.socket) -> bool:
     """Return whether this machine still has the address from which it has connected, as far as the system tells."""
-    ours = {str(each.ip) for each in own_interfaces()}
+    ours = {str(each.ip) for each in local_interfaces()}
     with contextlib.suppress(OSError):  # macOS, if the connection is broken
         return not ours or str(sock.getsockname()[0]).partition("%")[0] in ours
     return False

@@ -147,11 +147,11 @@ def within(proxy: P, seconds: Duration) -> P:
         BadTime: `seconds` is not more than 0.
     """
     limited = copy.copy(proxy)
-    limited._within = checked_timeout(seconds)
+    limited._within = validate_timeout(seconds)
     return limited
 
 
-def checked_timeout(seconds: Duration) -> float:
+def validate_timeout(seconds: Duration) -> float:
     """Return the seconds that a call may take. Raise `BadTime` if they are not more than 0."""
     seconds = total_seconds(seconds)
     if not seconds > 0:

@@ -10,7 +10,15 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
-from discovery.addresses import ANYWHERE, chosen_interfaces, is_address, is_to_tell, none_of, own_hosts, own_interfaces
+from discovery.addresses import (
+    WILDCARD_HOSTS,
+    advertised_hosts,
+    configured_interfaces,
+    explain_unusable_interfaces,
+    is_advertisable,
+    is_ip_address,
+    local_interfaces,
+)
 from discovery.errors import BadAddress
 from discovery.remote import objects
 from discovery.remote.address import Address, published
@@ -24,7 +32,7 @@ from discovery.remote.protocol import MAX_MESSAGE, ConversationState, Role
 from discovery.remote.security import TLS, Access, client_tls
 from election.clock import uptime
 from election.durations import Duration, total_seconds
-from election.runtime.forks import call_in_children
+from election.runtime.forks import call_after_fork
 
 __all__ = ["Server"]
 
@@ -79,17 +87,17 @@ class Server:
         max_message: int = MAX_MESSAGE,
         clock: Callable[[], float] = uptime,
     ) -> None:
-        if advertise and any(sign in advertise for sign in ":/ ") and not is_address(advertise):
+        if advertise and any(sign in advertise for sign in ":/ ") and not is_ip_address(advertise):
             raise BadAddress(f"advertise is a host alone, and its port is that of port=; got {advertise!r}")
         keep, silence = total_seconds(keep), total_seconds(silence)
         self._ports = range(port, port + 1)
         if not (host or port or advertise) and (named := os.environ.get("POLITICS_ADVERTISE")):
             advertise, self._ports = published(named)
-        self._only = None if host else chosen_interfaces(interfaces)
-        if self._only and len(self._only) == 1 and is_address(self._only[0]):
+        self._only = None if host else configured_interfaces(interfaces)
+        if self._only and len(self._only) == 1 and is_ip_address(self._only[0]):
             host = self._only[0]
         self.host, self.port, self.toward = host, port, toward
-        self._advertise = advertise or (host if host not in ANYWHERE else "")
+        self._advertise = advertise or (host if host not in WILDCARD_HOSTS else "")
         self._access = access or Access()
         self._context = tls.for_server() if tls else None
         self._client = client or Client(tls=client_tls(tls), server=lambda: self)
@@ -104,7 +112,7 @@ class Server:
         self._connections: set[MessageSocket] = set()
         self._listener: Listener | None = None
         self._closed = False
-        call_in_children(self._in_child)
+        call_after_fork(self._in_child)
 
     @property
     def advertise(self) -> str:
@@ -114,14 +122,14 @@ class Server:
     @property
     def bound(self) -> str:
         """The address on which the server listens, if `host` is a name; otherwise `host`."""
-        return self.host if self._listener is None or self.host in ANYWHERE else self._listener.host
+        return self.host if self._listener is None or self.host in WILDCARD_HOSTS else self._listener.host
 
     @property
     def hosts(self) -> list[str]:
         """The hosts under which others reach the server now, the most likely one first."""
         if self._advertise:
             return [self._advertise]
-        found = own_hosts(self._only, self.toward)
+        found = advertised_hosts(self._only, self.toward)
         return [host for host in found if (":" in host) == (self.host == "::")] or found if self.host else found
 
     @property
@@ -145,13 +153,13 @@ class Server:
         with self._lock:
             if self._closed:
                 raise RuntimeError(f"{self!r} is closed")
-            if self._only and (trouble := none_of(self._only)):
+            if self._only and (trouble := explain_unusable_interfaces(self._only)):
                 raise OSError(errno.EADDRNOTAVAIL, trouble)
             if self._listener is None:
                 self._listener = self._listen()
                 self.port = self._table.port = self._listener.port
                 self._listener.start()
-                if self._listener.host.startswith("127.") and not is_address(self.host) and self.host != "localhost":
+                if self._listener.host.startswith("127.") and not is_ip_address(self.host) and self.host != "localhost":
                     text = (
                         "%s is %s on this machine, as /etc/hosts says, so no other machine reaches %r: name its address"
                     )
@@ -256,11 +264,11 @@ class Server:
 
         A client on this machine may pass the address on to others, so it gets one that they can use.
         """
-        return near if near and not self._advertise and is_to_tell(near, self._only) else self.advertise
+        return near if near and not self._advertise and is_advertisable(near, self._only) else self.advertise
 
     def _uses(self, address: str) -> bool:
         """Return whether an address of this machine is one of the interfaces to use."""
-        return not self._only or address in (*self._only, *(str(each.ip) for each in own_interfaces(self._only)))
+        return not self._only or address in (*self._only, *(str(each.ip) for each in local_interfaces(self._only)))
 
     def _accepted(self, sock: socket.socket, peer: str, port: int) -> None:
         why = self._refusal(sock, peer)

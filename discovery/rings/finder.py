@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import overload
 
-from discovery.addresses import chosen_interfaces
+from discovery.addresses import configured_interfaces
 from discovery.beacon import Beacon, Change, Sighting
 from discovery.errors import BadAddress, MulticastUnavailable, RingNotFound
 from discovery.remote.address import Address
@@ -106,7 +106,7 @@ class RingFinger:
         interfaces: Sequence[str] | None = None,
     ) -> None:
         self.hosts = [hosts] if isinstance(hosts, str) else list(hosts)
-        self.port, self.interfaces = port, chosen_interfaces(interfaces)
+        self.port, self.interfaces = port, configured_interfaces(interfaces)
         self.client = client or default_client
         self._primary: RemoteSpace | None = None
         for host in self.hosts:

@@ -13,7 +13,7 @@ import threading
 from math import inf
 from typing import Any
 
-from discovery.addresses import address_toward
+from discovery.addresses import source_address_for
 from discovery.errors import BadMessage, RequestCanceled, RequestExpired
 from discovery.remote import objects
 from discovery.remote.address import Address
@@ -23,7 +23,7 @@ from discovery.rings.space import RemoteEntry, RemoteEvents, RemoteSpace
 from discovery.tuples.entry import SimpleRenewer
 from election.clock import uptime
 from election.durations import Duration, total_seconds
-from election.retries import keep_trying
+from election.retries import retry_forever
 
 __all__ = ["ANY_SERVICE", "Registration", "ServiceTuple", "find", "services"]
 
@@ -107,7 +107,7 @@ class Registration:
 
     def _keep(self) -> None:
         while self._entered is not None or not self._stopped.is_set():
-            keep_trying(self._stopped, longest=self._retry, failed=self._failed)(self._step)
+            retry_forever(self._stopped, longest=self._retry, failed=self._failed)(self._step)
 
     def _step(self) -> None:
         """Find a ring and stay in it for `retry` seconds. In the next steps, stay in it until it is lost."""
@@ -150,7 +150,7 @@ class Registration:
 
     def _address(self, ring: RemoteSpace) -> Address | None:
         """Return the address that a ring is told for the service; None if the service is elsewhere."""
-        return objects.address_of(self.tuple[2], address_toward(ring.address.host))
+        return objects.address_of(self.tuple[2], source_address_for(ring.address.host))
 
     def _enter(self, ring: RemoteSpace) -> None:
         _, name, _, description = self.tuple
@@ -199,7 +199,7 @@ def services(finger: RingFinger | None = None, timeout: Duration = 2) -> dict[st
     by_host: dict[str, list[ServiceTuple]] = {}
     for ring in list(finger.rings(timeout)) or [finger.lookup_ring_any(timeout)]:
         for service in services_in(ring):
-            target, near = service[2], address_toward(ring.address.host)
+            target, near = service[2], source_address_for(ring.address.host)
             where = address_of(target) if isinstance(target, Proxy) else objects.address_of(target, near)
             by_host.setdefault((where or ring.address).host, []).append(service)
     return by_host

@@ -3,7 +3,7 @@
 import logging
 import secrets
 
-from discovery.addresses import ANYWHERE, chosen_interfaces
+from discovery.addresses import WILDCARD_HOSTS, configured_interfaces
 from discovery.beacon import Beacon
 from discovery.errors import MulticastUnavailable
 from discovery.remote.client import Client
@@ -66,7 +66,9 @@ class RingServer:
         """Listen, and announce the ring. Raise OSError if the port cannot be opened."""
         self._server.serve(RingEndpoint(self.space, self.identity), OBJECT_ID)
         if self._announce:
-            self._beacon = Beacon(chosen_interfaces([self._server.bound] if self._host not in ANYWHERE else None))
+            self._beacon = Beacon(
+                configured_interfaces([self._server.bound] if self._host not in WILDCARD_HOSTS else None)
+            )
             try:
                 self._beacon.start().announce("ring", {"port": str(self.port)}, port=self.port)
             except MulticastUnavailable as exc:

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
-MAX_THREADS = 64
+MAX_RENEWER_THREADS = 64
 """How many renewers one space asks at the same time. The others wait for their turn."""
 IDLE = 1.0
 """Seconds after which a thread without work ends."""
@@ -24,7 +24,7 @@ class ThreadPool(Generic[T]):
     A call that hangs delays no other, as long as fewer than `max_threads` calls hang.
     """
 
-    def __init__(self, work: Callable[[T], object], max_threads: int = MAX_THREADS) -> None:
+    def __init__(self, work: Callable[[T], object], max_threads: int = MAX_RENEWER_THREADS) -> None:
         self._work, self._max_threads = work, max_threads
         self._queue: deque[T] = deque()
         self._threads = self._idle = 0

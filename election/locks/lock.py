@@ -19,12 +19,12 @@ from election.errors import BadPolicy, NotElected
 from election.lease import LeasePolicy
 from election.locks import with_blocks
 from election.locks.shared_lease import LockCandidate, SharedCandidate, turn_of
-from election.locks.waiting import IN_COROUTINES, Acquisition, Waiting, keep_date
+from election.locks.waiting import IN_COROUTINES, Acquisition, WaitStrategy, keep_date
 from election.record import check_name
 from election.register import Register
 from election.rules import View
-from election.runtime.greenlets import runs_event_loop
-from election.stores.default_store import choose_store, share_store
+from election.runtime.greenlets import in_event_loop
+from election.stores.default_store import choose_store, open_shared_store
 from election.term import LeaseTerm
 
 MAX_PERMITS = 1000
@@ -91,12 +91,12 @@ class Lock:
         return self.wait_for(self.timeout if timeout is None else _checked(timeout))
 
     def wait_for(
-        self, timeout: Duration | None, *, plan: Plan = keep_date, waiting: Waiting | None = None
+        self, timeout: Duration | None, *, plan: Plan = keep_date, waiting: WaitStrategy | None = None
     ) -> LeaseTerm:
         """Do what `acquire` does, for a program that waits in its own way: see `Acquisition`."""
         register = self._register()
         if not self._reentrant and with_blocks.would_wait_for_itself(register.shard(self.name), self.name):
-            remedy = f": {IN_COROUTINES}" if runs_event_loop() else ""
+            remedy = f": {IN_COROUTINES}" if in_event_loop() else ""
             raise NotElected(f"{self.name}: this thread holds it already, and would wait for itself{remedy}")
         return Acquisition(register, self.name, self._leases, self._policy, self._kind, self._seen, plan, waiting).run(
             total_seconds(timeout)
@@ -151,7 +151,7 @@ class Lock:
         return vars(self) | {"_seen": {}}
 
     def _register(self) -> Register:
-        return share_store(choose_store(self._store))
+        return open_shared_store(choose_store(self._store))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"

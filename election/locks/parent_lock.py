@@ -20,22 +20,22 @@ VARIABLE = "POLITICS_LOCKS"
 """Names all locks around a process, as JSON: for each the id of the process that holds it, its lease and its fence."""
 
 
-class WaitsForItself(NotElected):
+class ParentLockDeadlock(NotElected):
     """The lock is held by a `politics lock` that waits for this process."""
 
 
-def variable_within(term: LeaseTerm) -> dict[str, str]:
+def held_locks_variable(term: LeaseTerm) -> dict[str, str]:
     """Return the variable for a command that this process runs while it has `term`."""
     return {VARIABLE: json.dumps([*_around(), (os.getpid(), term.name, term.fence)])}
 
 
 def refuse_to_wait(lock: str, leases: Mapping[str, Record | None]) -> None:
-    """Raise `WaitsForItself` if each of these leases of a lock is held by a `politics lock` around this process."""
+    """Raise `ParentLockDeadlock` if each of these leases of a lock is held by a `politics lock` around this process."""
     if VARIABLE not in os.environ:
         return
     ours = {(name, fence) for pid, name, fence in _around() if _in_our_session(pid)}
     if all(each and each.state is State.HELD and (name, each.fence) in ours for name, each in leases.items()):
-        raise WaitsForItself(
+        raise ParentLockDeadlock(
             f"{lock}: the `politics lock` that has started this command holds it until the command ends, so this would "
             "wait for itself: take the lock once, or choose another name"
         )

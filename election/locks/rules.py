@@ -6,30 +6,34 @@ from typing import Any
 from election.record import Record, State
 from election.rules import View
 
-SHARED = "shared"
+SHARERS_KEY = "shared"
 """The key of the metadata that names the sharers of a lease. Its value maps the id under which they all write to a list
 of their names."""
-ASKED = "asked"
+RESIGN_REQUESTED_KEY = "asked"
 """The key of the metadata that asks all sharers to hand over."""
 OTHERS = "?"
 """Stands for sharers that the record does not name. Nobody takes it out, so such a lease is never opened."""
 MOST = 16
 """The most sharers that a record names. There is room for them, whatever else is in the record."""
-RAN = "ran_ms"
+LAST_SUCCESS_KEY = "ran_ms"
 """The key of the metadata that says when the last successful run of `politics lock --once-per` began."""
 CONTINUOUS = "continuous"
 """The metadata key that tells a long-lived leader, such as `lead()`, from the holder of a lock."""
-HELD = "held_ms"
+LAST_HOLD_KEY = "held_ms"
 """The same for `politics lock --hold`. It keeps no other command from running that uses the same lock."""
 
 
-def carried(record: Record | None) -> dict[str, Any]:
+def inherited_metadata(record: Record | None) -> dict[str, Any]:
     """Return the metadata that the next holder of a lock takes over from `record`: when runs ended well.
 
     A value that cannot be a date is left out, since others may have written it.
     """
     said = record.note if record else {}
-    return {key: said[key] for key in (RAN, HELD) if type(said.get(key)) is int and 0 < said[key] < 2**53}
+    return {
+        key: said[key]
+        for key in (LAST_SUCCESS_KEY, LAST_HOLD_KEY)
+        if type(said.get(key)) is int and 0 < said[key] < 2**53
+    }
 
 
 def seems_held(first: View, view: View, wall_ms: int) -> bool:
@@ -54,7 +58,7 @@ def sharers(record: Record | None) -> frozenset[str]:
     """Return the names of those who share the lease by this record. There are none if one holder has it alone."""
     if record is None or record.state is not State.HELD:
         return frozenset()
-    by_holder = record.note.get(SHARED)
+    by_holder = record.note.get(SHARERS_KEY)
     # There is no entry for this holder if the metadata was copied from another holder's record.
     names = by_holder.get(record.holder) if isinstance(by_holder, Mapping) else None
     return frozenset(map(str, names)) if isinstance(names, list) else frozenset()
@@ -62,7 +66,7 @@ def sharers(record: Record | None) -> frozenset[str]:
 
 def is_asked(record: Record) -> bool:
     """Return whether the sharers of this record are asked to hand over."""
-    return record.asked or record.note.get(ASKED) is True
+    return record.asked or record.note.get(RESIGN_REQUESTED_KEY) is True
 
 
 def after_reading(others: frozenset[str], me: str, found: Record | None) -> frozenset[str]:
@@ -88,4 +92,4 @@ def after_leaving(others: frozenset[str]) -> State | None:
 
 def shared_metadata(holder: str, names: Iterable[str], carried: Mapping[str, Any], asked: bool) -> dict[str, Any]:
     """Return the metadata of a lease that is shared by these `names`, who all write as `holder`."""
-    return {**carried, SHARED: {holder: sorted(names)}} | ({ASKED: True} if asked else {})
+    return {**carried, SHARERS_KEY: {holder: sorted(names)}} | ({RESIGN_REQUESTED_KEY: True} if asked else {})

@@ -13,14 +13,14 @@ from dataclasses import replace
 from typing import Any
 
 from election.candidate import Candidate, Plan
-from election.cell import LeaseCell, read_record, until_settled
+from election.cell import LeaseCell, read_record, retry_until_settled
 from election.clock import wall_ms
 from election.errors import BadPolicy, LeadershipLost
 from election.lease import Lease
 from election.locks.rules import (
     after_leaving,
     after_reading,
-    carried,
+    inherited_metadata,
     is_asked,
     seems_held,
     shared_metadata,
@@ -76,7 +76,7 @@ class SharedCell(LeaseCell):
         self._writes = itertools.count(secrets.randbits(52))
         self.others = sharers(record) - {self.me}
         """Who may share the lease beside this sharer, as of the last look."""
-        self._carried, self._asked = carried(record), is_asked(record)
+        self._carried, self._asked = inherited_metadata(record), is_asked(record)
 
     def read(self) -> tuple[Record | None, Any]:
         """Return the record and its version. Remember who shares the lease by this record."""
@@ -148,7 +148,7 @@ class SharedTerm(LockTerm):
         return True
 
     def _open(self, lease: Lease) -> None:
-        until_settled(lambda: self._shared.leave(lease.policy.ttl), self._clock)
+        retry_until_settled(lambda: self._shared.leave(lease.policy.ttl), self._clock)
 
 
 class SharedCandidate(LockCandidate):
@@ -183,7 +183,7 @@ class SharedCandidate(LockCandidate):
         def join() -> tuple[bool, LeaseTerm | None]:
             return self._join() if plan(self.view) is not None else (True, None)
 
-        return super()._attempt(share, polled=polled) or until_settled(join, self._clock)
+        return super()._attempt(share, polled=polled) or retry_until_settled(join, self._clock)
 
     def _join(self) -> tuple[bool, LeaseTerm | None]:
         """Join the sharers of the lease, if there are any.

@@ -20,14 +20,14 @@ from election.clock import SystemClock, wall_ms
 from election.errors import ElectionError, NotElected, StoreUnavailable
 from election.lease import LeasePolicy
 from election.locks.parent_lock import refuse_to_wait
-from election.locks.rules import carried, seems_held
+from election.locks.rules import inherited_metadata, seems_held
 from election.locks.shared_lease import LockCandidate, turn_of
 from election.record import State
 from election.register import Hints, Register
 from election.renewer import renew_in_background
 from election.retries import LogThrottle, backoff
 from election.rules import View, after_hint, next_look
-from election.runtime.greenlets import runs_event_loop
+from election.runtime.greenlets import in_event_loop
 from election.term import LeaseTerm, Note
 
 log = logging.getLogger("election")
@@ -41,10 +41,10 @@ IN_COROUTINES = (
 
 def keep_date(view: View) -> Note:
     """Take the lease whenever it is free, and carry on the metadata that belongs to all holders."""
-    return carried(view.record)
+    return inherited_metadata(view.record)
 
 
-class Waiting:
+class WaitStrategy:
     """How a thread waits, and logs what it waits for. Subclass it to wait for something else as well."""
 
     def __init__(self) -> None:
@@ -62,7 +62,7 @@ class Waiting:
 
     def tell(self, name: str, trouble: StoreUnavailable | None) -> None:
         """Log what `name` waits for: a store that does not answer, or a holder (None). Called before each pause."""
-        if runs_event_loop():
+        if in_event_loop():
             _warn_of_event_loop(name)
         if trouble is None:
             self._silence.over()
@@ -88,7 +88,7 @@ class Acquisition:
         kind: the class of the candidates.
         seen: what earlier acquisitions have seen of each lease. This one adds to it.
         plan: see `election.candidate.Plan`; what it raises ends the acquisition.
-        waiting: see `Waiting`.
+        waiting: see `WaitStrategy`.
     """
 
     def __init__(
@@ -100,9 +100,9 @@ class Acquisition:
         kind: type[LockCandidate],
         seen: dict[str, View],
         plan: Plan = keep_date,
-        waiting: Waiting | None = None,
+        waiting: WaitStrategy | None = None,
     ) -> None:
-        self._name, self._policy, self._plan, self._waiting = name, policy, plan, waiting or Waiting()
+        self._name, self._policy, self._plan, self._waiting = name, policy, plan, waiting or WaitStrategy()
         self._clock, self._seen = SystemClock(), seen
         # In random order, so that processes which begin at the same moment do not all try the same lease first.
         shuffled = random.sample(leases, len(leases))

@@ -15,7 +15,7 @@ from types import CodeType, FrameType, GeneratorType
 from typing import NamedTuple
 
 from election.register import Register
-from election.runtime.greenlets import runs_event_loop
+from election.runtime.greenlets import in_event_loop
 from election.term import LeaseTerm
 
 _PAUSES = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
@@ -88,7 +88,7 @@ def would_wait_for_itself(register: Register, name: str) -> bool:
     it runs an event loop, or if it is just running the generator of the block, no other thread will end that block.
     """
     here = threading.get_ident()
-    stays = here == threading.main_thread().ident or runs_event_loop()
+    stays = here == threading.main_thread().ident or in_event_loop()
     return any(
         (block.thread, block.term.name, block.term.register) == (here, name, register)
         and block.term.valid

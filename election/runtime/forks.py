@@ -62,7 +62,7 @@ def _notice() -> int:
 
 
 @functools.cache  # so that it is said once
-def warn_of_threads() -> None:
+def warn_if_uwsgi_will_fork() -> None:
     """Say so if uWSGI is going to fork this process, in which a thread is started now.
 
     If that thread runs at this very moment, it holds Python's lock, and nobody gives it back in the child.
@@ -76,7 +76,7 @@ def warn_of_threads() -> None:
         log.error("uWSGI forks this process, in which threads run now, so its workers may hang: set `lazy-apps = true`")
 
 
-def call_in_children(function: Callable[[], object]) -> None:
+def call_after_fork(function: Callable[[], object]) -> None:
     """Have `function` called in each forked child, before `os.fork` returns there; under uWSGI some time later.
 
     What has a socket closes the child's copy there. A child may close all files, as daemons do, and open others under

@@ -88,7 +88,7 @@ def _wait_at_exit(real: RealThreads) -> None:
             real.sleep(0.005)
 
 
-def runs_event_loop() -> bool:
+def in_event_loop() -> bool:
     """Return whether the caller is in an event loop, which would stand still if it waited.
 
     The loop that asyncio names belongs to the real thread. So with greenlets it may be run by another one.

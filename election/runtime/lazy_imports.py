@@ -9,7 +9,7 @@ from types import MappingProxyType
 from typing import Any
 
 
-def late_names(
+def lazy_getattr(
     module: str, homes: Mapping[str, str] = MappingProxyType({}), /, stacklevel: int = 2, **moved: str
 ) -> Callable[[str], Any]:
     """Return the `__getattr__` of a module. It also finds the modules of a package that nobody has imported yet.

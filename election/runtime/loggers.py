@@ -6,7 +6,7 @@ exist by then, since a program imports us first. So it would hear neither of a l
 
 import logging
 
-OURS = {"politics", "election", "discovery"}
+LOGGER_PREFIXES = {"politics", "election", "discovery"}
 """The first words of the names of our loggers."""
 
 _other = logging.getLogger("a logger that no program names")
@@ -18,6 +18,6 @@ def enable_loggers() -> None:
     if not _other.disabled:
         return
     for name, logger in [*logging.root.manager.loggerDict.items()]:
-        if isinstance(logger, logging.Logger) and name.partition(".")[0] in OURS:
+        if isinstance(logger, logging.Logger) and name.partition(".")[0] in LOGGER_PREFIXES:
             logger.disabled = False
     _other.disabled = False

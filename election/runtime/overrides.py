@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     import asyncio
 
 
-class StandIn(Protocol):
+class FakeMachine(Protocol):
     """What a test hands in, in the place of the real machine."""
 
     def now(self) -> float:
@@ -48,12 +48,12 @@ class StandIn(Protocol):
         ...
 
 
-handed_in = list[tuple[StandIn, Callable[[], bool]]]()
-"""Empty outside of such tests. The clock, which is read very often, looks here before it calls `machine_of_test`."""
+handed_in = list[tuple[FakeMachine, Callable[[], bool]]]()
+"""Empty outside of such tests. The clock, which is read very often, looks here before it calls `current_fake_machine`."""
 
 
 @contextlib.contextmanager
-def hand_in(machine: StandIn, *, applies: Callable[[], bool]) -> Iterator[None]:
+def override_machine(machine: FakeMachine, *, applies: Callable[[], bool]) -> Iterator[None]:
     """Use `machine` during this block, on all threads on which `applies` returns True."""
     handed_in.append((machine, applies))
     try:
@@ -62,18 +62,18 @@ def hand_in(machine: StandIn, *, applies: Callable[[], bool]) -> Iterator[None]:
         handed_in.pop()
 
 
-def machine_of_test() -> StandIn | None:
+def current_fake_machine() -> FakeMachine | None:
     """Return the machine that a test has handed in, if it applies to the current thread; None for the real one."""
     return handed_in[-1][0] if handed_in and handed_in[-1][1]() else None
 
 
 def new_thread(work: Callable[[], object], name: str) -> threading.Thread:
     """Return a daemon thread that has not started."""
-    test = machine_of_test()
+    test = current_fake_machine()
     return test.thread(work, name) if test else threading.Thread(target=work, name=name, daemon=True)
 
 
 def new_lock() -> AbstractContextManager[Any]:
     """Return a lock whose holder may wait."""
-    test = machine_of_test()
+    test = current_fake_machine()
     return test.lock() if test else threading.Lock()

@@ -11,11 +11,11 @@ from weakref import finalize
 from election.errors import BadStoreURL
 from election.register import Register
 from election.runtime.forks import no_fork
-from election.stores.install_hints import installing
-from election.stores.passwords import fault as fault
+from election.stores.install_hints import install_command
+from election.stores.passwords import describe_url_error as describe_url_error
 from election.stores.passwords import redacted as redacted
 from election.stores.placeholders import warn_of_placeholders, warn_once
-from election.stores.urls import ignored_path, split_url, unquoted
+from election.stores.urls import ignored_path, split_url, strip_quotes
 
 if TYPE_CHECKING:  # PyInstaller and its like bundle what an `import` names, and nothing else
     from election.stores import etcd, memcached, memory, mysql, postgresql, quorum, redis, sqlite, zookeeper  # noqa: F401
@@ -95,7 +95,7 @@ def open_register(url: str) -> Register:
     module = ADAPTERS.get(parts.scheme, "")
     try:
         if not module:
-            if not unquoted(url).strip():
+            if not strip_quotes(url).strip():
                 raise ValueError("it is empty, so check for an unset variable")
             if "://" not in url and re.search(r"[/\\]", url):
                 raise ValueError(f"a file is written sqlite:///{url}")
@@ -114,7 +114,7 @@ def open_register(url: str) -> Register:
     except ImportError as exc:
         if module not in WITH_EXTRA:
             raise
-        raise BadStoreURL(f"{redacted(url)!r} needs a library: {installing(module)} ({exc})") from exc
+        raise BadStoreURL(f"{redacted(url)!r} needs a library: {install_command(module)} ({exc})") from exc
     if path := ignored_path(parts):
         warn_once(
             f"The path {path} in {redacted(url)!r} is ignored: all clients of a memcached share the same groups. "
@@ -129,7 +129,7 @@ def open_register(url: str) -> Register:
 
 def _split(url: str) -> SplitResult:
     """Return the parts of a URL. Raises ValueError, or another error if it is no text."""
-    text = unquoted(url)
+    text = strip_quotes(url)
     typed, _, rest = text.partition(":")
     scheme = SAME.get(typed.strip().lower(), typed.strip().lower())
     if scheme in ADAPTERS and scheme not in WITHOUT_HOST:
@@ -137,7 +137,7 @@ def _split(url: str) -> SplitResult:
     return urlsplit(text)
 
 
-def kind_of(register: Register) -> str:
+def store_kind(register: Register) -> str:
     """Return the kind of a store: the name of its adapter's module, such as `postgresql`."""
     return type(register).__module__.removeprefix(f"{__name__}.").partition(".")[0]
 
@@ -158,7 +158,7 @@ def _open_server(url: str, number: int) -> Register:
 
 
 def _bad(url: object, exc: Exception) -> BadStoreURL:
-    return BadStoreURL(f"{redacted(url)!r} is no store URL: {fault(url, exc)}; try {EXAMPLES}")
+    return BadStoreURL(f"{redacted(url)!r} is no store URL: {describe_url_error(url, exc)}; try {EXAMPLES}")
 
 
 def address_of(register: Register) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from election.errors import BadStoreURL
 from election.register import Register
-from election.runtime.overrides import machine_of_test
+from election.runtime.overrides import current_fake_machine
 from election.stores import open_register, redacted
 
 log = logging.getLogger("election")
@@ -34,7 +34,7 @@ def default_store() -> str:
         ) from exc
 
 
-def unnamed() -> str:
+def explain_default_store() -> str:
     """Return why the default store is used. A variable that was to name one may have been empty itself."""
     return "$POLITICS_STORE is empty" if "POLITICS_STORE" in os.environ else "no store is named"
 
@@ -64,7 +64,7 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
         store = "memcached://" + ",".join(listed)
     if store is not None and not isinstance(store, str) and not hasattr(store, "swap"):
         raise BadStoreURL(f"store must be a URL or a Register, not {redacted(store)!r}")
-    if store is None and machine_of_test():
+    if store is None and current_fake_machine():
         return "memory://"
     if store is None:
         store = default_store()
@@ -79,7 +79,7 @@ def _warn_of_default(store: str) -> None:
     log.warning(
         "%s: using %s, which elects a leader for this user on this machine only. For others, name one with servers=, "
         "store= or $POLITICS_STORE",
-        unnamed(),
+        explain_default_store(),
         shlex.quote(store),  # it is pasted into shells, and has a space on macOS
     )
 
@@ -87,14 +87,14 @@ def _warn_of_default(store: str) -> None:
 def open_store(store: str | Register) -> Register:
     """Open the store at a URL; return a `Register` as it is. Raises `BadStoreURL`."""
     if isinstance(store, str):
-        test = machine_of_test()
+        test = current_fake_machine()
         return test.open_store(store) if test else open_register(store)
     return store
 
 
-def share_store(store: str | Register) -> Register:
+def open_shared_store(store: str | Register) -> Register:
     """Do what `open_store` does, but open each URL once. Its users share connections and the thread that renews."""
-    return _open_once(store) if isinstance(store, str) and not machine_of_test() else open_store(store)
+    return _open_once(store) if isinstance(store, str) and not current_fake_machine() else open_store(store)
 
 
 _open_once = functools.cache(open_register)

@@ -7,7 +7,7 @@ import shutil
 import sys
 
 
-def installing(extra: str) -> str:
+def install_command(extra: str) -> str:
     """Return the command that installs the libraries of an extra: `pip install 'redis>=6.4'`.
 
     It names the libraries instead of `politics[redis]`. The package index may have another project of that name, and

@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Callable, Iterable, Sequence
 from urllib.parse import SplitResult
 
-from election.register import Cell, FullRegister, names_of
+from election.register import Cell, FullRegister, lease_names
 from election.runtime.forks import fork_detector
 
 
@@ -72,7 +72,7 @@ class MemoryRegister(FullRegister):
 
     def names(self) -> Iterable[str]:
         """Return all names, sorted."""
-        return names_of(name.encode() for name in self._cells)
+        return lease_names(name.encode() for name in self._cells)
 
     def close(self) -> None:
         """Do nothing. Other threads may still use the cells."""

@@ -31,7 +31,7 @@ def redacted(url: object) -> object:
     return shown + text[position:] if spans else url
 
 
-def fault(url: object, exc: Exception) -> object:
+def describe_url_error(url: object, exc: Exception) -> object:
     """Return `exc`, or general advice if a parser may have taken part of a password for something that `exc` quotes."""
     text = url if isinstance(url, str) else repr(url)
     for start, end in _password_spans(text):

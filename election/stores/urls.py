@@ -16,11 +16,11 @@ from election.stores.placeholders import warn_of_placeholders
 
 log = logging.getLogger("election")
 
-OTHER_HOST = (
+HOSTNAME_MISMATCH_HINT = (
     "its certificate does not name this host: write the one that it names, or ssl-mode=VERIFY_CA for a MySQL that has "
     "made its certificate itself"
 )
-NO_OPTIONS = "a pooler takes no options= in the URL: for a schema write ALTER ROLE … SET search_path = …"
+POOLER_OPTIONS_HINT = "a pooler takes no options= in the URL: for a schema write ALTER ROLE … SET search_path = …"
 """What to do about these errors of databases. Leases and jobs say the same."""
 
 SECURE = {"memcacheds", "etcds", "rediss"}
@@ -39,7 +39,7 @@ _SERVERLESS = re.compile(r"[\w.-]+\.serverless\.\w+\.cache\.amazonaws\.com", re.
 """The address of a serverless ElastiCache. It may spread its keys over several servers at any time."""
 
 
-def unquoted(text: str) -> str:
+def strip_quotes(text: str) -> str:
     """Return a text without the quotation marks around it. `docker run --env-file` passes them on, for example."""
     whole = text.strip()
     return whole[1:-1].strip() if len(whole) > 1 and whole[0] == whole[-1] and whole[0] in "\"'" else text

@@ -19,7 +19,7 @@ from politics.cli.usage import Checkable, Command, Group, NumbersAreArguments, t
 
 __all__ = ["COMMANDS", "app", "load", "main"]
 
-OUTLASTED = 124
+EXIT_TIMED_OUT = 124
 """The exit status if work has not returned in time: see `politics.runtime.daemon`."""
 LAST_WORD = 5.0
 """Seconds that a process with this status has to end by itself."""
@@ -129,9 +129,9 @@ def main() -> None:
                 with contextlib.suppress(BrokenPipeError):
                     sys.stdout.flush()  # here, where it can still be said that the disk is full
     except SystemExit as exc:
-        if exc.code == OUTLASTED:
+        if exc.code == EXIT_TIMED_OUT:
             # When it exits, Python waits for all calls in executors. The work that has not returned may be one of them.
-            timer = threading.Timer(LAST_WORD, os._exit, (OUTLASTED,))
+            timer = threading.Timer(LAST_WORD, os._exit, (EXIT_TIMED_OUT,))
             timer.daemon = True
             timer.start()
         raise

@@ -20,7 +20,7 @@ from discovery.signals import SignalQueue
 from election import Register, StoreUnavailable
 from election.clock import SystemClock
 from election.stores import redacted
-from politics.settings import default_store, find_store, unnamed
+from politics.settings import default_store, explain_default_store, find_store
 
 
 def printable(text: str) -> str:
@@ -184,7 +184,7 @@ def register_of(store: str | None, servers: list[str] | None) -> Iterator[Regist
     if store is None and not servers and not os.environ.get("POLITICS_STORE"):
         store = default_store()
         complain(
-            f"{unnamed()}, so this counts for this user on this machine alone: add --servers, or set $POLITICS_STORE"
+            f"{explain_default_store()}, so this counts for this user on this machine alone: add --servers, or set $POLITICS_STORE"
         )
     with contextlib.closing(find_store(store, as_typed(servers))) as register:
         yield register

@@ -11,7 +11,7 @@ import typer
 
 from discovery.signals import SignalQueue
 from election import BadStoreURL
-from election.stores.install_hints import installing
+from election.stores.install_hints import install_command
 from politics.cli.common import ServersOption, StoreOption, name_of_store, out, why_not_bound
 from politics.cli.logs import LogLevel, configure
 from politics.cli.readonly import existing_register
@@ -79,7 +79,7 @@ def dashboard(
         from politics.ops.dashboard.parts import PageParts
         from politics.ops.dashboard.server import serving
     except ModuleNotFoundError as exc:
-        raise typer.BadParameter(f"the dashboard needs a library: {installing('dashboard')} ({exc})") from exc
+        raise typer.BadParameter(f"the dashboard needs a library: {install_command('dashboard')} ({exc})") from exc
     if token and (len(token) < SHORTEST_TOKEN or not token.isascii() or not token.isprintable()):
         raise typer.BadParameter(
             f"--token must have {SHORTEST_TOKEN} characters or more, in ASCII, for instance what this prints: "
@@ -128,5 +128,5 @@ def _admin_of(url: str, stack: contextlib.ExitStack) -> "JobAdmin | None":
         from politics.jobs.admin import JobAdmin
         from politics.jobs.database import Database
     except ModuleNotFoundError as exc:
-        raise BadStoreURL(f"--jobs needs a library: {installing('jobs')} ({exc})") from exc
+        raise BadStoreURL(f"--jobs needs a library: {install_command('jobs')} ({exc})") from exc
     return JobAdmin(stack.enter_context(contextlib.closing(Database(url, create=False))))

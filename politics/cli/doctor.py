@@ -11,10 +11,10 @@ from typing import Annotated
 
 import typer
 
-from discovery.addresses import own_interfaces
+from discovery.addresses import local_interfaces
 from discovery.beacon import Beacon, Change, Sighting
 from discovery.errors import MulticastUnavailable
-from discovery.registry.offer import KIND
+from discovery.registry.offer import ANNOUNCEMENT_KIND
 from election import LeasePolicy, Register
 from election.stores import address_of
 from politics.cli.common import ServersOption, StoreOption, err, out, register_of, styled, wrapped
@@ -66,7 +66,7 @@ def doctor(
         found += of_store(register, named, ttl, peers)
         found += clocks.of_clocks([*clocks.compare(before, probe.looks(register, peers))])
         found += findings.of_records(probe.unreadable(register, peers))
-        found += findings.of_peers(peers, probe.identities(register, peers), "" if peers else trouble)
+        found += findings.check_peers(peers, probe.identities(register, peers), "" if peers else trouble)
     if as_json:
         out.print(json.dumps([dataclasses.asdict(each) for each in found]))
     else:
@@ -91,7 +91,7 @@ def _network(register: Register | None = None) -> Iterator[Callable[[], tuple[li
 @contextlib.contextmanager
 def _services() -> Iterator[threading.Event]:
     """Listen inside the block. Yields an event that is set as soon as a service on another machine is heard."""
-    heard, ours = threading.Event(), {"", *(str(each.ip) for each in own_interfaces())}
+    heard, ours = threading.Event(), {"", *(str(each.ip) for each in local_interfaces())}
 
     def hear(_: Change, sighting: Sighting) -> None:
         if sighting.source.partition("%")[0] not in ours:
@@ -100,7 +100,7 @@ def _services() -> Iterator[threading.Event]:
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(MulticastUnavailable):
             beacon = stack.enter_context(Beacon(interfaces()))
-            beacon.browse(KIND, hear)
+            beacon.browse(ANNOUNCEMENT_KIND, hear)
         yield heard
 
 

@@ -7,15 +7,15 @@ from typing import Annotated
 import typer
 
 from election import ask_to_resign
-from election.cell import order
+from election.cell import write_orders
 from election.record import State, check_name
 from politics.cli import SETTINGS
 from politics.cli.common import ServersOption, StoreOption, aligned, complain, out, register_of, styled
 from politics.cli.readonly import existing_register
 from politics.cli.usage import Command, Group, texts_of
-from politics.sharing.feeds.attempts import TrialState
-from politics.sharing.feeds.failure_store import Shelf
-from politics.sharing.feeds.state import AGAIN
+from politics.sharing.feeds.attempts import AttemptState
+from politics.sharing.feeds.failure_store import FailureStore
+from politics.sharing.feeds.state import RETRY_REQUEST_KEY
 
 FeedArgument = Annotated[str, typer.Argument(metavar="FEED", help="The name of the feed.")]
 
@@ -43,7 +43,7 @@ def list_(
     Example: politics feeds list letters
     """
     with existing_register(store, servers) as register:
-        found = sorted(Shelf(register, check_name(feed)).read(), key=lambda trial: trial.number)
+        found = sorted(FailureStore(register, check_name(feed)).read(), key=lambda trial: trial.number)
         is_known = found or register.shard(feed).read(feed)
     if as_json:
         keys = ("item", "state", "attempts", "who", "error", "at")
@@ -70,9 +70,11 @@ def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption 
     Example: politics feeds retry letters
     """
     with register_of(store, servers) as register:
-        count = sum(trial.state is TrialState.ASIDE for trial in Shelf(register, check_name(feed)).read())
+        count = sum(trial.state is AttemptState.ASIDE for trial in FailureStore(register, check_name(feed)).read())
         number = secrets.token_hex(4)
-        record = order(register, feed, lambda record: {**record.orders, AGAIN: number}) if count else None
+        record = (
+            write_orders(register, feed, lambda record: {**record.orders, RETRY_REQUEST_KEY: number}) if count else None
+        )
         if record is None:
             complain(f"nothing of {feed!r} is set aside in this store")
             raise typer.Exit(1)

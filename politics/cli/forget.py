@@ -11,16 +11,16 @@ import typer
 from election import Register
 from election.cell import forget as forget_record
 from election.clock import SystemClock, wall_ms
-from election.record import Record, check_name, decode, is_usable, refuse_newer
-from election.register import completed
+from election.record import Record, check_name, decode, is_usable, reject_newer_format
+from election.register import with_default_methods
 from election.removal import find_removable, remove
 from politics.cli.common import ServersOption, StoreOption, complain, out, register_of, same_store, say, span
 from politics.cli.durations import DURATION, duration
 from politics.ops.command.leases import is_unused
 from politics.ops.overview.control import give_orders, meant, retire
 from politics.ops.overview.row import lease_left
-from politics.worker.agenda import VOID, text_of
-from politics.worker.cron.ticks import EARLIEST, Tick, ahead, read_note
+from politics.worker.agenda import VOID, format_instant
+from politics.worker.cron.ticks import EARLIEST_VALID_CLOCK_MS, Tick, read_note, tick_lead_ms
 from politics.worker.slots import read_note as read_slot
 
 LEAST = 86_400
@@ -90,13 +90,13 @@ def forget(
             raise typer.Exit(1)
         if is_usable(group, cell.data):
             record = decode(group, cell.data)
-            if (tick := read_note(record.note)) and ahead(tick, wall_ms()):
+            if (tick := read_note(record.note)) and tick_lead_ms(tick, wall_ms()):
                 _forget_tick(register, group, tick, same_store(store, servers), yes=yes)
             else:
                 _retire(register, group, record, yes=yes)
             return
         if not newer:
-            refuse_newer(group, cell.data)
+            reject_newer_format(group, cell.data)
         say(f"the record of {group} cannot be used: {cell.data[:200]!r}")
         if not yes:
             _confirm(f"Replace the record of {group} by a vacant one?", "replace it")
@@ -129,7 +129,7 @@ def _retire(register: Register, group: str, record: Record, *, yes: bool) -> Non
 
 def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) -> None:
     """Remove the locks that nobody has used for so long, and whose names fit the pattern."""
-    if completed(register).remove([]) is None:
+    if with_default_methods(register).remove([]) is None:
         say("nothing to do: this store drops a record by itself, a month after it was last written")
         return
     names = [name for name in register.names() or () if fnmatchcase(name, pattern)]
@@ -148,11 +148,11 @@ def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) 
 
 def _forget_tick(register: Register, group: str, tick: Tick, where: str, *, yes: bool) -> None:
     """Order that a group forgets its last tick, which is ahead of our clock. `where` are the options for its store."""
-    if wall_ms() < EARLIEST:
+    if wall_ms() < EARLIEST_VALID_CLOCK_MS:
         complain("this machine's clock has not been set since it was started, so it cannot tell which tick is wrong")
         raise typer.Exit(1)
-    left = span(ahead(tick, wall_ms()) / 1000)
-    say(f"the last tick of {group} is {text_of(tick.passed)}, {left} ahead of this machine's clock")
+    left = span(tick_lead_ms(tick, wall_ms()) / 1000)
+    say(f"the last tick of {group} is {format_instant(tick.passed)}, {left} ahead of this machine's clock")
     if not yes:
         _confirm(f"Is this machine's clock right, and {group} to go on with its next tick?", "let it go on from now")
     give_orders(register, group, {VOID: tick.passed}, scheduled=True)

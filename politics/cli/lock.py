@@ -21,9 +21,9 @@ from election import (
 )
 from election.clock import SystemClock, wall_ms
 from election.locks.lock import MAX_PERMITS
-from election.locks.parent_lock import WaitsForItself, variable_within
-from election.locks.rules import HELD
-from election.locks.waiting import Waiting
+from election.locks.parent_lock import ParentLockDeadlock, held_locks_variable
+from election.locks.rules import LAST_HOLD_KEY
+from election.locks.waiting import WaitStrategy
 from election.rules import View
 from politics.cli.common import ServersOption, StoreOption, complain, pause, register_of, span
 from politics.cli.durations import DURATION, duration
@@ -206,7 +206,7 @@ def lock(
                     held = held_since(record, wall_ms(), waited, once_per, hold, utc_offset)
                     if held:
                         return f"{exc} for {span(held)}, so this run is left out: a --time-limit ends one that hangs"
-            return "" if quiet and not isinstance(exc, WaitsForItself) else str(exc)
+            return "" if quiet and not isinstance(exc, ParentLockDeadlock) else str(exc)
 
         patience = store_timeout or (once_per if wait is None else None)
 
@@ -222,7 +222,7 @@ def lock(
             return try_for(max(0.0, started + wait - SystemClock().now()))
 
         with _acquire(wait_for, reason) as term:
-            variables = {"POLITICS_FENCE": str(term.fence), "POLITICS_LOCK": term.name, **variable_within(term)}
+            variables = {"POLITICS_FENCE": str(term.fence), "POLITICS_LOCK": term.name, **held_locks_variable(term)}
             began, began_ms = SystemClock().now(), wall_ms()
 
             def record(status: int) -> None:
@@ -233,7 +233,7 @@ def lock(
                         counts = span(once_per * (1 - SLACK))
                         complain(f"{name}: this run counts, so there is no other one for {counts}")
                 elif status == 0 and hold and not shared and permits is None:
-                    record_success(term, {**before, HELD: began_ms})
+                    record_success(term, {**before, LAST_HOLD_KEY: began_ms})
 
             status = run_while(term, ttl, command, variables, signals, time_limit, record)
             keep(term, began + (hold or 0.0), signals)
@@ -258,7 +258,7 @@ def _acquire(wait_for: Callable[[], LeaseTerm], reason: Callable[[Exception], st
         raise typer.Exit(STORE_UNAVAILABLE) from exc
 
 
-class SignalWaiting(Waiting):
+class SignalWaiting(WaitStrategy):
     """Waits for a lock until a signal arrives, and prints once what it waits for.
 
     Args:

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from election.runtime.loggers import OURS
+from election.runtime.loggers import LOGGER_PREFIXES
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -69,7 +69,7 @@ class LineFormatter(logging.Formatter):
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 (logging calls it so)
         """Return the line. Messages of ours are one line each, and those of the program are as it wants them."""
         line = super().formatMessage(record)
-        return _escaped(line, keep="") if record.name.partition(".")[0] in OURS else line
+        return _escaped(line, keep="") if record.name.partition(".")[0] in LOGGER_PREFIXES else line
 
     def formatException(self, *exc_info: Any) -> str:  # noqa: N802
         """Return the traceback, with the lines that it has."""
@@ -189,7 +189,7 @@ def configure(level: LogLevel, *, as_json: bool) -> None:
     number = logging.getLevelNamesMapping()[level.name]
     logging.basicConfig(level=number, handlers=[handler])
     if handler in logging.getLogger().handlers:  # or else somebody has configured logging, such as pytest
-        for name in OURS:  # the program may set another level for all loggers
+        for name in LOGGER_PREFIXES:  # the program may set another level for all loggers
             logging.getLogger(name).setLevel(number)
 
     def say(error: OSError) -> None:

@@ -17,10 +17,10 @@ from politics.cli.common import ServersOption, StoreOption, as_typed, complain
 from politics.cli.durations import DURATION, duration
 from politics.cli.importing import import_place
 from politics.cli.logs import LogLevel, configure
-from politics.runtime.validation import without_our_frames
-from politics.sharding.balance import lease_of
+from politics.runtime.validation import trim_traceback
+from politics.sharding.balance import shard_lease_name
 from politics.worker import process_all
-from politics.worker.token_worker import ON_COMMAND_LINE, GroupWorker, WorkerOptions
+from politics.worker.token_worker import CLI_OPTIONS, GroupWorker, WorkerOptions
 
 log = logging.getLogger("politics")
 
@@ -68,13 +68,13 @@ MetricsHostOption = Annotated[
 
 
 def _takes_settings(command: F) -> F:
-    """Replace `**settings` of a command by the options in `ON_COMMAND_LINE`, which come after those of the store."""
+    """Replace `**settings` of a command by the options in `CLI_OPTIONS`, which come after those of the store."""
     *own, _settings = inspect.signature(command).parameters.values()
     types = get_type_hints(WorkerOptions)
-    types |= {name: float | None for name, (value, _) in ON_COMMAND_LINE.items() if value in _DURATIONS}
+    types |= {name: float | None for name, (value, _) in CLI_OPTIONS.items() if value in _DURATIONS}
     settings = [
         inspect.Parameter(name, own[1].kind, default=None, annotation=Annotated[types[name], _instead(value, text)])
-        for name, (value, text) in ON_COMMAND_LINE.items()
+        for name, (value, text) in CLI_OPTIONS.items()
     ]
     vars(command)["__signature__"] = inspect.Signature([*own[:3], *settings, *own[3:]])
     return command
@@ -154,7 +154,7 @@ def _make_all(targets: list[str], options: dict[str, Any]) -> list[Runnable]:
 def leases_of(worker: Runnable) -> list[str]:
     """Return the names of the leases that a worker campaigns for."""
     if isinstance(worker, ShardWorker):
-        return [lease_of(worker.group, shard) for shard in range(worker.shards)]
+        return [shard_lease_name(worker.group, shard) for shard in range(worker.shards)]
     return list(worker.jobs) if isinstance(worker, Scheduler) else [worker.group]
 
 
@@ -180,10 +180,10 @@ def _make(found: type[GroupWorker[Any] | ShardWorker] | Scheduler, target: str, 
 def _serve(workers: list[Runnable], host: str, port: int) -> Iterator[None]:
     """Serve metrics of the workers inside the block."""
     try:
-        from politics.metrics import Families, Metrics, serve
+        from politics.metrics import MetricFamilies, Metrics, serve
     except ModuleNotFoundError as exc:
         raise typer.BadParameter(f"--metrics-port: {exc}") from exc
-    families, by_lease = Families(), dict[str, Metrics]()
+    families, by_lease = MetricFamilies(), dict[str, Metrics]()
     for worker in workers:
         by_lease.update((name, Metrics(name, families)) for name in leases_of(worker))
         _add(lambda event: by_lease[event.group].see(event), worker)
@@ -218,7 +218,7 @@ def saying_whose_error(target: str, what: str = "cannot be loaded") -> Iterator[
     except (ElectionError, typer.BadParameter):
         raise
     except Exception as exc:
-        traceback.print_exception(without_our_frames(exc))
+        traceback.print_exception(trim_traceback(exc))
         complain(f"{target} {what}: {type(exc).__name__}: {exc}")
         raise typer.Exit(1) from exc
 

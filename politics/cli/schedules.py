@@ -39,9 +39,9 @@ from politics.ops.overview.control import give_orders
 from politics.ops.overview.row import lease_left
 from politics.sharding.shard_worker import ShardWorker
 from politics.worker import Scheduler
-from politics.worker.agenda import PAUSED, TRIGGER, text_of
-from politics.worker.cron.schedule import YEAR_9999, Cron, as_time
-from politics.worker.cron.ticks import FAILED, INTERRUPTED, RAN, RUNNING, Rules, read_note
+from politics.worker.agenda import PAUSED, TRIGGER, format_instant
+from politics.worker.cron.schedule import YEAR_9999_MS, Cron, to_datetime
+from politics.worker.cron.ticks import FAILED, INTERRUPTED, RAN, RUNNING, TickPolicy, read_note
 
 LOOK = 0.1
 """Seconds between two looks at the record."""
@@ -93,7 +93,7 @@ def next(  # noqa: A001 (this is what the command is called)
     each = [_ticks(rules, begin) for rules in schedules]
     found = list(itertools.islice(heapq.merge(*each, key=lambda pair: pair[0]), number))
     if as_json:
-        out.print(json.dumps([text_of(tick) for tick, _ in found]))
+        out.print(json.dumps([format_instant(tick) for tick, _ in found]))
         return
     several = len(schedules) > 1
     for line in aligned([_row(tick, rules, named=several) for tick, rules in found]) if found else ():
@@ -106,9 +106,11 @@ def next(  # noqa: A001 (this is what the command is called)
             say(f"{whose} begins up to {rules.jitter / 1000:g} s later: that is the jitter")
 
 
-def _ticks(rules: Rules, begin: int) -> Iterator[tuple[int, Rules]]:
+def _ticks(rules: TickPolicy, begin: int) -> Iterator[tuple[int, TickPolicy]]:
     """Yield the ticks after that instant, each with its rules."""
-    return ((tick, rules) for tick in itertools.takewhile(lambda tick: tick < YEAR_9999, rules.schedule.after(begin)))
+    return (
+        (tick, rules) for tick in itertools.takewhile(lambda tick: tick < YEAR_9999_MS, rules.schedule.after(begin))
+    )
 
 
 def _instant(text: str) -> int:
@@ -123,12 +125,12 @@ def _instant(text: str) -> int:
         instant = math.floor(moment.timestamp() * 1000)
     except (ValueError, OverflowError) as exc:
         raise typer.BadParameter(f"--after {text!r} is no instant; write it as in 2026-11-24T03:00:00Z") from exc
-    if not 0 <= instant < YEAR_9999:
+    if not 0 <= instant < YEAR_9999_MS:
         raise typer.BadParameter(f"--after {text!r} must be from 1970 to 9998")
     return instant
 
 
-def _schedules_of(target: str, timezone: str | None) -> list[Rules]:
+def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
     """Return the schedules of a target: of a cron expression, of a worker, or of each job of a scheduler.
 
     Raises:
@@ -136,7 +138,7 @@ def _schedules_of(target: str, timezone: str | None) -> list[Rules]:
         typer.BadParameter: there is no such class, or it has no schedule.
     """
     if ":" not in target and (" " in target.strip() or target.startswith("@")):
-        return [Rules(target, Cron(target, timezone or "UTC"))]
+        return [TickPolicy(target, Cron(target, timezone or "UTC"))]
     if timezone is not None:
         raise typer.BadParameter("--timezone is for a cron expression; the class of a worker says its own")
     os.environ.setdefault("POLITICS_STORE", "memory://")  # otherwise a worker without a store would be warned
@@ -157,13 +159,13 @@ def _schedules_of(target: str, timezone: str | None) -> list[Rules]:
     return [rules]
 
 
-def _row(tick: int, rules: Rules, *, named: bool) -> tuple[str, ...]:
+def _row(tick: int, rules: TickPolicy, *, named: bool) -> tuple[str, ...]:
     """Return a line for people: the tick in the schedule's time zone, in UTC, how long until then, and the job."""
-    there = as_time(tick).astimezone(rules.schedule.zone)
+    there = to_datetime(tick).astimezone(rules.schedule.zone)
     millis = f"{there:.%f}"[:4] if tick % 1000 else ""
     left = (tick - wall_ms()) / 1000
     away = f"in {span(left)}" if left >= 0 else f"{span(-left)} ago"
-    return f"{there:%a %Y-%m-%d %H:%M:%S}{millis} {there:%Z}", text_of(tick), away, *[rules.group] * named
+    return f"{there:%a %Y-%m-%d %H:%M:%S}{millis} {there:%Z}", format_instant(tick), away, *[rules.group] * named
 
 
 def pause(group: GroupArgument, store: StoreOption = None, servers: ServersOption = None) -> None:
@@ -271,12 +273,12 @@ class _Run:
             self._say(f"{record} has run it; a later tick has followed, so see the log for how it ended")
             return 0
         if tick.work == RUNNING:
-            self._say(f"{record} runs it as {text_of(tick.at)}")
+            self._say(f"{record} runs it as {format_instant(tick.at)}")
             return None
         if tick.work == RAN:
-            self._say(f"{record} has run it as {text_of(tick.at)}")
+            self._say(f"{record} has run it as {format_instant(tick.at)}")
             return 0
-        complain(f"{record} ran it as {text_of(tick.at)}, and it {ENDS[tick.work]}: the log says why")
+        complain(f"{record} ran it as {format_instant(tick.at)}, and it {ENDS[tick.work]}: the log says why")
         return 1
 
     def _wait_for_its_turn(self, record: Record) -> int | None:

@@ -16,7 +16,7 @@ from politics.cli.leased_command import telling_a_service_manager
 from politics.cli.logs import LogLevel, configure
 from politics.cli.run import LogLevelOption, saying_whose_error
 from politics.leading.shared import Shared
-from politics.runtime.validation import refuse_what_a_call_does_not_run
+from politics.runtime.validation import check_plain_callables
 
 
 def share(
@@ -69,7 +69,7 @@ def share(
         raise typer.BadParameter(
             f"{file} has no function server() that returns an object to share, and no client(object) that uses it"
         )
-    refuse_what_a_call_does_not_run(file, [("server", server), ("client", client)])
+    check_plain_callables(file, [("server", server), ("client", client)])
     name = name or (Path(file).stem if file.endswith(".py") else file.rpartition(".")[2])
     options: dict[str, Any] = {"store": store, "servers": as_typed(servers), "lease_ttl": ttl}
     shared = Shared(name, server, **options)

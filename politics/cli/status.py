@@ -36,7 +36,7 @@ from politics.ops.overview.row import TIMES
 from politics.ops.overview.timeline import History
 from politics.peers.directory import listening
 from politics.peers.peer import Peer
-from politics.settings import default_store, unnamed
+from politics.settings import default_store, explain_default_store
 
 NOTHING_FOUND = "Nothing matching was found over mDNS. If your network has no multicast, add --store URL."
 
@@ -109,7 +109,7 @@ def status(
         if ran_within and not groups:
             end(Status.UNKNOWN, "--ran-within needs the names of the groups")
         named = store or servers or os.environ.get("POLITICS_STORE")
-        check(opened, groups, "" if named else f"({unnamed()}: add --store)", ran_within)
+        check(opened, groups, "" if named else f"({explain_default_store()}: add --store)", ran_within)
     if ran_within:
         raise typer.BadParameter("goes with --check", param_hint="--ran-within")
     with opened() as rows:

@@ -32,7 +32,7 @@ from politics.integrations.amqp_retry import Efforts, queue_of
 from politics.leading import Options, Standing
 from politics.runtime.daemon import Daemon, begun_once, process
 from politics.runtime.ignored_settings import warn_of_class_settings
-from politics.runtime.validation import refuse_event_loop, refuse_what_a_call_does_not_run
+from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
 from politics.settings import find_store
 
 __all__ = ["ElectedConsumer", "LeaseTerm", "Message", "Queue"]
@@ -120,7 +120,7 @@ class ElectedConsumer(Daemon):
         if work is None and type(self).perform is ElectedConsumer.perform:
             raise BadPolicy(f"{type(self).__name__} has no work: override perform(message, term) or pass a function")
         self._work = work or self.perform
-        refuse_what_a_call_does_not_run(type(self).__name__, [("the work", self._work)])
+        check_plain_callables(type(self).__name__, [("the work", self._work)])
         self.group = group or self._queues[0].name
         self._prefetch, self._attempts, self._grace, self._options = prefetch, attempts, grace, options
         self._ttl = self._stand(None).policy.ttl
@@ -156,7 +156,7 @@ class ElectedConsumer(Daemon):
             BadStoreURL, StoreUnusable: the store cannot be used, and waiting would not help.
             SystemExit: the work has not returned within `grace` (status 124).
         """
-        refuse_event_loop("process()")
+        check_not_in_event_loop("process()")
         process([lambda finished: self._begin(None, finished)])
 
     def start(self) -> None:

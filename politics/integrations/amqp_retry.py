@@ -16,7 +16,7 @@ from tenacity import RetryCallState, retry_if_exception
 from election import LeadershipLost, LeaseTerm
 from election.clock import Clock
 from election.retries import retrying
-from politics.runtime.validation import never_ran
+from politics.runtime.validation import describe_unrun_result
 
 log = logging.getLogger("politics")
 
@@ -120,7 +120,7 @@ class Efforts:
         effort.over = not message.acknowledged
 
     def _perform(self, message: Any) -> None:
-        if mistake := never_ran(self._work(message, self._term)):
+        if mistake := describe_unrun_result(self._work(message, self._term)):
             raise TypeError(mistake)
 
 

@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Unpack
 
 from politics.leading import AsyncTerm, Options, Standing, work_while_leading
-from politics.leading.async_lead import refuse_sync
+from politics.leading.async_lead import require_async
 from politics.settings import find_store
 
 __all__ = ["AsyncTerm", "Lifespan", "leading"]
@@ -48,7 +48,7 @@ def leading(
     """
     # These raise errors for mistakes when the program starts, and not in the log of a process that serves on.
     Standing(name, print, **options)
-    refuse_sync(name, work)
+    require_async(name, work)
     find_store(options.get("store"), options.get("servers"))
 
     @contextlib.asynccontextmanager

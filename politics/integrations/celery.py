@@ -50,7 +50,7 @@ from election.rules import View
 from election.term import Note
 from politics.integrations.beat_agenda import YEAR, BeatAgenda, microseconds, moment
 from politics.integrations.beat_record import Position, last_of_interval
-from politics.runtime.time_limits import whereabouts
+from politics.runtime.time_limits import describe_stack
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
 
@@ -227,7 +227,7 @@ class LeaderScheduler(Scheduler):
         patience = max(HANG, 3 * self._policy.ttl)
         while not term.lost.wait(max(0.0, self._ticked + patience - self._clock.now())):
             if self._clock.now() >= self._ticked + patience:
-                log.error("%s: this beat hangs, and hands over%s", term.name, whereabouts(thread))
+                log.error("%s: this beat hangs, and hands over%s", term.name, describe_stack(thread))
                 term.resign()
 
     def _plan(self, view: View) -> Note | None:

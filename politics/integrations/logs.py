@@ -21,7 +21,7 @@ from discovery import DiscoveryError, Registry
 from discovery.remote import TLS
 from election.clock import SystemClock
 from election.register import Register
-from election.retries import LogThrottle, keep_trying
+from election.retries import LogThrottle, retry_forever
 from election.runtime.forks import fork_detector
 
 __all__ = ["LogCollector", "LogNetwork", "RemoteLogHandler"]
@@ -143,7 +143,7 @@ class RemoteLogHandler(logging.Handler):
     # What follows is called on the thread.
 
     def _run(self, queue: Queue[Record | None]) -> None:
-        attempts = keep_trying(self._stop, longest=10.0, failed=self._tell)
+        attempts = retry_forever(self._stop, longest=10.0, failed=self._tell)
         with contextlib.suppress(DiscoveryError):  # `find` raises it again
             self._registry.start()
         self._ready.set()

@@ -32,11 +32,11 @@ from sqlalchemy.dialects import mysql, postgresql, sqlite
 from sqlalchemy.sql.elements import ColumnElement
 
 from election.errors import BadStoreURL, StoreUnavailable, StoreUnusable
-from election.stores import fault, redacted
-from election.stores.install_hints import installing
+from election.stores import describe_url_error, redacted
+from election.stores.install_hints import install_command
 from election.stores.placeholders import check_path
-from election.stores.sqlite.register import refuse_old_versions
-from election.stores.urls import split_url, unquoted
+from election.stores.sqlite.register import check_sqlite_version
+from election.stores.urls import split_url, strip_quotes
 from politics.jobs.error_hints import explained
 from politics.jobs.server_pool import DatabaseServer
 from politics.jobs.sqlite import BUSY, STEADY, SQLiteFile
@@ -79,7 +79,7 @@ class Database:
 
     def __init__(self, url: str, *, create: bool = True) -> None:
         self.url, self._create, self._whole_url = redacted(url), create, url
-        text = unquoted(url) if isinstance(url, str) else ""
+        text = strip_quotes(url) if isinstance(url, str) else ""
         # SQLAlchemy names the driver after it, as in postgresql+psycopg.
         kind = text.partition(":")[0].partition("+")[0].strip().lower()
         self.on_postgresql = kind in ("postgresql", "postgres")
@@ -96,7 +96,7 @@ class Database:
 
                 self._connections, self.now, self.steady = MySQLServer(split_url(text)), NOW, NOW
             elif kind == "sqlite" and len((parts := urlsplit(text)).path) > 1 and not (parts.netloc or parts.query):
-                refuse_old_versions()
+                check_sqlite_version()
                 check_path(parts.path[1:])
                 path = Path(f"{parts.path[1:]}#{parts.fragment}".removesuffix("#")).expanduser().absolute()
                 self._connections, self._whole_url = SQLiteFile(path, create), f"sqlite:///{path}"
@@ -107,9 +107,9 @@ class Database:
         except BadStoreURL:
             raise
         except ValueError as error:
-            raise BadStoreURL(f"{self.url!r} cannot be used: {fault(url, error)}") from None
+            raise BadStoreURL(f"{self.url!r} cannot be used: {describe_url_error(url, error)}") from None
         except ImportError as error:
-            needed = installing("mysql" if self.on_mysql else "postgresql")
+            needed = install_command("mysql" if self.on_mysql else "postgresql")
             raise BadStoreURL(f"{self.url!r} needs a library: {needed} ({error})") from error
         self.returning = self.on_postgresql or not (self.on_mysql or sqlite3.sqlite_version_info < (3, 35))
         """Whether the database knows `RETURNING`."""

@@ -1,6 +1,6 @@
 """What databases say when something goes wrong, and what to tell a person in its place."""
 
-from election.stores.urls import NO_OPTIONS, OTHER_HOST
+from election.stores.urls import HOSTNAME_MISMATCH_HINT, POOLER_OPTIONS_HINT
 from politics.jobs.server_pool import BUSY
 
 RIGHTS = (
@@ -21,7 +21,7 @@ CAUSES: dict[str, tuple[str, bool]] = {
     "55P03": LOCKED,
     "57014": SILENT,
     "25006": READ_ONLY,
-    "unsupported startup parameter": (NO_OPTIONS, True),
+    "unsupported startup parameter": (POOLER_OPTIONS_HINT, True),
     "42501": (RIGHTS, True),
     "28P01": REFUSED,
     "authentication failed": REFUSED,
@@ -46,7 +46,7 @@ CAUSES: dict[str, tuple[str, bool]] = {
     "not a database": ("the file is something else: name another one", True),
     "malformed": ("the file is damaged: restore it from a backup, or move it away", True),
     # all
-    "mismatch, certificate": (OTHER_HOST, True),
+    "mismatch, certificate": (HOSTNAME_MISMATCH_HINT, True),
     "certificate verify failed": ("", True),
     "does not match host name": ("", True),
     "SSL was required": ("", True),

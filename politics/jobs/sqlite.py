@@ -18,8 +18,8 @@ from sqlalchemy.pool import NullPool
 from election.errors import StoreUnavailable
 from election.fence import sync
 from election.runtime.forks import fork_detector
-from election.stores.sqlite.forks import close_at_forks
-from election.stores.sqlite.register import reach_the_disk
+from election.stores.sqlite.forks import close_before_fork
+from election.stores.sqlite.register import enable_full_sync
 from politics.jobs.self_deadlock import is_open_here
 from politics.jobs.tables import metadata
 
@@ -64,7 +64,7 @@ class SQLiteFile:
         self.errors = sqlite3.Error
         self._left_behind = list[Connection | None]()
         self._begin()
-        close_at_forks(self)
+        close_before_fork(self)
 
     def _begin(self) -> None:
         self._forked, self._lock = fork_detector(), threading.Lock()
@@ -110,7 +110,7 @@ class SQLiteFile:
         # With a write-ahead log, we wait for the disk in `sync`. Some network drives allow none: then SQLite must wait.
         driver.execute(f"PRAGMA synchronous = {'NORMAL' if mode == 'wal' else 'EXTRA'}")
         driver.execute(f"PRAGMA journal_size_limit = {LOG}")
-        reach_the_disk(driver)
+        enable_full_sync(driver)
         driver.create_function(STEADY, 0, time.monotonic)
 
     def _found(self) -> tuple[int, int] | None:

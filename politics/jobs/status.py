@@ -12,7 +12,7 @@ from politics.jobs.database import Database
 from politics.jobs.tables import JobState, jobs
 from politics.jobs.transitions import Claimed
 from politics.jobs.typed_json import loads
-from politics.jobs.validation import cause, decoded
+from politics.jobs.validation import decoded, error_summary
 
 log = logging.getLogger("politics")
 
@@ -78,7 +78,7 @@ def status(database: Database, job: int) -> JobStatus:
     """Return what has become of a job."""
     if not (found := fate(database, job)):
         return JobStatus("gone")
-    why = cause(found.error) if found.error else None
+    why = error_summary(found.error) if found.error else None
     if found.state == JobState.DONE:
         return JobStatus("done", None, why)
     name = _NAMES.get(found.state, "failed" if found.failures else "waiting")

@@ -42,7 +42,7 @@ def decoded(text: str, read: Callable[[str], Any] = loads) -> Any:
         return text
 
 
-def shown(text: str) -> Any:
+def to_display_json(text: str) -> Any:
     """Return what was put as JSON, for people and other programs."""
     return decoded(text, as_json)
 
@@ -82,7 +82,7 @@ def legible(error: str) -> str:
     return error.replace("\0", "\\0").encode(errors="backslashreplace").decode()
 
 
-def cause(error: str) -> str:
+def error_summary(error: str) -> str:
     """Return the first line of the last error in a traceback, or of a text without a traceback.
 
     The last line would say less: the messages of databases end with a lone `^`, and exception groups with dashes.

@@ -25,7 +25,7 @@ from election.clock import LostEvent
 from election.durations import Duration
 from election.retries import backoff
 from politics.leading.leader_loop import LONGEST_PAUSE, Options, Standing
-from politics.runtime.event_loop import tend_async_connections
+from politics.runtime.event_loop import close_stale_django_connections_async
 from politics.runtime.validation import is_async
 
 log = logging.getLogger("politics")
@@ -107,7 +107,7 @@ class Lead:
         self._standing.begin()
         try:
             term = AsyncTerm(await self._elected, self._told)
-            self._end_tending = await tend_async_connections()
+            self._end_tending = await close_stale_django_connections_async()
         except BaseException as exc:
             await self.__aexit__(type(exc), exc, None)
             raise
@@ -227,7 +227,7 @@ def lead(name: str, *, cancel: bool = True, time_limit: Duration | None = None, 
     return Lead(name, cancel, time_limit, options)
 
 
-def refuse_sync(name: str, work: object) -> None:
+def require_async(name: str, work: object) -> None:
     """Refuse work that is no async function, with `BadPolicy`: it would hold up the loop, and not be cancelled."""
     if not is_async(work):
         raise BadPolicy(f"the work of {name} is no async function, and could not be cancelled: write `async def`")
@@ -250,7 +250,7 @@ async def work_while_leading(
     Raises:
         BadPolicy: the name or the times cannot work, or the work is not async.
     """
-    refuse_sync(name, work)
+    require_async(name, work)
     failures, poll = 0, LeasePolicy(ttl=options.get("lease_ttl", 10.0)).poll
     while True:
         leading, ours = lead(name, **options), True

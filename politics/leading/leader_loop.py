@@ -17,9 +17,9 @@ from election.retries import backoff
 from election.rules import View
 from election.stores import address_of
 from election.term import Note
-from politics.runtime.time_limits import TIME_OVER, GivenUp, WorkWatch
-from politics.runtime.user_code import tend_connections
-from politics.runtime.validation import check_limit
+from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, WorkAbandoned, WorkDeadline
+from politics.runtime.user_code import close_stale_django_connections
+from politics.runtime.validation import check_time_limit
 from politics.settings import find_store
 from politics.worker.campaign import LeaseRun
 
@@ -93,7 +93,7 @@ class Standing(LeaseRun):
         super().__init__(check_name(name), grace, SystemClock())
         self.policy = LeasePolicy(ttl=options.pop("lease_ttl", 10.0))
         self._govern, self._decide, self._ended, self._options = govern, plan, ended, options
-        self._failures, self._limit = 0, check_limit(total_seconds(time_limit))
+        self._failures, self._limit = 0, check_time_limit(total_seconds(time_limit))
         self.store = ""
         """The URL of the store without its password, from `begin` on; "" if it is a `Register` without one."""
 
@@ -118,7 +118,7 @@ class Standing(LeaseRun):
         try:
             with self._holding(lead):
                 log.info("%s: elected leader (fence %d)", self.group, lead.fence)
-                tend_connections()
+                close_stale_django_connections()
                 try:
                     with self._watch(lead):
                         self._govern(lead)
@@ -126,7 +126,7 @@ class Standing(LeaseRun):
                     log.info("%s", exc)
                     if not lead.lost.is_set():  # it was another lease: without a pause we would be elected at once
                         self._failures = failures + 1
-                except GivenUp:
+                except WorkAbandoned:
                     log.warning("%s: what ran has ended at last", self.group)
                 except Exception:
                     log.exception("%s: failed, and hands over", self.group)
@@ -139,13 +139,13 @@ class Standing(LeaseRun):
             return backoff(self._failures, self._rng(), first=2 * self.policy.poll, longest=LONGEST_PAUSE)
         return 1.2 * self.policy.poll  # somebody may have asked for this lease: let the others look first
 
-    def _watch(self, lead: LeaseTerm) -> WorkWatch:
+    def _watch(self, lead: LeaseTerm) -> WorkDeadline:
         def give_up(_seconds: float, where: str) -> None:
-            log.error("%s: %s, and something still runs: hands over%s", self.group, TIME_OVER, where)
+            log.error("%s: %s, and something still runs: hands over%s", self.group, TIME_LIMIT_EXCEEDED, where)
             self._abandon(lead)
 
         grace = self.grace or GRACE  # `lead` leaves none when the process ends
-        return WorkWatch(self._overseer, lead, limit=self._limit, grace=grace, give_up=give_up)
+        return WorkDeadline(self._overseer, lead, limit=self._limit, grace=grace, give_up=give_up)
 
     def _tell_failure(self, exc: BaseException) -> None:
         if not self._ended:

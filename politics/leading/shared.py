@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import Any, Generic, TypeVar, Unpack, cast
 
-from discovery.addresses import hosts_of
+from discovery.addresses import store_hosts
 from discovery.errors import BadAddress, RequestCanceled
 from discovery.remote.address import Address
 from discovery.remote.proxy import Proxy
@@ -30,7 +30,7 @@ from politics.leading.shared_client import Place, SharedCalls
 from politics.leading.shared_server import Serving, SharedEndpoint
 from politics.runtime.daemon import process
 from politics.runtime.run import end
-from politics.runtime.validation import refuse_what_a_call_does_not_run
+from politics.runtime.validation import check_plain_callables
 
 log = logging.getLogger("politics")
 
@@ -75,7 +75,7 @@ class Shared(Generic[T]):
         grace: Duration = 10.0,
         **options: Unpack[Options],
     ) -> None:
-        refuse_what_a_call_does_not_run(repr(name), [("server", server)])
+        check_plain_callables(repr(name), [("server", server)])
         self._make, self._name = server, name
         self._standing = Standing(name, self._govern, grace=grace, plan=self._plan, ended=self._end, **options)
         self._finished: Callable[[], None] = lambda: None
@@ -161,7 +161,7 @@ class Shared(Generic[T]):
         """Serve the object until the lease is to be handed over, or is lost."""
         target = self._object(term)
         term.check()
-        self._server.toward = hosts_of(self._standing.store)  # all clients reach the store
+        self._server.toward = store_hosts(self._standing.store)  # all clients reach the store
         serving = self._endpoint.serving = Serving(term, target, self._endpoint.object_id)
         try:
             try:

@@ -16,8 +16,8 @@ from election.durations import Duration, total_seconds
 from politics.leading.leader_loop import Options, Standing, wait_until_ending
 from politics.runtime.daemon import begun_once, process
 from politics.runtime.run import end
-from politics.runtime.user_code import tend_connections
-from politics.runtime.validation import refuse_event_loop, refuse_what_a_call_does_not_run
+from politics.runtime.user_code import close_stale_django_connections
+from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
 
 log = logging.getLogger("politics")
 
@@ -63,7 +63,7 @@ class WhileLeading:
         time_limit: Duration | None = None,
         **options: Unpack[Options],
     ) -> None:
-        refuse_what_a_call_does_not_run(repr(name), [("start", start), ("stop", stop)])
+        check_plain_callables(repr(name), [("start", start), ("stop", stop)])
         self._name, self._starts, self._stops, self._options = name, start, stop, options
         self._grace, self._limit = total_seconds(grace), total_seconds(time_limit)
         self._standing = self._new()
@@ -89,7 +89,7 @@ class WhileLeading:
             SystemExit: `stop` failed (status 1), or has not returned within `grace` (status 124).
         """
 
-        refuse_event_loop("process()")
+        check_not_in_event_loop("process()")
         process([self._begin])
 
     def start(self) -> None:
@@ -142,7 +142,7 @@ class WhileLeading:
                 log.exception("%s: stop failed, so it may still run", self._name)
                 trouble.append(exc)
             finally:
-                tend_connections(last=True)
+                close_stale_django_connections(last=True)
 
         term.check()
         stopper = threading.Thread(target=stop_in_time, name=f"politics-{self._name}-stop", daemon=True)

@@ -21,12 +21,22 @@ from election.clock import SystemClock
 from election.runtime.forks import fork_detector
 from election.runtime.greenlets import join_thread
 from election.stores import address_of
-from politics.peers.peer import KIND, LISTEN, Heard, Peer, heard_all_at, looks, may_be_free, parse, union
+from politics.peers.peer import (
+    ANNOUNCEMENT_KIND,
+    LISTEN,
+    DiscoveredPeers,
+    Peer,
+    heard_all_at,
+    looks,
+    may_be_free,
+    parse,
+    union,
+)
 from politics.settings import heartbeat, interfaces
 
 log = logging.getLogger("politics")
 
-RETRY = 30.0
+MULTICAST_RETRY_SECONDS = 30.0
 """Seconds after which multicast is tried again. It may have failed because the machine boots before its network."""
 LAST_WORD = 1.0
 """Seconds for which the end of the process waits for the goodbyes, and that of a worker whose store others close."""
@@ -63,7 +73,7 @@ class PeerDirectory:
     def __init__(self) -> None:
         self.forked = fork_detector()
         self.members: tuple[AnnouncedMember, ...] = ()
-        self.heard, self.noted = Heard(), Heard()  # by multicast, and in stores
+        self.heard, self.noted = DiscoveredPeers(), DiscoveredPeers()  # by multicast, and in stores
         self._voices: dict[AnnouncedMember, tuple[Board, Voice]] = {}
         self.wake = threading.Event()
         self.watchers = set[threading.Event]()  # set when a peer of any member joins or leaves over mDNS
@@ -78,7 +88,9 @@ class PeerDirectory:
         with self._lock:
             self.members = (*self.members, member)
         if is_shared(member.register):
-            voice = Voice(KIND, member.register, member.says, self._note, closes=member.closes, haste=False)
+            voice = Voice(
+                ANNOUNCEMENT_KIND, member.register, member.says, self._note, closes=member.closes, haste=False
+            )
             try:
                 self._voices[member] = join(voice, heartbeat()), voice
             except RuntimeError as exc:  # there is no thread for it
@@ -89,7 +101,7 @@ class PeerDirectory:
         """Wake the thread, since a member has news. Start it if there is none, as after a start that failed."""
         with self._lock:
             if self.members and not self._serving:
-                self.heard = Heard()
+                self.heard = DiscoveredPeers()
                 thread = threading.Thread(target=self._run, args=(self.heard,), name="politics-peers", daemon=True)
                 try:
                     thread.start()
@@ -142,19 +154,19 @@ class PeerDirectory:
         with self._lock:
             self.noted.take(name, None if properties is None else parse(properties))
 
-    def _run(self, heard: Heard) -> None:
-        """Serve while there are members. After any error, even a bug of ours, begin again in `RETRY` seconds."""
+    def _run(self, heard: DiscoveredPeers) -> None:
+        """Serve while there are members. After any error, even a bug of ours, begin again in `MULTICAST_RETRY_SECONDS` seconds."""
         while True:
             try:
                 with Beacon(interfaces(), period=heartbeat()) as beacon:
-                    beacon.browse(KIND, partial(self._hear, heard), hurry=False)
+                    beacon.browse(ANNOUNCEMENT_KIND, partial(self._hear, heard), hurry=False)
                     self._serve(beacon)
                 return
             except Exception as exc:  # noqa: BLE001 - no election may end because of it
                 self._complain(exc)
             finally:
                 heard.clear()
-            until = now() + RETRY
+            until = now() + MULTICAST_RETRY_SECONDS
             while (remaining := until - now()) > 0:
                 self.wake.clear()  # before we look for members, so that we miss no news
                 if not self._current():
@@ -193,7 +205,7 @@ class PeerDirectory:
             self._serving = bool(self.members)
             return self.members
 
-    def _hear(self, heard: Heard, change: Change, sighting: Sighting) -> None:
+    def _hear(self, heard: DiscoveredPeers, change: Change, sighting: Sighting) -> None:
         """Record an announcement. If a lease may be free, nudge some standbys. The beacon's thread calls this."""
         before, after = record(heard, change, sighting)
         if self.watchers and not (before and after):
@@ -214,13 +226,13 @@ class PeerDirectory:
 _directories: dict[int, PeerDirectory] = {}
 
 
-def of_this_process() -> PeerDirectory:
+def process_directory() -> PeerDirectory:
     """Return the directory of this process, which all its workers share."""
     pid = os.getpid()
     return _directories.get(pid) or _directories.setdefault(pid, PeerDirectory())
 
 
-def record(heard: Heard, change: Change, sighting: Sighting) -> tuple[Peer | None, Peer | None]:
+def record(heard: DiscoveredPeers, change: Change, sighting: Sighting) -> tuple[Peer | None, Peer | None]:
     """Record an announcement in `heard`. Return the peer that it announced before, and the one that is kept now."""
     return heard.take(sighting.name, None if change == "removed" else parse(sighting.properties))
 
@@ -244,7 +256,7 @@ def listening(register: Register | None = None) -> Iterator[Callable[[], list[Pe
     Raises:
         MulticastUnavailable: this machine has no multicast, and there is no such store.
     """
-    heard, noted = Heard(), Heard()
+    heard, noted = DiscoveredPeers(), DiscoveredPeers()
     news, clock = threading.Event(), SystemClock()
     last: float | None = None
 
@@ -260,14 +272,14 @@ def listening(register: Register | None = None) -> Iterator[Callable[[], list[Pe
     with contextlib.ExitStack() as stack:
         board = None
         if register is not None and is_shared(register):
-            voice = Voice(KIND, register, dict, note, haste=False)
+            voice = Voice(ANNOUNCEMENT_KIND, register, dict, note, haste=False)
             board = join(voice, heartbeat())
             stack.callback(board.leave, voice, LAST_WORD)
         begun, waited = now(), False
         try:
             beacon = stack.enter_context(Beacon(interfaces(), period=heartbeat()))
             begun = now()  # the members cannot answer while the sockets are being opened
-            beacon.browse(KIND, hear)
+            beacon.browse(ANNOUNCEMENT_KIND, hear)
         except MulticastUnavailable:
             if board is None:
                 raise

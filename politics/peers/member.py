@@ -67,7 +67,7 @@ class Member:
         return Membership(candidate, self._register, closes=self._register is not self.store)
 
 
-def names_options(constructor: F) -> F:
+def with_options_signature(constructor: F) -> F:
     """Let `inspect.signature` and `help` name the options. Some programs look there for what they can pass on."""
     itself, options = inspect.signature(constructor).parameters.values()
     (known,) = get_args(options.annotation)

@@ -14,8 +14,16 @@ from discovery.board import Notices
 from election import Candidate, LeaseTerm, Register, StoreUnavailable
 from election.clock import SystemClock
 from election.stores import public_url
-from politics.peers.directory import PeerDirectory, of_this_process
-from politics.peers.peer import KIND, LISTEN, Peer, SplitDetector, known_as, polls_suffice, safe_url
+from politics.peers.directory import PeerDirectory, process_directory
+from politics.peers.peer import (
+    ANNOUNCEMENT_KIND,
+    LISTEN,
+    Peer,
+    SplitDetector,
+    normalize_hostname,
+    polls_suffice,
+    safe_url,
+)
 from politics.settings import heartbeat
 
 log = logging.getLogger("politics")
@@ -66,7 +74,7 @@ class Membership:
 
     def join(self) -> None:
         """Announce this worker until `leave`. Call this once."""
-        self._joined = of_this_process()
+        self._joined = process_directory()
         self._joined.add(self)
 
     def leave(self) -> None:
@@ -192,7 +200,7 @@ class Membership:
         tells, us = self.tells, self.as_peer()  # in this order: `tell` sets the term first
         if self.announcement is None or self.beacon is not beacon:  # the last beacon may have ended with an error
             self.beacon = beacon
-            self.announcement = beacon.announce(KIND, us.properties(), subject=self.group)
+            self.announcement = beacon.announce(ANNOUNCEMENT_KIND, us.properties(), subject=self.group)
             self.settled_at = now() + LISTEN  # look once more then: the leader may resign before we can hear it
         elif (tells, us) != self.announced:
             if not us.leads and self.is_put_off():
@@ -205,7 +213,7 @@ class Membership:
         """Return what others are to know of this worker now."""
         term = self.term
         fence = term.fence if term and term.valid else None
-        host = known_as(socket.gethostname())
+        host = normalize_hostname(socket.gethostname())
         return Peer(self.group, self.candidate.id, host, os.getpid(), self.identity, fence, self.store_url)
 
     def says(self) -> Notices:

@@ -10,7 +10,7 @@ from typing import Literal
 from election.errors import BadPolicy
 from election.record import check_name
 
-KIND = "peer"
+ANNOUNCEMENT_KIND = "peer"
 """The kind of announcement that a beacon uses for members."""
 LISTEN = 1.0
 """Seconds after which a new listener has heard all members. They answer at once, whatever the heartbeat is."""
@@ -100,7 +100,7 @@ def changes(before: Sequence[Peer], after: Sequence[Peer]) -> list[tuple[PeerCha
     return left + [("joined", peer) for peer in after if peer.id not in old]
 
 
-def known_as(host: str) -> str:
+def normalize_hostname(host: str) -> str:
     """Return the name of a host in a form that `parse` accepts."""
     return re.sub(r"[^\w.:-]", "_", host, flags=re.ASCII)[:64] or "_"
 
@@ -120,7 +120,7 @@ def heard_all_at(begun: float, last: float | None, heartbeat: float) -> float:
     return min(begun + LISTEN, max(last, begun + ASKED_AGAIN * heartbeat) + QUIET)
 
 
-class Heard:
+class DiscoveredPeers:
     """The peers that were heard, by the name of their announcement: at most `MAX_PEERS` of each group.
 
     One thread calls `take`. Any thread may call the other methods.
@@ -199,7 +199,7 @@ def polls_suffice(peers: int, poll: float) -> bool:
     return poll <= SOON * peers
 
 
-def stores(peers: Iterable[Peer]) -> set[str]:
+def distinct_stores(peers: Iterable[Peer]) -> set[str]:
     """Return the stores of these peers. If a group has more than one, it is split."""
     return {peer.store for peer in peers if peer.store}
 

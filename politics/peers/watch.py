@@ -4,7 +4,7 @@ import logging
 import threading
 from collections.abc import Callable
 
-from politics.peers.directory import of_this_process
+from politics.peers.directory import process_directory
 from politics.peers.peer import Peer, PeerChange, changes
 from politics.settings import heartbeat
 
@@ -19,7 +19,7 @@ def watch(peers: Callable[[], tuple[Peer, ...]], callback: Callable[[PeerChange,
 
     The thread polls once per heartbeat for peers in the store. An mDNS announcement wakes it early.
     """
-    directory, period = of_this_process(), heartbeat()
+    directory, period = process_directory(), heartbeat()
     wake, cancelled = threading.Event(), threading.Event()
 
     def run() -> None:

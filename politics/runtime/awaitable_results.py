@@ -22,7 +22,7 @@ def awaiting_result(call: Callable[[Term], object], *, stays: bool = False) -> C
 
     Args:
         call: called with the term, on a thread of a `Run`.
-        stays: see `politics.runtime.event_loop.awaited`.
+        stays: see `politics.runtime.event_loop.as_blocking`.
     """
     preload_asyncio(call)
 
@@ -39,9 +39,9 @@ def awaiting_result(call: Callable[[Term], object], *, stays: bool = False) -> C
 
 
 def _await(result: Awaitable[object], term: Term, stays: bool) -> object:
-    from politics.runtime.event_loop import awaited  # only async jobs need asyncio
+    from politics.runtime.event_loop import as_blocking  # only async jobs need asyncio
 
     async def adapt() -> object:
         return await result
 
-    return awaited(lambda _term: result if inspect.iscoroutine(result) else adapt(), stays=stays)(term)
+    return as_blocking(lambda _term: result if inspect.iscoroutine(result) else adapt(), stays=stays)(term)

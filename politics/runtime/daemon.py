@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, ParamSpec, Self, T
 from election.clock import Clock, SystemClock
 from politics.runtime.child_processes import child_pids
 from politics.runtime.ignored_settings import snapshot, warn_ignored
-from politics.runtime.run import OUTLASTED as OUTLASTED
+from politics.runtime.run import EXIT_TIMED_OUT as EXIT_TIMED_OUT
 from politics.runtime.run import Run, end, end_for_exit
 from politics.runtime.stack import is_imported_by_us
 from politics.settings import service_manager
@@ -35,7 +35,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S")
 
-Begin = Callable[[Callable[[], None]], Run]
+RunFactory = Callable[[Callable[[], None]], Run]
 """Begins a run, which calls the argument when it ends."""
 
 
@@ -165,7 +165,7 @@ class Daemon:
         self.stop()
 
 
-def process(begins: Sequence[Begin]) -> None:
+def process(begins: Sequence[RunFactory]) -> None:
     """Begin runs, and wait until all have ended. A signal ends all of them, and so does a run that fails.
 
     The first signal leaves the work its `grace`. The second ends the wait at once: Ctrl-C, another signal, or the same
@@ -213,8 +213,8 @@ def process(begins: Sequence[Begin]) -> None:
         if run.failure:
             raise run.failure
     if outlasted:
-        log.error("the process ends with status %d, and with it the work that has not returned", OUTLASTED)
-        raise SystemExit(OUTLASTED)
+        log.error("the process ends with status %d, and with it the work that has not returned", EXIT_TIMED_OUT)
+        raise SystemExit(EXIT_TIMED_OUT)
 
 
 def _next(get: Callable[[float], int], manager: "ServiceManager", until: float = math.inf) -> int:

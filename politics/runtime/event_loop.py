@@ -29,11 +29,11 @@ from typing import Any, TypeVar
 
 from election.clock import SystemClock
 from election.runtime.greenlets import join_thread
-from election.runtime.overrides import StandIn, machine_of_test
+from election.runtime.overrides import FakeMachine, current_fake_machine
 from politics.runtime.run import Run, current_run
 from politics.runtime.stack import frame_of, package_of
 from politics.runtime.time_limits import awaits
-from politics.runtime.user_code import child_ends_here, main_thread_ended, tend_connections
+from politics.runtime.user_code import child_ends_here, close_stale_django_connections, main_thread_ended
 from politics.worker.term import Term
 
 log = logging.getLogger("politics")
@@ -53,7 +53,7 @@ _PASSED_ON = {"asyncio", "concurrent"}
 """Modules that make tasks for their callers."""
 
 
-def awaited(work: Callable[[Term], Any], *, stays: bool = False) -> Callable[[Term], object]:
+def as_blocking(work: Callable[[Term], Any], *, stays: bool = False) -> Callable[[Term], object]:
     """Return a function that runs the async `work` to its end. Call it on a thread of a `Run`, whose loop it uses.
 
     As soon as `term.lost` is set, the task of the work is cancelled. It may clean up. Other tasks that the work leaves
@@ -75,7 +75,7 @@ def _run(work: Callable[[Term], Any], stays: bool, term: Term) -> object:
     whole = _cancelled_when_lost([coroutine, begun.stay_with(coroutine)] if stays else [coroutine], term)
     awaits[threading.get_ident()] = coroutine
     try:
-        return loop_of(current_run()).wait(begun.end_with(whole), term.label)
+        return event_loop_for(current_run()).wait(begun.end_with(whole), term.label)
     finally:
         del awaits[threading.get_ident()]
         begun.threads.shutdown()
@@ -166,11 +166,11 @@ _loops = list["SharedLoop"]()
 """The event loop of this process, if there is one."""
 
 
-def loop_of(run: Run) -> "SharedLoop":
+def event_loop_for(run: Run) -> "SharedLoop":
     """Return the event loop that a run uses, which is made when it is first asked for."""
     with _sharing:
         if not isinstance(run.loop, SharedLoop):
-            test = machine_of_test() if run.rehearsed else None
+            test = current_fake_machine() if run.rehearsed else None
             if not test and _loops and not _loops[0].thread.is_alive():  # this is a forked child
                 _loops.clear()
             # In a rehearsal each worker stands for a process of its own.
@@ -188,7 +188,7 @@ class SharedLoop:
         test: decides when it runs; None: nobody does.
     """
 
-    def __init__(self, test: StandIn | None) -> None:
+    def __init__(self, test: FakeMachine | None) -> None:
         self.users = set[Run]()
         """The runs that may still use it."""
         self._loop = test.event_loop() if test else asyncio.new_event_loop()
@@ -296,8 +296,8 @@ async def _in_parent(work: Coroutine[Any, Any, T], label: str) -> T:
         return await work
 
 
-async def tend_async_connections() -> Callable[[], object]:
-    """Call `tend_connections` in the one thread that makes all async queries of Django, before those that follow.
+async def close_stale_django_connections_async() -> Callable[[], object]:
+    """Call `close_stale_django_connections` in the one thread that makes all async queries of Django, before those that follow.
 
     Return a function to call when the work has ended.
     """
@@ -306,13 +306,13 @@ async def tend_async_connections() -> Callable[[], object]:
     from asgiref.sync import sync_to_async  # Django has brought it
 
     # This is not awaited, since the queries of other work may take long in that thread.
-    tending = asyncio.ensure_future(sync_to_async(tend_connections)(shared=True))
+    tending = asyncio.ensure_future(sync_to_async(close_stale_django_connections)(shared=True))
     await asyncio.sleep(0)  # now that thread has it in its queue
     return tending.cancel
 
 
 async def _tended(work: Coroutine[Any, Any, T]) -> T:
-    end = await tend_async_connections()
+    end = await close_stale_django_connections_async()
     try:
         return await work
     finally:

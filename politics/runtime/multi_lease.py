@@ -12,7 +12,7 @@ from election.candidate import Plan
 from election.clock import Clock
 from election.errors import BadRecord
 from election.events import OnEvent
-from election.retries import LogThrottle, Silence
+from election.retries import LogThrottle, OutageTracker
 from politics.runtime.run import Run
 
 log = logging.getLogger("politics")
@@ -42,7 +42,7 @@ class LeaseWatch:
     def before_glance(self) -> None:
         """Do what is to be done before each question for the versions of all cells."""
 
-    def outlast(self) -> None:
+    def mark_abandoned(self) -> None:
         """Note that the lease was given up although the work runs on, and watch who has it next."""
         self.lead, self.outlasted, self.changed = None, True, True
         self.candidate = self._make_candidate()
@@ -58,16 +58,16 @@ SILENT = 1.0
 """Seconds for which a store that did not answer is not told of other leases that end."""
 
 
-class PoolStore(Generic[W]):
+class PolledStore(Generic[W]):
     """A store, or one server of several, and the leases that it keeps."""
 
-    def __init__(self, register: Register, watches: list[W], clock: Clock, silence: Silence) -> None:
+    def __init__(self, register: Register, watches: list[W], clock: Clock, silence: OutageTracker) -> None:
         self.register, self.watches, self.silence = register, watches, silence
         self.glance_at = 0.0
         """When to ask for the versions of all cells, on the clock."""
         self._clock, self._leaving, self._silent_until = clock, threading.Lock(), 0.0
 
-    def glance(self) -> bool:
+    def poll_versions(self) -> bool:
         """Find out in one question which cells have changed; return whether the store was asked.
 
         A version that cannot be compared any more, as after a new connection to memcached, counts as a change. Then the
@@ -95,7 +95,7 @@ class PoolStore(Generic[W]):
                 self._silent_until = self._clock.now() + SILENT
 
 
-class LeasePool(Run, Generic[W]):
+class MultiLeaseRun(Run, Generic[W]):
     """A run that may hold many leases at once. It has no campaign for each: one question shows which have changed.
 
     A subclass decides which lease to take (`_look_around`), when to look next (`_rest`), and what is done under a lease
@@ -136,16 +136,16 @@ class LeasePool(Run, Generic[W]):
             keeper = register.shard(watch.name)
             kept.setdefault(id(keeper), (keeper, []))[1].append(watch)
         self._stores = [
-            PoolStore(keeper, kept_there, clock, self._new_silence([watch.name for watch in kept_there]))
+            PolledStore(keeper, kept_there, clock, self._new_silence([watch.name for watch in kept_there]))
             for keeper, kept_there in kept.values()
         ]
         self._store_of = {watch.name: store for store in self._stores for watch in store.watches}
         self._watches = [watch for store in self._stores for watch in store.watches]
         self._ended: collections.deque[Callable[[], None]] = collections.deque()
-        """What to call on the pool's own thread: `end` or `outlast` of a watch."""
+        """What to call on the pool's own thread: `end` or `mark_abandoned` of a watch."""
 
-    def _new_silence(self, leases: Collection[str]) -> Silence:
-        return Silence(
+    def _new_silence(self, leases: Collection[str]) -> OutageTracker:
+        return OutageTracker(
             log,
             self.group,
             self._clock,
@@ -164,7 +164,7 @@ class LeasePool(Run, Generic[W]):
     def _greet(self) -> None:
         """Say what there is, before the first look."""
 
-    def _look_around(self, store: PoolStore[W]) -> None:
+    def _look_around(self, store: PolledStore[W]) -> None:
         """Look at the leases of a store that are worth it, and take those that are ours to take.
 
         Raises:
@@ -172,7 +172,7 @@ class LeasePool(Run, Generic[W]):
         """
         raise NotImplementedError
 
-    def _rest(self, store: PoolStore[W]) -> float:
+    def _rest(self, store: PolledStore[W]) -> float:
         """Return the seconds until there is something to do at a store."""
         raise NotImplementedError
 
@@ -188,12 +188,12 @@ class LeasePool(Run, Generic[W]):
             self._ended.popleft()()
         return len(self._held)
 
-    def _attend(self, store: PoolStore[W]) -> float:
+    def _attend(self, store: PolledStore[W]) -> float:
         """Do what there is to do at a store; return the seconds until there is more."""
         try:
             now, asked = self._clock.now(), False
             if glances := now >= store.glance_at:
-                asked = store.glance()
+                asked = store.poll_versions()
                 store.glance_at = now + self._every
             if glances or not store.silence.failures:
                 self._look_around(store)

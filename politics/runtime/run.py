@@ -33,18 +33,18 @@ from typing import Protocol, Self
 from election import LeaseTerm
 from election.clock import Clock, SystemClock
 from election.errors import ElectionError
-from election.runtime.forks import fork_detector, warn_of_threads
+from election.runtime.forks import fork_detector, warn_if_uwsgi_will_fork
 from election.runtime.greenlets import join_thread
 from election.runtime.loggers import enable_loggers
 from election.runtime.overrides import new_thread
 from politics.runtime.child_processes import child_pids, kill_at_exit
 from politics.runtime.stack import is_called_by_script
-from politics.runtime.time_limits import Overseer, Stoppable
-from politics.runtime.user_code import add_remedy, has_succeeded, main_thread_ended, tend_connections
+from politics.runtime.time_limits import Stoppable, WatchdogThread
+from politics.runtime.user_code import add_remedy, close_stale_django_connections, is_success_exit, main_thread_ended
 
 log = logging.getLogger("politics")
 
-OUTLASTED = 124
+EXIT_TIMED_OUT = 124
 """The exit status of a process whose work did not return in time, so that it ended with the process.
 
 `timeout` and `politics lock` use the same. A status of 0 would say that all is well.
@@ -92,7 +92,7 @@ class Run:
         """Whether `process` waits for this run, since the process has nothing else to do. Set it before `begin`."""
         self.hangs = False
         """Whether its own thread is in work that was given up, so that nobody waits for it any more."""
-        self._hasty = -math.inf
+        self._early_exit_deadline = -math.inf
         """Until when the end of the program counts as a mistake."""
         self._clock, self._forked = clock, fork_detector()
         self._finished: Callable[[], object] = lambda: None
@@ -101,7 +101,7 @@ class Run:
         """The event loop of the process, if this run has async work."""
         self._held = set[LeaseTerm]()
         self._threads = set[threading.Thread]()
-        self._overseer = Overseer(clock, lambda work: self._add_thread(work, f"politics-{group}-overseer"))
+        self._overseer = WatchdogThread(clock, lambda work: self._add_thread(work, f"politics-{group}-overseer"))
         self.thread = self._new_thread(self._run, f"politics-{group}")
 
     def _new_thread(self, work: Callable[[], None], name: str) -> threading.Thread:
@@ -117,13 +117,13 @@ class Run:
         self._finished = finished
         enable_loggers()
         _end_at_exit()
-        warn_of_threads()
+        warn_if_uwsgi_will_fork()
         _begun[self] = None
         if self.awaited:  # then the program waits, and does not end by mistake
             for run in _all_begun():
-                run._hasty = -math.inf
+                run._early_exit_deadline = -math.inf
         elif is_called_by_script():
-            self._hasty = self._clock.now() + 1
+            self._early_exit_deadline = self._clock.now() + 1
         try:
             self.thread.start()
         except RuntimeError as exc:
@@ -188,8 +188,8 @@ class Run:
     def _end_process(self) -> None:
         """End the run, and have `process` end the process: its service manager starts it anew, without that work."""
         text = "%s: the process ends with status %d, and with it the work that still runs"
-        log.error(text, self.group, OUTLASTED)
-        self.failure = self.failure or SystemExit(OUTLASTED)
+        log.error(text, self.group, EXIT_TIMED_OUT)
+        self.failure = self.failure or SystemExit(EXIT_TIMED_OUT)
         self.ask_to_stop(f"the {self.kind} ends")
 
     # What follows is called on the run's own thread.
@@ -262,7 +262,7 @@ class Run:
         except BaseException as exc:  # noqa: BLE001 - the work called sys.exit, say
             self._fail(exc)
         finally:
-            tend_connections(last=True)
+            close_stale_django_connections(last=True)
 
     def _fail(self, exc: BaseException) -> None:
         """End the run because of this error."""
@@ -274,7 +274,7 @@ class Run:
 
     def _tell_failure(self, exc: BaseException) -> None:
         ours = isinstance(exc, ElectionError)  # which says all in one sentence
-        level = logging.INFO if isinstance(exc, SystemExit) and has_succeeded(exc) else logging.CRITICAL
+        level = logging.INFO if isinstance(exc, SystemExit) and is_success_exit(exc) else logging.CRITICAL
         trace = None if ours or isinstance(exc, SystemExit) else exc
         log.log(level, "%s: the %s ends: %s", self.group, self.kind, exc if ours else repr(exc), exc_info=trace)
 
@@ -297,11 +297,13 @@ class Run:
 
     def warn_at_exit(self) -> None:
         """Say so if the program seems to end by mistake: a script whose last line is `start()` does no work."""
-        if self.alive and self._clock.now() < self._hasty and not hasattr(sys, "last_value"):  # which has ended it
+        if (
+            self.alive and self._clock.now() < self._early_exit_deadline and not hasattr(sys, "last_value")
+        ):  # which has ended it
             text = "%s: the program ends just after start(), and this worker with it: call process() or run() instead"
             log.warning(text, self.group)
 
-    def _say_aloud(self, text: str) -> None:
+    def _print_if_no_logging(self, text: str) -> None:
         """Print one line on standard error, if nobody has configured a log."""
         if not log.hasHandlers() and sys.stderr:
             with contextlib.suppress(OSError, ValueError):  # nobody reads it any more, or the program has closed it

@@ -27,9 +27,9 @@ from typing import Any, Protocol, Self
 from election import LeadershipLost
 from election.clock import Clock, LostEvent
 from politics.runtime.stack import frame_of, package_of
-from politics.runtime.validation import without_our_frames
+from politics.runtime.validation import trim_traceback
 
-TIME_OVER = "its time limit is over"
+TIME_LIMIT_EXCEEDED = "its time limit is over"
 """The reason of a term whose work has taken too long."""
 SHORTEST = 1.0
 """The least seconds between the first two warnings."""
@@ -41,7 +41,7 @@ class TimeOver(Exception):
     """The time limit of the work is over, and so it has failed."""
 
 
-class GivenUp(Exception):
+class WorkAbandoned(Exception):
     """The work has returned after its lease was handed over. How it ended counts no more, and was reported before."""
 
 
@@ -80,10 +80,10 @@ class Stoppable(Protocol):
     def ask_to_stop(self, reason: str) -> None: ...
 
 
-class WorkWatch:
+class WorkDeadline:
     """Watches one piece of work, which runs within its `with` block.
 
-    The block raises `TimeOver` if the work has raised something because its time limit was over, and `GivenUp` if it
+    The block raises `TimeOver` if the work has raised something because its time limit was over, and `WorkAbandoned` if it
     has ended after `give_up`.
 
     Args:
@@ -92,13 +92,13 @@ class WorkWatch:
         due: seconds after which the next slot or tick comes due; infinite: there is none.
         limit: seconds that the work may take; None: there is no limit.
         grace: seconds that it may take to return after that.
-        warn: called with the seconds for which the work has been running, and its `whereabouts`.
+        warn: called with the seconds for which the work has been running, and its `describe_stack`.
         give_up: called with the same when the work has not returned in its grace. Says how it ended, and hands over.
     """
 
     def __init__(
         self,
-        overseer: "Overseer",
+        overseer: "WatchdogThread",
         lead: Stoppable,
         *,
         due: float = math.inf,
@@ -126,15 +126,15 @@ class WorkWatch:
         self._overseer.discard(self)
         if not self._first.acquire(blocking=False):
             self._overseer.clock.wait(self._given_up, math.inf)
-            raise GivenUp from error
+            raise WorkAbandoned from error
         if error and self._stopped:
             # Async work was cancelled, which shows where it stood.
             error = (isinstance(error, LeadershipLost) and error.__context__) or error
-            raise TimeOver(TIME_OVER) from without_our_frames(error)
+            raise TimeOver(TIME_LIMIT_EXCEEDED) from trim_traceback(error)
 
     def where(self) -> str:
-        """Return the `whereabouts` of the work."""
-        return whereabouts(self._thread)
+        """Return the `describe_stack` of the work."""
+        return describe_stack(self._thread)
 
     def attend(self, now: float) -> None:
         """Do what is due by now. The overseer calls this.
@@ -150,7 +150,7 @@ class WorkWatch:
                     self._patience = now + self._grace
                     if not self.lead.lost.is_set():
                         self._stopped = True
-                        self.lead.ask_to_stop(TIME_OVER)
+                        self.lead.ask_to_stop(TIME_LIMIT_EXCEEDED)
                 case Step.GIVE_UP if now < self._patience:
                     self._steps = itertools.chain([(self.at, self._step)], self._steps)
                     self.at, self._step = self._patience, Step.GIVE_UP
@@ -161,7 +161,7 @@ class WorkWatch:
                         self._given_up.set()
 
 
-class Overseer:
+class WatchdogThread:
     """Watches all work of a run, in one thread. That starts with the first work that may take too long.
 
     Args:
@@ -171,12 +171,12 @@ class Overseer:
 
     def __init__(self, clock: Clock, start: Callable[[Callable[[], None]], object]) -> None:
         self.clock, self._start = clock, start
-        self._watches = dict[WorkWatch, None]()  # each step on a dict is atomic
+        self._watches = dict[WorkDeadline, None]()  # each step on a dict is atomic
         self._wake, self._wake_at, self._closed = threading.Event(), math.inf, False
         self._starting = threading.Lock()
         self._started = False
 
-    def add(self, watch: WorkWatch) -> None:
+    def add(self, watch: WorkDeadline) -> None:
         """Watch this."""
         self._watches[watch] = None
         if watch.at == math.inf:
@@ -188,12 +188,12 @@ class Overseer:
         elif watch.at < self._wake_at:
             self._wake.set()
 
-    def discard(self, watch: WorkWatch) -> None:
+    def discard(self, watch: WorkDeadline) -> None:
         """Watch this no more."""
         self._watches.pop(watch, None)
 
     def where(self, lead: Stoppable) -> str:
-        """Return the `whereabouts` of the work that runs under this; "" if there is none."""
+        """Return the `describe_stack` of the work that runs under this; "" if there is none."""
         return next((watch.where() for watch in tuple(self._watches) if watch.lead is lead), "")
 
     def threads(self, lead: Stoppable | None = None) -> set[int]:
@@ -220,7 +220,7 @@ awaits = dict[int, Any]()
 """The coroutines of async work, by the threads that wait for them."""
 
 
-def whereabouts(thread: int) -> str:
+def describe_stack(thread: int) -> str:
     """Say where the program's own code stands in a thread: `. It is at fetch.py:31 in perform: line.recv(1)`, or "".
 
     Args:

@@ -12,12 +12,12 @@ from typing import TypeVar
 from election.errors import BadPolicy, ElectionError
 from election.runtime.forks import fork_detector
 from election.runtime.loggers import enable_loggers
-from politics.runtime.validation import never_ran
+from politics.runtime.validation import describe_unrun_result
 from politics.worker.term import Term
 
 log = logging.getLogger("politics")
 
-REACHES_ALL = 1.0
+SIGNAL_SPREAD_SECONDS = 1.0
 """If a signal has ended a child process of the work and was sent to us too, it reaches us within so many seconds."""
 
 T = TypeVar("T")
@@ -31,7 +31,7 @@ class MainThreadEnded(ElectionError):
     """The work needs a new thread, and there is none in this process any more. This ends the worker."""
 
 
-def tend_connections(*, shared: bool = False, last: bool = False) -> None:
+def close_stale_django_connections(*, shared: bool = False, last: bool = False) -> None:
     """Do for the database connections of this thread what Django does between two requests, if the program uses Django.
 
     Otherwise Django keeps a connection that broke because its database was restarted, and all later work fails.
@@ -56,7 +56,7 @@ def tend_connections(*, shared: bool = False, last: bool = False) -> None:
         log.debug("the connections of Django are left as they are", exc_info=True)
 
 
-def has_succeeded(end: SystemExit) -> bool:
+def is_success_exit(end: SystemExit) -> bool:
     """Return whether the exit status is 0. Commands of click, typer and argparse exit with it when all went well."""
     return end.code in (None, 0)
 
@@ -89,7 +89,7 @@ def run_work(work: Callable[[], T], group: str, label: str) -> T:
         WorkNeverRan: calling the work has run nothing.
         MainThreadEnded: the work has failed because this process gets no new threads any more.
     """
-    tend_connections()
+    close_stale_django_connections()
     try:
         with child_ends_here(group, label):
             result = work()
@@ -100,8 +100,8 @@ def run_work(work: Callable[[], T], group: str, label: str) -> T:
         raise
     finally:
         enable_loggers()  # the work may have configured logging
-        tend_connections()
-    if trouble := never_ran(result):
+        close_stale_django_connections()
+    if trouble := describe_unrun_result(result):
         raise WorkNeverRan(trouble)
     return result
 
@@ -143,7 +143,7 @@ def main_thread_ended(error: BaseException | None) -> MainThreadEnded | None:
     return None
 
 
-def was_killed(error: BaseException) -> bool:
+def child_was_killed(error: BaseException) -> bool:
     """Return whether the work has failed because a signal ended one of its own child processes.
 
     systemd and a terminal send the signal that stops us to our child processes too, and those may get it first.
@@ -154,4 +154,4 @@ def was_killed(error: BaseException) -> bool:
 
 def was_to_stop(term: Term, error: BaseException) -> bool:
     """Return whether work has failed, with any error, because it was asked to stop. Then another process must do it."""
-    return term.lost.wait(REACHES_ALL if was_killed(error) else REACHES_ALL / 20)
+    return term.lost.wait(SIGNAL_SPREAD_SECONDS if child_was_killed(error) else SIGNAL_SPREAD_SECONDS / 20)

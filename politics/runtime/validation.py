@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 
 from election import BadPolicy
 from election.durations import to_seconds
-from election.runtime.greenlets import runs_event_loop
+from election.runtime.greenlets import in_event_loop
 from politics._compat.subclasses import is_application_attribute
 from politics.runtime.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
 from politics.worker.cron.ticks import check_seconds
@@ -33,7 +33,7 @@ _GENERATORS = (
 )
 
 
-def refuse_misspellings(
+def check_misspellings(
     base: type,
     kind: type,
     methods: Sequence[str] = METHODS,
@@ -101,7 +101,7 @@ def is_async(function: object) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(call)
 
 
-def refuse_what_a_call_does_not_run(owner: str, functions: Iterable[tuple[str, object]], work: str = "") -> None:
+def check_plain_callables(owner: str, functions: Iterable[tuple[str, object]], work: str = "") -> None:
     """Refuse functions that run nothing when they are called, because they are generators or async.
 
     Args:
@@ -121,7 +121,7 @@ def refuse_what_a_call_does_not_run(owner: str, functions: Iterable[tuple[str, o
             raise BadPolicy(f"{name} of {owner} is an async function, and nobody awaits it: write `def`")
 
 
-def refuse_other_arguments(owner: str, work: Callable[..., object], *arguments: str) -> None:
+def check_arguments(owner: str, work: Callable[..., object], *arguments: str) -> None:
     """Refuse work that cannot be called with these arguments: it would fail each time, the first of them at night.
 
     Raises:
@@ -164,7 +164,7 @@ def check_duration(setting: str, value: object) -> float:
     return seconds
 
 
-def check_limit(seconds: object) -> float | None:
+def check_time_limit(seconds: object) -> float | None:
     """Return a `time_limit` in seconds, or None. Raises `BadPolicy` like `check_duration`."""
     return None if seconds is None else check_duration("time_limit", seconds)
 
@@ -181,15 +181,15 @@ def time_limit_of(worker: object, given: Container[str]) -> float | None:
     """
     value = getattr(worker, "time_limit", None)
     if value is None or "time_limit" in given:
-        return check_limit(value)
+        return check_time_limit(value)
     if is_application_attribute(worker, "time_limit", predates_schedules=False):
         reason = "it is not a duration, or the class's own methods use it. Pass time_limit= to the constructor"
         warn_ignored(worker, "time_limit", reason)
         return None
-    return check_limit(value)
+    return check_time_limit(value)
 
 
-def never_ran(result: object) -> str:
+def describe_unrun_result(result: object) -> str:
     """Return what is wrong if the work has returned something that must be awaited or iterated; else ""."""
     if inspect.iscoroutine(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
         if inspect.iscoroutine(result):
@@ -201,7 +201,7 @@ def never_ran(result: object) -> str:
 _started = WeakValueDictionary[int, Any]()  # by `id`, since a dataclass cannot be hashed
 
 
-def warn_of_older_code(worker: Any) -> None:
+def warn_if_class_redefined(worker: Any) -> None:
     """Say so if a worker still runs whose class was defined by the same code, which has been run again since.
 
     Streamlit does so with each click, and people do with a cell of a notebook. Each such worker takes its turn. A
@@ -216,7 +216,7 @@ def warn_of_older_code(worker: Any) -> None:
     _started[id(worker)] = worker
 
 
-def without_our_frames(error: E) -> E:
+def trim_traceback(error: E) -> E:
     """Return the error with a traceback that begins in the code of the program, and not in ours, which called it."""
     frames = error.__traceback__
     while frames and frames.tb_frame.f_globals.get("__name__", "").partition(".")[0] in _NOT_THEIRS:
@@ -224,13 +224,13 @@ def without_our_frames(error: E) -> E:
     return error.with_traceback(frames)
 
 
-def refuse_event_loop(what: str) -> None:
+def check_not_in_event_loop(what: str) -> None:
     """Refuse to wait in a thread that runs an event loop, since the loop would stand still.
 
     Raises:
         RuntimeError: this thread runs one.
     """
-    if runs_event_loop():
+    if in_event_loop():
         raise RuntimeError(
             f"{what} waits until the worker ends, and would freeze this thread's event loop: "
             f"use `await asyncio.to_thread(worker.process)`, or start() and stop()"

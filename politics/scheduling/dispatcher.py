@@ -15,13 +15,13 @@ from election.retries import backoff
 from election.rules import View, is_own_takeover
 from election.stores import address_of
 from election.term import Note
-from politics.runtime.multi_lease import LeasePool, LeaseWatch, PoolStore
-from politics.runtime.time_limits import WorkWatch
+from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
+from politics.runtime.time_limits import WorkDeadline
 from politics.runtime.user_code import MainThreadEnded
-from politics.worker.agenda import GLANCE, Assignment, TickAgenda, text_of, tick_ms
-from politics.worker.cron.ticks import Rules
-from politics.worker.executor import Duty, Work
-from politics.worker.slots import stands_back
+from politics.worker.agenda import GLANCE, Assignment, TickAgenda, format_instant, tick_ms
+from politics.worker.cron.ticks import TickPolicy
+from politics.worker.executor import AgendaExecutor, Work
+from politics.worker.slots import failure_backoff
 from politics.worker.term import Term
 
 log = logging.getLogger("politics")
@@ -44,12 +44,12 @@ class ScheduledJob:
 
     name: str
     work: Work
-    rules: Rules
+    rules: TickPolicy
     retry: bool
     limit: float | None = None
 
 
-class JobDuty(Duty):
+class JobDuty(AgendaExecutor):
     """Runs a job. If the job calls `sys.exit`, that ends the job alone, and not the process."""
 
     def _do(self, term: Term) -> None:
@@ -113,7 +113,7 @@ class JobWatch(LeaseWatch):
         """Return for how many seconds this tick is left to others."""
         policy, following = self.candidate.policy, self.rules.following(tick)
         longest = policy.ttl / 2 if following is None else min(policy.ttl, (following - tick) / 1000) / 2
-        return stands_back(self.duty.failures, poll=policy.poll, longest=longest)
+        return failure_backoff(self.duty.failures, poll=policy.poll, longest=longest)
 
     @property
     def _may_run_at(self) -> float:
@@ -140,7 +140,7 @@ class JobWatch(LeaseWatch):
             self.look_at = max(self.candidate.view.free_at(self.candidate.policy), now + again)
 
 
-class Dispatcher(LeasePool[JobWatch]):
+class Dispatcher(MultiLeaseRun[JobWatch]):
     """Runs the jobs of a scheduler.
 
     Args:
@@ -194,15 +194,15 @@ class Dispatcher(LeasePool[JobWatch]):
         wall = tick_ms()
         following = {watch.name: watch.rules.following(wall) for watch in self._watches}
         name, first = min(following.items(), key=lambda pair: pair[1] or math.inf)
-        when = f"the next is {name} at {text_of(first)}" if first else "none is due before the year 9999"
+        when = f"the next is {name} at {format_instant(first)}" if first else "none is due before the year 9999"
         log.info("%s: jobs: %d; %s", self.group, len(following), when)
         if self._aloud:
-            self._say_aloud(f"jobs: {len(following)}; {when}")
+            self._print_if_no_logging(f"jobs: {len(following)}; {when}")
 
     def _free(self) -> bool:
         return self._count_ended() < self._most
 
-    def _look_around(self, store: PoolStore[JobWatch]) -> None:
+    def _look_around(self, store: PolledStore[JobWatch]) -> None:
         """Look at the jobs that are due or have changed. Those that have waited longest come first, others randomly."""
         now, wall, free = self._clock.now(), tick_ms(), self._free()
         if self.awaited and not self._held and any(watch.outlasted for watch in self._watches):
@@ -218,7 +218,7 @@ class Dispatcher(LeasePool[JobWatch]):
                 return
             self._look(watch)
 
-    def _rest(self, store: PoolStore[JobWatch]) -> float:
+    def _rest(self, store: PolledStore[JobWatch]) -> float:
         now, wall, free = self._clock.now(), tick_ms(), self._free()
         at = store.glance_at - now
         for watch in store.watches:
@@ -245,24 +245,24 @@ class Dispatcher(LeasePool[JobWatch]):
 
     # What follows is called on the threads of jobs, too.
 
-    def _watch(self, watch: JobWatch, term: Term) -> WorkWatch:
-        return WorkWatch(
+    def _watch(self, watch: JobWatch, term: Term) -> WorkDeadline:
+        return WorkDeadline(
             self._overseer,
             term._lead,
             due=watch.agenda.until_due(),
             limit=watch.limit,
             grace=self.grace,
             warn=functools.partial(watch.duty.warn, term),
-            give_up=functools.partial(self._outlast, watch, term),
+            give_up=functools.partial(self._abandon_work, watch, term),
         )
 
-    def _outlast(self, watch: JobWatch, term: Term, seconds: float, where: str) -> None:
+    def _abandon_work(self, watch: JobWatch, term: Term, seconds: float, where: str) -> None:
         """Hand over although the work runs on.
 
         The other jobs go on. `process` ends when none of them runs, since this one is left to other processes.
         """
         watch.duty.give_up(term, seconds, where)
-        self._ended.append(watch.outlast)
+        self._ended.append(watch.mark_abandoned)
         if lead := watch.lead:
             self._abandon(lead)
         self._wake.set()

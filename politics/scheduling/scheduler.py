@@ -40,11 +40,11 @@ from politics.runtime.validation import (
     as_seconds,
     check_call,
     check_duration,
-    check_limit,
+    check_not_in_event_loop,
+    check_plain_callables,
     check_policies,
-    never_ran,
-    refuse_event_loop,
-    refuse_what_a_call_does_not_run,
+    check_time_limit,
+    describe_unrun_result,
 )
 from politics.scheduling.dispatcher import Dispatcher, ScheduledJob
 from politics.settings import choose_store, open_store
@@ -204,7 +204,7 @@ class Scheduler(Daemon):
         if self.running:
             raise RuntimeError(f"the scheduler {self.group!r} runs already: add all jobs before")
         check_policies(on_failover, on_error, "tick")
-        limit = check_limit(time_limit)
+        limit = check_time_limit(time_limit)
         options = {option: as_seconds(value, option) for option, value in options.items()}
         options["rerun"] = on_failover == "rerun"
         make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # so that a mistake is reported here
@@ -265,7 +265,7 @@ class Scheduler(Daemon):
             BadPolicy: there are no jobs.
             SystemExit: a job has not returned within `grace` (status 124), and ends with the process.
         """
-        refuse_event_loop("run()")
+        check_not_in_event_loop("run()")
         process([lambda finished: self._begin(None, finished, aloud=True)])
 
     def start(self) -> None:
@@ -339,13 +339,13 @@ def _callable(owner: str, job: str, work: Callable[..., Any]) -> Callable[..., o
     except TypeError as exc:
         raise BadPolicy(f"the function of the job {job!r} must take one argument, the term: {exc}") from exc
     label = f"the job {job!r}"
-    refuse_what_a_call_does_not_run(f"the scheduler {owner!r}", [(label, work)], work=label)
+    check_plain_callables(f"the scheduler {owner!r}", [(label, work)], work=label)
     preload_asyncio(work)
     return functools.partial(_run_job, work)  # not a closure: a scheduler can be pickled
 
 
 def _run_job(work: Callable[[Term], object], term: Term) -> None:
-    if mistake := never_ran(awaiting_result(work)(term)):
+    if mistake := describe_unrun_result(awaiting_result(work)(term)):
         raise TypeError(mistake)  # fails this job only, whereas `WorkNeverRan` would stop the scheduler
 
 

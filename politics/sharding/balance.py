@@ -21,7 +21,7 @@ NOBODY = ""
 """The owner of a shard that is free, and is left to others for the moment."""
 
 
-def lease_of(group: str, shard: int) -> str:
+def shard_lease_name(group: str, shard: int) -> str:
     """Return the name of a shard's lease."""
     return f"{group}/{shard}"
 

@@ -6,7 +6,7 @@ from typing import Any
 from election import BadPolicy
 from election.errors import BadRecord
 from election.record import Record, State
-from politics.sharding.balance import lease_of, read_owner, spans
+from politics.sharding.balance import read_owner, shard_lease_name, spans
 
 Look = Callable[[str], Record | None]
 """A function that returns the record of a lease, as `election.look` does."""
@@ -21,19 +21,19 @@ def count_shards(look: Look, group: str) -> int:
     Raises:
         StoreUnavailable: the store did not answer.
     """
-    return next((count for shard in range(TRIES) if (count := _count(_try(look, lease_of(group, shard))))), 0)
+    return next((count for shard in range(TRIES) if (count := _count(_try(look, shard_lease_name(group, shard))))), 0)
 
 
-def survey(look: Look, group: str) -> list[Record | None]:
+def read_shard_records(look: Look, group: str) -> list[Record | None]:
     """Return the records of all shards of a group, in their order; None where there is none that can be read.
 
     Raises:
         StoreUnavailable: the store did not answer.
     """
-    return [_try(look, lease_of(group, shard)) for shard in range(count_shards(look, group))]
+    return [_try(look, shard_lease_name(group, shard)) for shard in range(count_shards(look, group))]
 
 
-def describe(records: Sequence[Record | None], now: float) -> dict[str, Any]:
+def describe_ownership(records: Sequence[Record | None], now: float) -> dict[str, Any]:
     """Return how the shards are divided, as `politics status --json` prints it; `now` is the wall clock in seconds."""
     owners: dict[str, list[tuple[int, Record]]] = {}
     free = []

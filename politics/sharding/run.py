@@ -26,10 +26,10 @@ from election.events import EventKind, OnEvent, tell
 from election.record import State
 from election.retries import LogThrottle, backoff
 from election.rules import View, is_own_takeover
-from election.term import ASKED, Note
-from politics.runtime.multi_lease import LeasePool, LeaseWatch, PoolStore
-from politics.runtime.time_limits import TIME_OVER, WorkWatch
-from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, run_work, tend_connections
+from election.term import RESIGN_REQUESTED, Note
+from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
+from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, WorkDeadline
+from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, close_stale_django_connections, run_work
 from politics.sharding.balance import (
     NOBODY,
     AskFor,
@@ -37,9 +37,9 @@ from politics.sharding.balance import (
     Move,
     Owner,
     TakeShard,
-    lease_of,
     next_move,
     read_owner,
+    shard_lease_name,
     spans,
 )
 from politics.worker.agenda import Assignment
@@ -84,7 +84,7 @@ class ShardWatch(LeaseWatch):
     def __init__(
         self, group: str, shard: int, register: Register, policy: LeasePolicy, clock: Clock, on_event: OnEvent
     ) -> None:
-        super().__init__(lease_of(group, shard), register, policy, clock, on_event)
+        super().__init__(shard_lease_name(group, shard), register, policy, clock, on_event)
         self.shard = shard
         self.takeover = False
         """Whether an earlier owner may have been interrupted in the middle of its work."""
@@ -139,7 +139,7 @@ class ShardWatch(LeaseWatch):
         self.end_by = math.inf
 
 
-class ShardPool(LeasePool[ShardWatch]):
+class ShardPool(MultiLeaseRun[ShardWatch]):
     """Owns a fair part of the shards of a group.
 
     Args:
@@ -186,7 +186,7 @@ class ShardPool(LeasePool[ShardWatch]):
         )
         self._worker, self._work_on, self._aloud, self._limit = worker, work, aloud, limit
         self._owner = Owner(member, worker.weight, worker.shards)
-        self._asked: dict[PoolStore[ShardWatch], tuple[ShardWatch, int]] = {}
+        self._asked: dict[PolledStore[ShardWatch], tuple[ShardWatch, int]] = {}
         self._told: tuple[int, ...] = ()
         self._other_count = LogThrottle(log, clock)
 
@@ -202,7 +202,7 @@ class ShardPool(LeasePool[ShardWatch]):
         if self.announcer:
             self.announcer.join()
 
-    def _look_around(self, store: PoolStore[ShardWatch]) -> None:
+    def _look_around(self, store: PolledStore[ShardWatch]) -> None:
         self._count_ended()
         now, leaving = self._clock.now(), False
         for watch in store.watches:
@@ -225,7 +225,7 @@ class ShardPool(LeasePool[ShardWatch]):
                     break
         self._tell()
 
-    def _rest(self, store: PoolStore[ShardWatch]) -> float:
+    def _rest(self, store: PolledStore[ShardWatch]) -> float:
         return max(0.0, store.glance_at - self._clock.now())
 
     def _is_leaving(self, watch: ShardWatch, lead: LeaseTerm, now: float) -> bool:
@@ -234,16 +234,16 @@ class ShardPool(LeasePool[ShardWatch]):
             return False
         watch.end_by = min(watch.end_by, now + self.grace)
         if now >= watch.end_by:
-            if lead.reason == TIME_OVER:
+            if lead.reason == TIME_LIMIT_EXCEEDED:
                 self._kill_children(lead)
             self._give_up(lead)
             self._held.discard(lead)  # the end of the run does not wait for this work a second time
-            watch.outlast()
-            if self.awaited and lead.reason == TIME_OVER:
+            watch.mark_abandoned()
+            if self.awaited and lead.reason == TIME_LIMIT_EXCEEDED:
                 self._end_process()
         return True
 
-    def _next_move(self, store: PoolStore[ShardWatch]) -> Move | None:
+    def _next_move(self, store: PolledStore[ShardWatch]) -> Move | None:
         """Return what to do next about the shards of one server. A shard is named by its place in `store.watches`.
 
         Each server is balanced by itself: a member that does not reach one of them has no share there.
@@ -275,7 +275,7 @@ class ShardPool(LeasePool[ShardWatch]):
             )  # fmt: skip
         return None
 
-    def _next_unwanted(self, store: PoolStore[ShardWatch], owners: list[str | None], now: float) -> TakeShard | None:
+    def _next_unwanted(self, store: PolledStore[ShardWatch], owners: list[str | None], now: float) -> TakeShard | None:
         """Return a shard that nobody has taken for long. We then have too many, and hand over another one."""
         wait = UNWANTED_POLLS * self._policy.poll
         for place, (owner, watch) in enumerate(zip(owners, store.watches, strict=True)):
@@ -296,7 +296,7 @@ class ShardPool(LeasePool[ShardWatch]):
         else:  # its record has changed since, so what we waited for is over
             watch.try_at = 0.0
 
-    def _ask(self, store: PoolStore[ShardWatch], watch: ShardWatch) -> None:
+    def _ask(self, store: PolledStore[ShardWatch], watch: ShardWatch) -> None:
         """Ask the owner of a shard for it, unless the owner whom we asked last has not answered yet."""
         asked, fence = self._asked.get(store, (watch, 0))
         record = asked.candidate.view.record
@@ -315,7 +315,7 @@ class ShardPool(LeasePool[ShardWatch]):
             log.info("%s: %s", self.group, text)
             if self._aloud:
                 self._aloud = False
-                self._say_aloud(text)
+                self._print_if_no_logging(text)
 
     # What follows is called on the threads of shards.
 
@@ -329,11 +329,11 @@ class ShardPool(LeasePool[ShardWatch]):
                 try:
                     if not self._leaves_to_others(watch, term, error):
                         self._work_while_ours(shard, term)
-                    if lead.reason == TIME_OVER:  # others may be able to do it
+                    if lead.reason == TIME_LIMIT_EXCEEDED:  # others may be able to do it
                         watch.pause_until = self._clock.now() + 2 * UNWANTED_POLLS * self._policy.poll
                 finally:
                     self._call(self._worker.on_revoked, shard)
-                    watch.asked = lead.reason == ASKED
+                    watch.asked = lead.reason == RESIGN_REQUESTED
         finally:
             self._ended.append(watch.end)
 
@@ -363,7 +363,7 @@ class ShardPool(LeasePool[ShardWatch]):
         while not term.lost.is_set():
             begun = self._clock.now()
             # What has not returned in time is given up by `_is_leaving`, as if the shard were to go for another reason.
-            watch = WorkWatch(self._overseer, term._lead, limit=self._limit, grace=math.inf)
+            watch = WorkDeadline(self._overseer, term._lead, limit=self._limit, grace=math.inf)
             try:
                 with watch:
                     run_work(functools.partial(self._work_on, shard, term), self.group, f"shard {shard}")
@@ -377,7 +377,11 @@ class ShardPool(LeasePool[ShardWatch]):
                 failures = 1 if seconds > LONGEST_PAUSE else failures + 1
                 pause = backoff(failures, self._rng(), first=FIRST_PAUSE, longest=LONGEST_PAUSE)
                 event = Event(
-                    EventKind.SLOT_FAILED, lease_of(self.group, shard), term.fence, seconds=seconds, reason=repr(exc)
+                    EventKind.SLOT_FAILED,
+                    shard_lease_name(self.group, shard),
+                    term.fence,
+                    seconds=seconds,
+                    reason=repr(exc),
                 )
                 then = "its shard is handed over" if term.lost.is_set() else f"is begun again in {pause:.1f} s"
                 text = "%s: the work of shard %d failed, and %s"
@@ -386,7 +390,7 @@ class ShardPool(LeasePool[ShardWatch]):
 
     def _call(self, hook: Callable[..., object], *arguments: object) -> str:
         """Call a subclass's hook. Log and return the error that it raises, or an empty string."""
-        tend_connections()
+        close_stale_django_connections()
         try:
             hook(*arguments)
         except Exception as exc:

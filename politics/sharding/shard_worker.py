@@ -9,22 +9,22 @@ from election.durations import Duration
 from election.events import OnEvent
 from election.record import check_name
 from politics._compat.subclasses import may_be_application_name
-from politics.peers.member import Member, check_member, names_options, set_options
+from politics.peers.member import Member, check_member, set_options, with_options_signature
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
 from politics.runtime.daemon import Daemon, begun_once, process
 from politics.runtime.ignored_settings import warn_ignored
 from politics.runtime.validation import (
     as_seconds,
+    check_arguments,
     check_duration,
-    refuse_event_loop,
-    refuse_misspellings,
-    refuse_other_arguments,
-    refuse_what_a_call_does_not_run,
+    check_misspellings,
+    check_not_in_event_loop,
+    check_plain_callables,
     time_limit_of,
-    warn_of_older_code,
+    warn_if_class_redefined,
 )
 from politics.settings import choose_store, open_store
-from politics.sharding.balance import lease_of
+from politics.sharding.balance import shard_lease_name
 from politics.sharding.run import ShardPool, ShardWork
 from politics.worker.term import Term
 
@@ -84,10 +84,10 @@ class ShardWorker(Member, Daemon):
     _read_by_constructor = ("servers", "store", "lease_ttl", "time_limit")
     _read_at_start = ("group", "shards", "weight", "grace", "announce")
 
-    @names_options
+    @with_options_signature
     def __init__(self, **options: Unpack[ShardOptions]) -> None:
         is_own = functools.partial(may_be_application_name, self, predates_schedules=False)
-        refuse_misspellings(ShardWorker, type(self), METHODS, is_own=is_own)
+        check_misspellings(ShardWorker, type(self), METHODS, is_own=is_own)
         self._most_seconds = time_limit_of(self, set_options(self, options, ShardOptions))
         self._check()
         self.policy = _policy(as_seconds(self.lease_ttl, "lease_ttl"))
@@ -103,7 +103,7 @@ class ShardWorker(Member, Daemon):
             raise BadPolicy(f"{type(self).__name__} needs shards: say how many there are, on the class or with shards=")
         if isinstance(self.shards, bool) or not isinstance(self.shards, int) or not 1 <= self.shards <= MOST_SHARDS:
             raise BadPolicy(f"shards must be a whole number from 1 to {MOST_SHARDS}, not {self.shards!r}")
-        check_name(lease_of(self.group, self.shards - 1))
+        check_name(shard_lease_name(self.group, self.shards - 1))
         usable = isinstance(self.weight, int | float) and not isinstance(self.weight, bool)
         if not usable or not 0 < self.weight <= MOST_WEIGHT:
             raise BadPolicy(f"weight must be a number above 0, at most {MOST_WEIGHT}, not {self.weight!r}")
@@ -154,7 +154,7 @@ class ShardWorker(Member, Daemon):
                 `super().__init__()`. The message says which.
             SystemExit: the work raised it, or has not returned within `grace` (status 124), and ends with the process.
         """
-        refuse_event_loop("process()")
+        check_not_in_event_loop("process()")
         process([lambda finished: self._begin(None, finished, aloud=True)])
 
     def start(self) -> None:
@@ -175,11 +175,11 @@ class ShardWorker(Member, Daemon):
         if not hasattr(self, "_register"):
             raise BadPolicy(f"{name}.__init__ must call super().__init__(), with the arguments of a ShardWorker")
         functions = [(method, getattr(self, method)) for method in METHODS]
-        refuse_what_a_call_does_not_run(name, functions, work="perform")
+        check_plain_callables(name, functions, work="perform")
         if type(self).perform is ShardWorker.perform:
             raise BadPolicy(f"{name} has no work: override perform(shard, term)")
-        refuse_other_arguments(name, self.perform, "shard", "term")
-        warn_of_older_code(self)
+        check_arguments(name, self.perform, "shard", "term")
+        warn_if_class_redefined(self)
         for setting in sorted(set(TOKEN_WORKER_ONLY).intersection(dir(self))):
             warn_ignored(self, setting, "a ShardWorker has no such setting")
         self._record_settings()

@@ -17,7 +17,7 @@ from politics.worker.attempts import CRASHES
 from politics.worker.slots import ERROR, FAILURES, SUCCEEDED
 
 # Keys in the metadata of the record, beside the slot or the tick.
-COORDINATOR = "dealer"
+COORDINATOR_KEY = "dealer"
 """The address of the coordinator. It has an id that nobody can guess."""
 PROGRESS = "dealt"
 """How far the items are: see `Progress.note`."""
@@ -45,7 +45,7 @@ class ItemNote:
 
     def __call__(self, now: float) -> Mapping[str, Any]:
         progress = self.progress()
-        where = written(COORDINATOR, self._address())
+        where = written(COORDINATOR_KEY, self._address())
         note = {**metadata_at(self._inner, now), **where, PROGRESS: progress, ITEMS: self._size}
         if len(str(note)) > ROOM:
             for each in ("skipped", "due", FAILURES, ERROR, SUCCEEDED):
@@ -108,7 +108,7 @@ class ItemAgenda:
         elif progress := read(record.note.get(PROGRESS)):
             self._known = _number(record), progress
         if record.state is State.HELD:
-            self._heard(Notice(address_in(record.note, COORDINATOR), record.fence, _number(record), items))
+            self._heard(Notice(address_in(record.note, COORDINATOR_KEY), record.fence, _number(record), items))
 
     def take(self, view: View) -> Assignment:
         """Return the slot or tick to begin with.

@@ -42,7 +42,7 @@ def first_fence(leader: int) -> int:
     return leader * FENCES
 
 
-class Ending(enum.StrEnum):
+class ItemOutcome(enum.StrEnum):
     """How the work on an item ended, and what happens then."""
 
     DONE = "done"
@@ -100,7 +100,7 @@ class Session:
     fences: dict[int, int] = field(default_factory=dict)
 
 
-class Table:
+class AssignmentTable:
     """Assigns the items from 0 up to `size`, each until it is done.
 
     Times are seconds on the coordinator's clock. When a message arrives, `now` is read after that.
@@ -209,7 +209,7 @@ class Table:
             for number in session.fences:
                 self._give_back(number, f"{session.who} {why}", Free(now))
 
-    def end(self, consumer: str, number: int, fence: int, outcome: Ending, now: float) -> None:
+    def end(self, consumer: str, number: int, fence: int, outcome: ItemOutcome, now: float) -> None:
         """Take note of how the work on an item ended. It does no harm to call this twice.
 
         Work that is done counts, even if the session ended before, unless another consumer has the item now. If the
@@ -219,16 +219,16 @@ class Table:
         held = session is not None and session.fences.get(number) == fence
         if session and held:
             del session.fences[number]
-            if outcome is Ending.FAILED:
+            if outcome is ItemOutcome.FAILED:
                 self.fail(number, f"its work failed on {session.who}", now, consumer)
-            elif outcome is Ending.UNTOUCHED:
+            elif outcome is ItemOutcome.UNTOUCHED:
                 self._free[number] = Free(now)
                 self.returns.append(Return(number, "", again=True))
-            elif outcome is Ending.INTERRUPTED:
+            elif outcome is ItemOutcome.INTERRUPTED:
                 self._give_back(number, f"its work was interrupted on {session.who}", Free(now))
-        if outcome is Ending.DONE and (held or number in self._free):
+        if outcome is ItemOutcome.DONE and (held or number in self._free):
             self._finish(number)
-        elif outcome is Ending.DONE and number in self._in_doubt:
+        elif outcome is ItemOutcome.DONE and number in self._in_doubt:
             self._in_doubt[number] = True
 
     def fail(self, number: int, why: str, now: float, consumer: str = "") -> None:

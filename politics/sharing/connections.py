@@ -13,11 +13,11 @@ from discovery.remote.client import Call, Client, RemoteStream
 from election import LeasePolicy
 from election.clock import Clock
 from politics.leading.lease_server import LeaseServer, address_in
-from politics.sharing.agenda import COORDINATOR, PROGRESS
+from politics.sharing.agenda import COORDINATOR_KEY, PROGRESS
 from politics.sharing.assignment_table import ItemAssignment, Session
 from politics.sharing.consumer import LAST_WORD, CoordinatorLost
-from politics.sharing.coordinator import Coordinator, Ended, Endpoint, shown
-from politics.sharing.item_term import Proof, SessionProof, session_trusted
+from politics.sharing.coordinator import Coordinator, Endpoint, FinishedItems, shown
+from politics.sharing.item_term import Proof, SessionLease, session_validity_seconds
 from politics.sharing.progress import read
 
 
@@ -46,7 +46,7 @@ def look(note: Mapping[str, Any], within: float) -> dict[str, Any] | None:
         note: the metadata in the record of the leader.
         within: seconds to wait for an answer at most; 0: do not ask.
     """
-    progress, address = read(note.get(PROGRESS)), address_in(note, COORDINATOR)
+    progress, address = read(note.get(PROGRESS)), address_in(note, COORDINATOR_KEY)
     if progress is None or not address:
         return None
     if within:
@@ -101,7 +101,7 @@ class RemoteConnection:
     def __init__(self, client: Client, address: str, clock: Clock, policy: LeasePolicy) -> None:
         with asking():
             self._address = Address.parse(address)
-        self._session_proof = SessionProof(clock, session_trusted(policy))
+        self._session_proof = SessionLease(clock, session_validity_seconds(policy))
         self.proof: Proof = self._session_proof
         self._client, self._clock, self._within = client, clock, policy.renew_every
         self._consumer, self._session_number = "", 0
@@ -130,7 +130,7 @@ class RemoteConnection:
                 raise CoordinatorLost("closed")
             self._session_proof.prolong(asked)
 
-    def exchange(self, ended: Ended, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """See `Connection.exchange`."""
         with asking():
             arguments = [self._consumer, [*map(list, ended)], wanted, self._session_number]
@@ -183,7 +183,7 @@ class LocalConnection:
         with asking():
             self._coordinator.renew(self._consumer)
 
-    def exchange(self, ended: Ended, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """See `Connection.exchange`."""
         with asking():
             return self._coordinator.exchange(

@@ -20,8 +20,8 @@ from typing import NamedTuple, Protocol
 from election import LeasePolicy
 from election.clock import Clock
 from election.retries import LogThrottle, backoff
-from politics.sharing.assignment_table import AT_ONCE, Ending, ItemAssignment, batch
-from politics.sharing.coordinator import Ended
+from politics.sharing.assignment_table import AT_ONCE, ItemAssignment, ItemOutcome, batch
+from politics.sharing.coordinator import FinishedItems
 from politics.sharing.item_term import ItemTerm, Proof
 
 log = logging.getLogger("politics")
@@ -88,7 +88,7 @@ class Connection(Protocol):
         """Prolong the session."""
         ...
 
-    def exchange(self, ended: Ended, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """Report what has ended, and wait for the next items. None: nothing is left to do in this round."""
         ...
 
@@ -203,7 +203,7 @@ class Consumer:
                 item = self._next.popleft()
                 if item.held:
                     return item, None, []
-                item.outcome = Ending.UNTOUCHED  # too late for us, but the coordinator may not know that yet
+                item.outcome = ItemOutcome.UNTOUCHED  # too late for us, but the coordinator may not know that yet
             ended = [item for item in self._items.values() if item.outcome]
             if self._connection:  # in this round the numbers of earlier items stand for other work
                 for item in [item for item in ended if item.round != self._round]:
@@ -235,7 +235,7 @@ class Consumer:
         """Give up the items whose work has not begun, and return them. The lock is held."""
         waiting, self._next = [*self._next], deque()
         for item in waiting:
-            item.outcome = Ending.UNTOUCHED
+            item.outcome = ItemOutcome.UNTOUCHED
         return waiting
 
     def _forget(self, known: Iterable[ItemTerm]) -> None:
@@ -244,7 +244,7 @@ class Consumer:
             if self._items.get(item.assignment.number) is item:
                 del self._items[item.assignment.number]
 
-    def end(self, item: ItemTerm, outcome: Ending) -> None:
+    def end(self, item: ItemTerm, outcome: ItemOutcome) -> None:
         """Take note that the work on an item has ended. The next `take` reports it."""
         item.outcome = outcome
 

@@ -18,14 +18,14 @@ from discovery.remote.deferred import Stream
 from election.clock import Clock
 from election.runtime.overrides import new_lock
 from election.term import LeaseTerm
-from politics.peers.peer import known_as
-from politics.sharing.assignment_table import Ending, ItemAssignment, Return, Session, Table
+from politics.peers.peer import normalize_hostname
+from politics.sharing.assignment_table import AssignmentTable, ItemAssignment, ItemOutcome, Return, Session
 from politics.sharing.progress import WINDOW
 
 log = logging.getLogger("politics")
 
-Ended = Sequence[tuple[int, int, str, str | None]]
-"""Items whose work has ended: the number, the fence, the `Ending` and the result of each."""
+FinishedItems = Sequence[tuple[int, int, str, str | None]]
+"""Items whose work has ended: the number, the fence, the `ItemOutcome` and the result of each."""
 MAX_ID = 64
 """Characters of the id of a consumer, at most."""
 
@@ -33,7 +33,7 @@ MAX_ID = 64
 def shown(who: str) -> str:
     """Return the host and process that a worker says it is, made safe to be shown and logged."""
     host, _, pid = who.rpartition(":")
-    return f"{known_as(host)}:{known_as(pid)}"
+    return f"{normalize_hostname(host)}:{normalize_hostname(pid)}"
 
 
 def _check(consumer: object, session_number: object, items: object, parts: int) -> None:
@@ -79,7 +79,7 @@ class Coordinator:
     def __init__(
         self,
         lead: LeaseTerm,
-        table: Table,
+        table: AssignmentTable,
         round_number: int,
         own: str,
         *,
@@ -182,7 +182,7 @@ class Coordinator:
     def exchange(
         self,
         consumer: str,
-        ended: Ended,
+        ended: FinishedItems,
         wanted: int,
         session_number: int = 1,
         given_up: Callable[[], bool] = lambda: False,
@@ -248,11 +248,11 @@ class Coordinator:
         if session is None or session.number != session_number:
             raise LookupError("no session here, or no longer")
 
-    def _settle(self, consumer: str, ended: Ended) -> None:
+    def _settle(self, consumer: str, ended: FinishedItems) -> None:
         """Take note of how the work on some items ended."""
         with self._lock:
             for number, fence, outcome, _ in ended:
-                self._table.end(consumer, number, fence, Ending(outcome), self._clock.now())
+                self._table.end(consumer, number, fence, ItemOutcome(outcome), self._clock.now())
                 self._change()  # under the same lock, so that the final write in `run` includes it
 
     def _change(self) -> int:
@@ -326,7 +326,9 @@ class Endpoint:
         _check(consumer, session_number, claims, 2)
         return SessionStream(self._current(), consumer, shown(who), round_number, dict(claims), session_number)
 
-    def exchange(self, consumer: str, ended: Ended, wanted: int, session_number: int = 1) -> list[list[Any]] | None:
+    def exchange(
+        self, consumer: str, ended: FinishedItems, wanted: int, session_number: int = 1
+    ) -> list[list[Any]] | None:
         """See `Coordinator.exchange`."""
         _check(consumer, session_number, ended, 4)
         assignments = self._current().exchange(consumer, ended, wanted, session_number)

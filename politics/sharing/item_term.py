@@ -8,7 +8,7 @@ from typing import Protocol
 from election import LeadershipLost, LeasePolicy
 from election.clock import Clock, LostEvent
 from election.runtime.forks import fork_detector
-from politics.sharing.assignment_table import Ending, ItemAssignment
+from politics.sharing.assignment_table import ItemAssignment, ItemOutcome
 
 SESSION_LEASES = 2
 """How many leases a session lasts that is not renewed.
@@ -18,7 +18,7 @@ poll, and the last renewal was at most a third of a lease before.
 """
 
 
-def session_trusted(policy: LeasePolicy) -> float:
+def session_validity_seconds(policy: LeasePolicy) -> float:
     """Return the seconds for which a consumer trusts its session, from the moment before it asked for it.
 
     This is shorter than `session_distrusted`, and begins earlier. So the consumer stops first, however late a message
@@ -33,7 +33,7 @@ def session_distrusted(policy: LeasePolicy) -> float:
 
 
 class Proof(Protocol):
-    """What proves that an item is ours: a `SessionProof`, or the lease of this process if it leads itself."""
+    """What proves that an item is ours: a `SessionLease`, or the lease of this process if it leads itself."""
 
     @property
     def reason(self) -> str:
@@ -45,7 +45,7 @@ class Proof(Protocol):
         ...
 
 
-class SessionProof:
+class SessionLease:
     """A session as its consumer sees it. It lasts `seconds` from the moment before it was last asked for."""
 
     reason = ""
@@ -68,7 +68,7 @@ class ItemTerm:
     def __init__(self, assignment: ItemAssignment, number: int, proof: Proof, clock: Clock) -> None:
         self.assignment, self.round, self.fence, self.proof = assignment, number, assignment.fence, proof
         self.name = f"item {assignment.number}"
-        self.outcome: Ending | None = None
+        self.outcome: ItemOutcome | None = None
         self.result: str | None = None
         """What the coordinator is told beside the outcome."""
         self._clock, self._stop_reason, self._lost_reason = clock, "", ""

@@ -11,24 +11,24 @@ import logging
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from discovery.addresses import hosts_of
+from discovery.addresses import store_hosts
 from election import Event, LeasePolicy
 from election.clock import Clock
 from election.events import EventKind, tell
 from election.retries import LogThrottle
-from politics.runtime.run import OUTLASTED
-from politics.runtime.time_limits import TIME_OVER, WorkWatch
+from politics.runtime.run import EXIT_TIMED_OUT
+from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, WorkDeadline
 from politics.sharing.agenda import ItemAgenda
-from politics.sharing.assignment_table import Ending, Return, Table, first_fence
+from politics.sharing.assignment_table import AssignmentTable, ItemOutcome, Return, first_fence
 from politics.sharing.connections import LocalConnection, Network
 from politics.sharing.consumer import Connection, Consumer, CoordinatorLost, Notice
 from politics.sharing.coordinator import Coordinator, Endpoint
 from politics.sharing.item_term import ItemTerm, session_distrusted
-from politics.worker.agenda import Agenda, Assignment, text_of
+from politics.worker.agenda import Agenda, Assignment, format_instant
 from politics.worker.campaign import TokenRun, Worker, log
-from politics.worker.cron.schedule import as_time
-from politics.worker.executor import Performer, Work, record
-from politics.worker.slots import lets_others_try, stands_back
+from politics.worker.cron.schedule import to_datetime
+from politics.worker.executor import Work, WorkExecutor, write_metadata
+from politics.worker.slots import failure_backoff, should_yield
 from politics.worker.term import Term
 
 OF_BUCKETS = {
@@ -76,7 +76,7 @@ class SharedRun(TokenRun):
     ) -> None:
         policy, self._endpoint = worker.policy, Endpoint()
         self._network = self.network(self._endpoint, means["clock"], policy)
-        self._network.toward = hosts_of(store)
+        self._network.toward = store_hosts(store)
         self._consumer = Consumer(worker.group, self._connect, policy, means["clock"], means["rng"])
         self._items = ItemAgenda(
             agenda,
@@ -92,7 +92,7 @@ class SharedRun(TokenRun):
         super().__init__(worker, self._coordinate, self._items, **means)
         self._sharer = worker
         retry = worker.on_error == "retry"
-        self._performer = Performer(
+        self._performer = WorkExecutor(
             worker.group,
             work,
             self._clock,
@@ -142,7 +142,7 @@ class SharedRun(TokenRun):
         lead, note, worker = self.lead, self._items.note, self._sharer
         assert lead
         assert note
-        table = Table(
+        table = AssignmentTable(
             note.start,
             size=worker.buckets,
             fence=max(self._fence, first_fence(lead.fence)),
@@ -163,7 +163,7 @@ class SharedRun(TokenRun):
             term.iteration,
             self._consumer.id,
             works=worker.leader_works,
-            record=lambda: record(lead, note, term.label, self._clock, self._rng),
+            record=lambda: write_metadata(lead, note, term.label, self._clock, self._rng),
             clock=self._clock,
             returned=lambda returns: self._report(returns, term),
         )
@@ -179,7 +179,7 @@ class SharedRun(TokenRun):
         if not table.over:
             term.check()
 
-    def _watch(self, term: Term, *, limit: float | None) -> WorkWatch:
+    def _watch(self, term: Term, *, limit: float | None) -> WorkDeadline:
         """See `TokenRun._watch`. This thread only waits, so a warning says who has which buckets."""
 
         def warn(seconds: float, _: str) -> None:
@@ -188,7 +188,7 @@ class SharedRun(TokenRun):
             self._duty.warn(term, seconds, "".join(f". {each}" for each in working[:MOST_TOLD]))
 
         due = self._agenda.until_due()
-        return WorkWatch(self._overseer, term._lead, due=due, limit=limit, grace=self.grace, warn=warn)
+        return WorkDeadline(self._overseer, term._lead, due=due, limit=limit, grace=self.grace, warn=warn)
 
     def _report(self, returns: list[Return], term: Term) -> None:
         """Log which buckets came back undone: one line and one event for all that came back for the same reason."""
@@ -211,36 +211,38 @@ class SharedRun(TokenRun):
                 done, failed = self._performer.perform(self._term(item))
                 if not item.outcome:  # it has none yet, since its work was not given up
                     failed |= self._performer.again  # if another lease was lost, too: it is dealt again after a pause
-                    self._consumer.end(item, Ending.DONE if done else Ending.FAILED if failed else Ending.INTERRUPTED)
+                    self._consumer.end(
+                        item, ItemOutcome.DONE if done else ItemOutcome.FAILED if failed else ItemOutcome.INTERRUPTED
+                    )
                 if self._performer.exit and not self.failure:
                     self._fail(self._performer.exit)
                 # Otherwise the worker whose work fails at once would get most of the buckets.
-                if lets_others_try(self._performer.failures, rivals=self._hears_others()):
+                if should_yield(self._performer.failures, rivals=self._has_peers()):
                     poll = self._sharer.policy.poll
-                    self._clock.wait(self._stop, stands_back(self._performer.failures, poll=poll, longest=4 * poll))
+                    self._clock.wait(self._stop, failure_backoff(self._performer.failures, poll=poll, longest=4 * poll))
         except BaseException:  # sys.exit, say
             self._consumer.close()  # so that somebody else gets the bucket
             raise
 
-    def _watch_bucket(self, term: Term, *, limit: float | None) -> WorkWatch:
+    def _watch_bucket(self, term: Term, *, limit: float | None) -> WorkDeadline:
         give_up = functools.partial(self._outlast_bucket, term)
-        return WorkWatch(self._overseer, term._lead, limit=limit, grace=self.grace, give_up=give_up)
+        return WorkDeadline(self._overseer, term._lead, limit=limit, grace=self.grace, give_up=give_up)
 
     def _outlast_bucket(self, term: Term, seconds: float, where: str) -> None:
         """Tell the leader that a bucket has failed although its work runs on. This worker ends: it can do no other."""
         assert isinstance(term._lead, ItemTerm)
         self._kill_children(term._lead)
         done = self._performer.give_up(term, seconds, where)
-        self._consumer.end(term._lead, Ending.DONE if done else Ending.FAILED)
-        self._consumer.ask_to_stop(TIME_OVER)
+        self._consumer.end(term._lead, ItemOutcome.DONE if done else ItemOutcome.FAILED)
+        self._consumer.ask_to_stop(TIME_LIMIT_EXCEEDED)
         self._consumer.take()  # this reports it
-        self._fail(SystemExit(OUTLASTED))
+        self._fail(SystemExit(EXIT_TIMED_OUT))
 
     def _term(self, item: ItemTerm) -> Term:
         """Return what the work on a bucket is given."""
         bucket, number = item.assignment.number, item.round
-        tick = as_time(number) if self._sharer.schedule else None
-        slot = {"tick": text_of(number)} if tick else {"slot": number}
+        tick = to_datetime(number) if self._sharer.schedule else None
+        slot = {"tick": format_instant(number)} if tick else {"slot": number}
         label = f"bucket {bucket} of {' '.join(map(str, next(iter(slot.items()))))}"
         about = {**slot, "bucket": bucket}
         takeover = item.assignment.takeover

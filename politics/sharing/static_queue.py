@@ -6,7 +6,7 @@ from typing import Unpack
 from election import BadPolicy
 from election.stores import address_of
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
-from politics.runtime.validation import refuse_other_arguments
+from politics.runtime.validation import check_arguments
 from politics.sharing.progress import WINDOW
 from politics.sharing.run import SharedRun
 from politics.worker.campaign import TokenRun
@@ -59,7 +59,7 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
         """
 
     def _make_run(self, work: BucketWork, aloud: bool) -> TokenRun:
-        refuse_other_arguments(type(self).__name__, work, "bucket", "term")
+        check_arguments(type(self).__name__, work, "bucket", "term")
         preload_asyncio(work)
         call = awaiting_result(lambda term: work(term.about["bucket"], term))
         remembers = self._register.shard(self.group).remembers

@@ -11,8 +11,8 @@ from election.clock import Clock
 from politics.sharing.assignment_table import ItemAssignment
 from politics.sharing.connections import LocalConnection
 from politics.sharing.consumer import CoordinatorLost
-from politics.sharing.coordinator import Ended, Endpoint
-from politics.sharing.item_term import SessionProof, session_trusted
+from politics.sharing.coordinator import Endpoint, FinishedItems
+from politics.sharing.item_term import SessionLease, session_validity_seconds
 from politics.testing.turns import WorkerClock
 
 
@@ -59,7 +59,7 @@ class PausableConnection(LocalConnection):
 
     def __init__(self, there: InProcessNetwork, coordinator: Any) -> None:
         super().__init__(coordinator)
-        self._there, self._session_proof = there, SessionProof(there.clock, session_trusted(there.policy))
+        self._there, self._session_proof = there, SessionLease(there.clock, session_validity_seconds(there.policy))
         self.proof = self._session_proof
 
     def join(
@@ -77,7 +77,7 @@ class PausableConnection(LocalConnection):
         super().renew()
         self._session_proof.prolong(asked)
 
-    def exchange(self, ended: Ended, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """See `Connection.exchange`."""
         self._reach()
         return super().exchange(ended, wanted)

@@ -16,7 +16,7 @@ from typing import Any, TypeVar, overload
 from unittest.mock import patch
 
 from election import BadStoreURL, StoreUnavailable
-from election.runtime.overrides import hand_in
+from election.runtime.overrides import override_machine
 from election.testing import FaultyRegister, FaultyStore
 from politics.runtime import run as runs
 from politics.runtime.daemon import Daemon
@@ -96,7 +96,7 @@ class TwoWorkers:
 
 
 class RehearsalMachine:
-    """The machine of all workers of a test: see `election.runtime.overrides.StandIn`."""
+    """The machine of all workers of a test: see `election.runtime.overrides.FakeMachine`."""
 
     def __init__(self, clock: WorkerClock, store: WorkerStore) -> None:
         self._clock, self._store = clock, store
@@ -137,7 +137,7 @@ class Rehearsal:
         self._old = {*threading.enumerate()} - {threading.current_thread()}
         self._real.callback(random.setstate, random.getstate())
         random.seed(0)
-        self._real.enter_context(hand_in(RehearsalMachine(self.clock, self.store), applies=self._applies))
+        self._real.enter_context(override_machine(RehearsalMachine(self.clock, self.store), applies=self._applies))
         self._real.enter_context(
             patch.object(SharedRun, "network", staticmethod(functools.partial(InProcessNetwork, {}, self.clock)))
         )

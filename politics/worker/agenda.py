@@ -23,7 +23,7 @@ from election.rules import View, is_own_takeover
 from election.term import Note
 from politics.worker.attempts import implies_crash
 from politics.worker.cron import ticks
-from politics.worker.cron.schedule import as_time
+from politics.worker.cron.schedule import to_datetime
 from politics.worker.slots import Slot, Turn, learn, may_be_lost, next_turn
 
 log = logging.getLogger("politics")
@@ -243,7 +243,7 @@ class TickAgenda:
 
     def __init__(
         self,
-        rules: ticks.Rules,
+        rules: ticks.TickPolicy,
         policy: LeasePolicy,
         clock: Clock,
         remembers: Callable[[float], bool] = lambda _seconds: True,
@@ -310,17 +310,17 @@ class TickAgenda:
 
     def look_at_clock(self) -> None:
         """Log once a minute that the recorded tick is ahead of our clock, if it is."""
-        ahead = ticks.ahead(self._tick, tick_ms())
+        ahead = ticks.tick_lead_ms(self._tick, tick_ms())
         if not ahead:
             self._early.over()
-        elif self._tick and self._early.due(name := text_of(self._tick.passed)):
+        elif self._tick and self._early.due(name := format_instant(self._tick.passed)):
             where = f" --store {shlex.quote(self._store)}" if self._store else ""
             log.error(
                 "%s: the record has the tick %s, which is %.0f s ahead of this machine's clock, so nothing is run "
                 "until then. %s",
                 *(self._rules.group, name, ahead / 1000),
                 "That clock has not been set since the machine was started: run NTP"
-                if tick_ms() < ticks.EARLIEST
+                if tick_ms() < ticks.EARLIEST_VALID_CLOCK_MS
                 else "One of the two is wrong: look at the clocks of all machines of the group. If it is the record, "
                 f"say `politics forget {shlex.quote(self._rules.group)}{where}`",
             )
@@ -387,31 +387,39 @@ class TickNote:
 
 def _of_tick(turn: ticks.TickTurn) -> Assignment:
     tick = turn.tick
-    name = text_of(tick.at)
+    name = format_instant(tick.at)
     skipped = []
     for skip in tick.skipped:
         count = "many ticks" if skip.count is None else f"{skip.count} ticks"
-        which = f"tick {text_of(skip.last)} is" if skip.count == 1 else f"{count} up to {text_of(skip.last)} are"
-        reason = ticks.REASONS[skip.reason]
-        about = {"tick": text_of(skip.last), "takeover": skip.again or None}
+        which = (
+            f"tick {format_instant(skip.last)} is"
+            if skip.count == 1
+            else f"{count} up to {format_instant(skip.last)} are"
+        )
+        reason = ticks.SKIP_REASONS[skip.reason]
+        about = {"tick": format_instant(skip.last), "takeover": skip.again or None}
         if skip.reason == "crashed":
-            skipped.append(_crashed_out(f"tick {text_of(skip.last)}", about, reason))
+            skipped.append(_crashed_out(f"tick {format_instant(skip.last)}", about, reason))
         else:
             skipped.append(Unrun(f"{which} not run: {reason}", {**about, "count": skip.count, "reason": reason}))
     return Assignment(
         number=tick.at,
-        label=f"tick {name}" if turn.run else f"next tick {text_of(tick.following)}" if tick.following else "no tick",
+        label=f"tick {name}"
+        if turn.run
+        else f"next tick {format_instant(tick.following)}"
+        if tick.following
+        else "no tick",
         about={"tick": name} if turn.run else {},
         note=TickNote(turn),
         news=turn.news,
         run=turn.run,
         takeover=turn.takeover,
-        tick=as_time(tick.at) if turn.run else None,
+        tick=to_datetime(tick.at) if turn.run else None,
         skipped=tuple(skipped),
         what=tick,
     )
 
 
-def text_of(instant: int) -> str:
+def format_instant(instant: int) -> str:
     """Return an instant as people and programs read it, in UTC: 2026-11-24T03:00:00Z."""
-    return as_time(instant).isoformat().replace("+00:00", "Z")
+    return to_datetime(instant).isoformat().replace("+00:00", "Z")

@@ -19,11 +19,11 @@ from election.rules import View, is_own_takeover
 from election.term import Note
 from politics.peers.peer import Peer
 from politics.runtime.run import Run
-from politics.runtime.time_limits import WorkWatch
-from politics.runtime.user_code import tend_connections
+from politics.runtime.time_limits import WorkDeadline
+from politics.runtime.user_code import close_stale_django_connections
 from politics.worker.agenda import Agenda, Assignment
-from politics.worker.executor import Duty, Work
-from politics.worker.slots import TOLERATED, Rivals, lets_others_try, stands_back
+from politics.worker.executor import AgendaExecutor, Work
+from politics.worker.slots import FAILURES_BEFORE_YIELDING, Rivals, failure_backoff, should_yield
 from politics.worker.term import Term
 
 log = logging.getLogger("politics")
@@ -191,7 +191,7 @@ class TokenRun(LeaseRun):
         self._length = to_seconds(worker.iteration_length, "iteration_length")
         self._offered = False
         """Whether the lease was released because `on_elected` raised, and the hook has not succeeded since."""
-        self._duty = Duty(
+        self._duty = AgendaExecutor(
             worker.group,
             work,
             agenda,
@@ -261,7 +261,7 @@ class TokenRun(LeaseRun):
             told = f"elected leader (fence {lead.fence}, {assignment.label})"
             log.info("%s: %s", self.group, told, extra=about.fields)
             if self._aloud:
-                self._say_aloud(told)
+                self._print_if_no_logging(told)
             self._aloud = False
             duty.hook_error = self._call(worker.on_elected, first)
             failures, others_try, leaves = duty.failures, False, self._leaves_to_standby(assignment)
@@ -301,7 +301,7 @@ class TokenRun(LeaseRun):
     def _pause(self, asked: bool) -> float:
         """Return for how many seconds others may have the lease."""
         poll, length, pause = self._worker.policy.poll, self._length, 0.0
-        rivals, failures = self._rivals.may_be_there(heard=asked or self._hears_others()), self._duty.failures
+        rivals, failures = self._rivals.may_be_there(heard=asked or self._has_peers()), self._duty.failures
         # Each slot is a new race: let those who have not led look first, where there are any.
         if rivals:
             pause = min(1.2 * poll, length / 4)
@@ -309,30 +309,30 @@ class TokenRun(LeaseRun):
             longest = max(poll, min(LONGEST_PAUSE, length))
             pause += backoff(failures, self._rng(), first=2 * poll, longest=longest)
         longest = min(self._worker.policy.ttl, length) / 2
-        back = lets_others_try(failures, rivals=rivals)
+        back = should_yield(failures, rivals=rivals)
         if self._duty.hook_error:
-            back, failures = True, max(failures, TOLERATED)
-        self._back = stands_back(failures, poll=poll, longest=longest) if back else 0.0
+            back, failures = True, max(failures, FAILURES_BEFORE_YIELDING)
+        self._back = failure_backoff(failures, poll=poll, longest=longest) if back else 0.0
         return pause
 
-    def _hears_others(self) -> bool:
+    def _has_peers(self) -> bool:
         return bool(self.announcer and self.announcer.peers())
 
     def _lets_others_try(self) -> bool:
-        return lets_others_try(self._duty.failures, rivals=self._rivals.seen or self._hears_others())
+        return should_yield(self._duty.failures, rivals=self._rivals.seen or self._has_peers())
 
-    def _watch(self, term: Term, *, limit: float | None) -> WorkWatch:
-        return WorkWatch(
+    def _watch(self, term: Term, *, limit: float | None) -> WorkDeadline:
+        return WorkDeadline(
             self._overseer,
             term._lead,
             due=self._agenda.until_due(),
             limit=limit,
             grace=self.grace,
             warn=functools.partial(self._duty.warn, term),
-            give_up=functools.partial(self._outlast, term),
+            give_up=functools.partial(self._abandon_work, term),
         )
 
-    def _outlast(self, term: Term, seconds: float, where: str) -> None:
+    def _abandon_work(self, term: Term, seconds: float, where: str) -> None:
         """Hand over although the work runs on."""
         self._duty.give_up(term, seconds, where)
         if lead := self.lead:
@@ -359,9 +359,9 @@ class TokenRun(LeaseRun):
         def warn(seconds: float, where: str) -> None:
             log.warning("%s: %s has been running for %.0f s%s", self.group, name, seconds, where)
 
-        tend_connections()
+        close_stale_django_connections()
         try:
-            with WorkWatch(self._overseer, term._lead, due=HOOK_DUE, limit=None, grace=self.grace, warn=warn):
+            with WorkDeadline(self._overseer, term._lead, due=HOOK_DUE, limit=None, grace=self.grace, warn=warn):
                 hook(term)
         except Exception as exc:
             log.exception("%s: %s failed", self._worker.group, name)
@@ -375,7 +375,7 @@ class TokenRun(LeaseRun):
         except Exception as exc:
             if self._not_eligible.due(repr(exc)):
                 log.exception("%s: eligible failed, so this worker does not lead", self._worker.group)
-            tend_connections()  # and not before each call: it is asked several times a second
+            close_stale_django_connections()  # and not before each call: it is asked several times a second
             return False
         self._not_eligible.over()
         return may

@@ -17,8 +17,8 @@ from election.errors import BadRecord
 from election.events import EventKind, OnEvent, tell
 from election.retries import LogThrottle, retrying
 from election.term import Note
-from politics.runtime.time_limits import TIME_OVER, GivenUp, TimeOver
-from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, has_succeeded, run_work, was_to_stop
+from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, TimeOver, WorkAbandoned
+from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, is_success_exit, run_work, was_to_stop
 from politics.worker.agenda import Agenda, Assignment, Unrun
 from politics.worker.slots import is_done
 from politics.worker.term import Term
@@ -28,7 +28,7 @@ log = logging.getLogger("politics")
 Work = Callable[[Term], object]
 
 
-class Performer:
+class WorkExecutor:
     """Runs work under a term, and reports how it ended. One thread uses it.
 
     Args:
@@ -75,7 +75,7 @@ class Performer:
             self._do(term)
             ended = self._happened(EventKind.SLOT_DONE, term.fence, names, seconds=self._clock.now() - begun)
             log.debug("%s: %s is done", *about, extra=ended)
-        except GivenUp:
+        except WorkAbandoned:
             log.warning("%s: the work of %s has returned at last, after %.1f s", *about, self._clock.now() - begun)
             return False, False
         except LeadershipLost as exc:
@@ -123,7 +123,10 @@ class Performer:
     def give_up(self, term: Term, seconds: float, where: str) -> bool:
         """Say that the work has failed although it still runs; return whether it counts as done all the same."""
         return self._fail(
-            term, seconds, TIME_OVER, more=f": {TIME_OVER}, and after {seconds:.0f} s it still runs{where}"
+            term,
+            seconds,
+            TIME_LIMIT_EXCEEDED,
+            more=f": {TIME_LIMIT_EXCEEDED}, and after {seconds:.0f} s it still runs{where}",
         )
 
     def _do(self, term: Term) -> None:
@@ -135,7 +138,7 @@ class Performer:
             with self.watched(term):
                 run_work(functools.partial(self._work, term), self._group, term.label)
         except SystemExit as exc:
-            if not has_succeeded(exc) or term.lost.is_set():
+            if not is_success_exit(exc) or term.lost.is_set():
                 raise
             self.exit = exc
         except KeyboardInterrupt as exc:
@@ -148,7 +151,7 @@ class Performer:
         return tell(self._on_event, Event(self._kinds.get(kind, kind), self._group, fence, **about, **more))
 
 
-class Duty(Performer):
+class AgendaExecutor(WorkExecutor):
     """Does what the agenda of a group says, while its lease is held. One thread uses it.
 
     Args:
@@ -242,11 +245,11 @@ class Duty(Performer):
             log.log(logging.ERROR if each.failed else logging.WARNING, "%s: %s", self._group, each.text, extra=fields)
 
     def tell(self, lead: LeaseTerm, assignment: Assignment) -> bool:
-        """Write the assignment into the record, as `record` does."""
-        return record(lead, assignment.note, assignment.label, self._clock, self._rng)
+        """Write the assignment into the record, as `write_metadata` does."""
+        return write_metadata(lead, assignment.note, assignment.label, self._clock, self._rng)
 
 
-def record(lead: LeaseTerm, note: Note, label: str, clock: Clock, rng: Callable[[], float]) -> bool:
+def write_metadata(lead: LeaseTerm, note: Note, label: str, clock: Clock, rng: Callable[[], float]) -> bool:
     """Write metadata into the record of a lease, however long the store takes; return False if leadership ended first.
 
     Args:

@@ -28,13 +28,13 @@ FAILURES, ERROR = "failures", "error"
 """The keys of the metadata for `Failures`, also for those of ticks."""
 SUCCEEDED = "ok_ms"
 """The metadata key for the start of the last successful run, in milliseconds since 1970. Ticks use it too."""
-LONGEST_ERROR = 100
+MAX_ERROR_BYTES = 100
 """The bytes that an error may take in the record, as JSON. With more there might be no room for orders."""
 MAX_NUMBER = 2**53 - 1
 """The largest number of a slot. The one after it is 1 again, so that no leader writes a number that nobody reads."""
 FAR_MS = 2**42
 """Milliseconds, more than a century: a slot that ended earlier than that counts as ended so long ago."""
-TOLERATED = 3
+FAILURES_BEFORE_YIELDING = 3
 """After so many failures in a row a leader lets others try."""
 SLOTS_ALONE = 10
 """After so many slots in a row a worker gives way once, even if it has neither heard nor seen another."""
@@ -49,7 +49,7 @@ class Failures:
 
     def after(self, error: str) -> "Failures":
         """Return what is true after the work has failed with this error, or has succeeded if there is none."""
-        return Failures(self.count + 1, first_line(error, LONGEST_ERROR)) if error else Failures()
+        return Failures(self.count + 1, first_line(error, MAX_ERROR_BYTES)) if error else Failures()
 
     def note(self) -> dict[str, Any]:
         """Return the metadata that tells others of this."""
@@ -130,7 +130,7 @@ def read_failures(note: Mapping[str, Any]) -> Failures:
     count, error = note.get(FAILURES), note.get(ERROR)
     if type(count) is not int or not 0 < count <= MAX_NUMBER:
         return Failures()
-    return Failures(count, first_line(error, LONGEST_ERROR) if isinstance(error, str) else "")
+    return Failures(count, first_line(error, MAX_ERROR_BYTES) if isinstance(error, str) else "")
 
 
 def first_line(error: str, room: int) -> str:
@@ -190,16 +190,16 @@ def is_done(*, failed: bool, retry: bool) -> bool:
     return not (failed and retry)
 
 
-def lets_others_try(failures: int, *, rivals: bool) -> bool:
+def should_yield(failures: int, *, rivals: bool) -> bool:
     """Return whether a leader hands over, since its work has failed so many times in a row.
 
     The fault may be in its process: a full disk, a broken installation, a terminal that is gone. If it does not know of
     `rivals`, it hands over after the fourth failure, the eighth, the sixteenth and so on, and goes on if nobody comes.
     """
-    return failures >= TOLERATED and (rivals or failures & (failures - 1) == 0)
+    return failures >= FAILURES_BEFORE_YIELDING and (rivals or failures & (failures - 1) == 0)
 
 
-def stands_back(failures: int, *, poll: float, longest: float) -> float:
+def failure_backoff(failures: int, *, poll: float, longest: float) -> float:
     """Return for how many seconds a process leaves what is free to others, after so many failures in a row.
 
     So one that works well is always first, and of two that fail the one that has failed less often. If nobody else
@@ -210,7 +210,11 @@ def stands_back(failures: int, *, poll: float, longest: float) -> float:
         poll: seconds between two looks of a standby.
         longest: seconds, at most.
     """
-    return min(longest, 4 * poll * 2.0 ** min(failures - TOLERATED, 10)) if failures >= TOLERATED else 0.0
+    return (
+        min(longest, 4 * poll * 2.0 ** min(failures - FAILURES_BEFORE_YIELDING, 10))
+        if failures >= FAILURES_BEFORE_YIELDING
+        else 0.0
+    )
 
 
 def next_turn(

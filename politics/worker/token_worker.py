@@ -14,27 +14,27 @@ from election.durations import Duration
 from election.events import OnEvent
 from election.stores import address_of
 from politics._compat.subclasses import SCHEDULE_OPTIONS, extends, is_application_attribute, may_be_application_name
-from politics.peers.member import Member, check_member, names_options, set_options
+from politics.peers.member import Member, check_member, set_options, with_options_signature
 from politics.runtime.awaitable_results import awaiting_result
 from politics.runtime.daemon import Daemon, begun_once, process
 from politics.runtime.ignored_settings import log_warning, snapshot, warn_ignored
 from politics.runtime.validation import (
     METHODS,
     as_seconds,
+    check_arguments,
     check_duration,
+    check_misspellings,
+    check_not_in_event_loop,
+    check_plain_callables,
     check_policies,
-    refuse_event_loop,
-    refuse_misspellings,
-    refuse_other_arguments,
-    refuse_what_a_call_does_not_run,
     time_limit_of,
-    warn_of_older_code,
+    warn_if_class_redefined,
 )
 from politics.settings import choose_store, open_store
 from politics.worker.agenda import Agenda, SlotAgenda, TickAgenda
 from politics.worker.campaign import TokenRun
 from politics.worker.cron.schedule import Cron
-from politics.worker.cron.ticks import Rules, make_rules
+from politics.worker.cron.ticks import TickPolicy, make_rules
 from politics.worker.executor import Work
 from politics.worker.term import Term
 
@@ -77,7 +77,7 @@ class WorkerOptions(TypedDict, total=False):
     announce: bool | None
 
 
-ON_COMMAND_LINE = {
+CLI_OPTIONS = {
     "group": ("NAME", "The group; its members elect one leader."),
     "iteration_length": ("SECONDS", "Seconds from one slot of work to the next."),
     "schedule": ("CRON", "When to work: a cron expression in quotes, or @daily and the like."),
@@ -114,11 +114,11 @@ class GroupWorker(Member, Daemon, Generic[W]):
         "iteration_length", "sticky", "on_failover", "on_error", "grace", "announce"
     )  # fmt: skip
 
-    @names_options
+    @with_options_signature
     def __init__(self, **options: Unpack[WorkerOptions]) -> None:
         given = set_options(self, options, WorkerOptions)
         is_own = functools.partial(may_be_application_name, self, predates_schedules=self._predates_schedules)
-        refuse_misspellings(self._library_class(), type(self), is_own=is_own)
+        check_misspellings(self._library_class(), type(self), is_own=is_own)
         for what in ("iteration_length", "grace"):
             check_duration(what, getattr(self, what))
         for what in ("sticky", "announce"):
@@ -195,7 +195,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
                 `super().__init__()`. The message says which.
             SystemExit: the work raised it, or has not returned within `grace` (status 124), and ends with the process.
         """
-        refuse_event_loop("process()")
+        check_not_in_event_loop("process()")
         try:
             process([lambda finished: self._begin(work, finished, aloud=True)])
         finally:
@@ -228,12 +228,12 @@ class GroupWorker(Member, Daemon, Generic[W]):
         perform = _perform(self)
         functions = [(method, getattr(self, method)) for method in METHODS if method != "perform"]
         functions.append(("the work", work) if work else ("perform", perform))
-        refuse_what_a_call_does_not_run(name, functions, work=functions[-1][0])
+        check_plain_callables(name, functions, work=functions[-1][0])
         if work is None and _perform(type(self)) is _perform(base):
             arguments = ", ".join(inspect.signature(perform).parameters)
             raise BadPolicy(f"{name} has no work: override perform({arguments}) or pass process(work)")
 
-        warn_of_older_code(self)
+        warn_if_class_redefined(self)
         self._check_reassigned_settings()
         self._record_settings()
 
@@ -285,7 +285,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
             found[setting] = value
         return found
 
-    def _read_schedule(self, schedule: object, **of_schedule: Any) -> Rules | None:
+    def _read_schedule(self, schedule: object, **of_schedule: Any) -> TickPolicy | None:
         """Return the rules of the schedule, or None if there is none. The options are `SCHEDULE_OPTIONS`.
 
         Raises:
@@ -367,7 +367,7 @@ class TokenWorker(GroupWorker[Work]):
         """
 
     def _make_run(self, work: Work, aloud: bool) -> TokenRun:
-        refuse_other_arguments(type(self).__name__, work, "term")
+        check_arguments(type(self).__name__, work, "term")
         agenda = self._make_agenda(rerun=self.on_failover == "rerun")
         return TokenRun(self, awaiting_result(work), agenda, aloud=aloud, **self._means())
 
@@ -380,5 +380,5 @@ def process_all(workers: Sequence[Daemon]) -> None:
     Raises:
         RuntimeError, BadPolicy, SystemExit: as for `TokenWorker.process`.
     """
-    refuse_event_loop("process_all()")
+    check_not_in_event_loop("process_all()")
     process([functools.partial(worker._begin, None, aloud=True) for worker in workers])

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 
 from discovery.beacon import PERIOD, new_name
-from discovery.beacon.timing import next_pace, rest, spread
+from discovery.beacon.timing import next_heartbeat_seconds, reply_window_seconds, rest
 from tests.support.packets import GROUP, announcement, packet, sender
 
 CHUNK, GAP = 6, 0.03
@@ -33,7 +33,7 @@ def run(machines: int, services: int) -> None:
     """Beat for all of them, and answer who asks, for ever."""
     heard, pace = machines * services, PERIOD
     for _ in range(100):
-        pace = next_pace(pace, PERIOD, heard)
+        pace = next_heartbeat_seconds(pace, PERIOD, heard)
     crowd = [Machine(services, pace) for _ in range(machines)]
     order = itertools.count()
     due = [(time.monotonic() + random.uniform(0, pace), next(order), "beat", machine) for machine in crowd]
@@ -53,7 +53,7 @@ def run(machines: int, services: int) -> None:
                         machine.asked = True
                         if not machine.answering:
                             machine.answering = True
-                            later(random.uniform(0, spread(heard)), "answer", machine)
+                            later(random.uniform(0, reply_window_seconds(heard)), "answer", machine)
                     if not known:
                         asked[name] = time.monotonic()
             while due[0][0] <= time.monotonic():

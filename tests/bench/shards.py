@@ -11,8 +11,8 @@ from functools import partial
 
 from election import Register, look, open_register
 from politics import ShardWorker, Term
-from politics.sharding.balance import lease_of
-from politics.sharding.ownership import describe, survey
+from politics.sharding.balance import shard_lease_name
+from politics.sharding.ownership import describe_ownership, read_shard_records
 from tests.bench.election import Row, free, memcached
 
 MEMBERS, SHARDS, KILLS = 10, 256, 5
@@ -50,8 +50,8 @@ class Crowd:
     def rest(self) -> None:
         """Wait until those who live share all shards evenly."""
         while True:
-            found = describe(
-                survey(partial(look, self.register), "bench"), 0.0
+            found = describe_ownership(
+                read_shard_records(partial(look, self.register), "bench"), 0.0
             )  # a dead owner counts until it is replaced
             counts = {owner["pid"]: owner["count"] for owner in found["owners"]}
             even = counts and max(counts.values()) - min(counts.values()) <= 1
@@ -81,7 +81,7 @@ class Crowd:
 def crowd(ttl: float) -> Iterator[Crowd]:
     """Ten members at rest, on a memcached of their own."""
     with memcached() as port, contextlib.closing(open_register(f"memcached://127.0.0.1:{port}")) as register:
-        free(register, *(lease_of("bench", shard) for shard in range(SHARDS)))
+        free(register, *(shard_lease_name("bench", shard) for shard in range(SHARDS)))
         members = Crowd(f"memcached://127.0.0.1:{port}", ttl, register)
         try:
             members.rest()

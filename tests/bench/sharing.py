@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from discovery.remote import Address, Client
 from election import LeasePolicy, look, open_register
 from election.clock import SystemClock
-from politics.sharing.agenda import COORDINATOR
-from politics.sharing.assignment_table import Ending, ItemAssignment
+from politics.sharing.agenda import COORDINATOR_KEY
+from politics.sharing.assignment_table import ItemAssignment, ItemOutcome
 from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint
 from tests.bench.rings import ECHO, ROUND, ROUNDS, _alternately, _child, _raw_trip, _shown
@@ -42,7 +42,7 @@ def rows() -> Iterator[tuple[str, str, str, str]]:
         url = f"{store.url}?timeout=10"
         stack.enter_context(_child(sys.executable, "-c", LEADER, url))
         register = stack.enter_context(contextlib.closing(open_register(url)))
-        address = until(lambda: (record := look(register, "bench")) and record.note.get(COORDINATOR))
+        address = until(lambda: (record := look(register, "bench")) and record.note.get(COORDINATOR_KEY))
         network = Network(Endpoint(), clock, policy)
         stack.callback(network.close)
         connection = network.connect(address)
@@ -54,7 +54,7 @@ def rows() -> Iterator[tuple[str, str, str, str]]:
             if n == 0:
                 connection.renew()
             (assignment,) = connection.exchange(
-                [(assignment.number, assignment.fence, Ending.DONE.value, None)], 1
+                [(assignment.number, assignment.fence, ItemOutcome.DONE.value, None)], 1
             ) or [assignment]
 
         raw_trip = stack.enter_context(_raw_trip(stack.enter_context(_child(sys.executable, "-c", ECHO))))

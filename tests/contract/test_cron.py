@@ -7,7 +7,7 @@ from pathlib import Path
 
 from election import Lock
 from election.clock import wall_ms
-from election.locks.rules import RAN
+from election.locks.rules import LAST_SUCCESS_KEY
 from tests.contract.conftest import Stores, each_store
 from tests.support.waiting import DEADLINE
 
@@ -16,7 +16,7 @@ from tests.support.waiting import DEADLINE
 def test_a_machine_that_skips_a_job_has_nothing_to_mail(stores: Stores) -> None:
     """Without a terminal, a home, and the variables of a shell: cron mails all that is printed."""
     with Lock("report", store=stores.client(), ttl=3.0) as term:
-        term.proclaim({RAN: wall_ms()})
+        term.proclaim({LAST_SUCCESS_KEY: wall_ms()})
     line = f"{Path(sys.executable).parent}/politics lock report --once-per 1d --quiet --store '{stores.url}' -- true"
     variables = {"HOME": "/nonexistent", "LOGNAME": "nobody", "PATH": "/usr/bin:/bin", "SHELL": "/bin/sh"}
     variables |= {"MAILTO": "root"} | {name: os.environ[name] for name in ("PYTHONPATH",) if name in os.environ}

@@ -18,7 +18,7 @@ from election.register import Swap
 from election.stores.memcached.connection import LifeVersion
 from election.stores.memcached.register import TRIES, MemcachedRegister
 from politics.ops.doctor import probe
-from politics.ops.doctor.findings import of_server
+from politics.ops.doctor.findings import check_memcached_server
 from tests.contract.conftest import client
 from tests.contract.test_faults import answered, landed
 from tests.support.processes import python
@@ -357,7 +357,9 @@ def test_versions_that_answer_in_other_words(own_memcached: Memcached, alter: Ca
         assert isinstance(register, MemcachedRegister)
         found = probe.server(register, 0.0, threading.Event())
         assert (found.error, found.commands, found.ours) == ("", "", 4)
-        assert "is version" in "".join(finding.text for finding in of_server(found, 10.0) if finding.level == "fine")
+        assert "is version" in "".join(
+            finding.text for finding in check_memcached_server(found, 10.0) if finding.level == "fine"
+        )
 
 
 ANSWERS = [

@@ -231,7 +231,7 @@ def test_connection_limit_is_a_temporary_error(kind, request, folder):
         with pytest.raises(StoreUnavailable, match="connection limit") as caught:
             register.read("a")
         assert not caught.value.permanent
-        (finding,) = findings.of_server(probe.server(register, 0.05, threading.Event()), 10)
+        (finding,) = findings.check_memcached_server(probe.server(register, 0.05, threading.Event()), 10)
         assert "-c" in finding.remedy
         for other in others:
             other.close()

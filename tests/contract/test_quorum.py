@@ -23,7 +23,7 @@ from election.stores.quorum.cells import Ballot, Sight, decode
 from election.stores.quorum.parallel import end_of_round, prefix_of
 from election.stores.quorum.rules import Version
 from politics.ops.doctor import probe
-from politics.ops.doctor.quorums import of_quorum
+from politics.ops.doctor.quorums import check_quorum
 from tests.contract.conftest import client
 from tests.contract.test_faults import answered, landed
 from tests.support import warm
@@ -146,7 +146,7 @@ def test_one_restarted_is_repaired(three: Three, place: int) -> None:
 
     def is_repaired() -> bool:
         repair(register, "a")
-        return in_step(register, quorum.IDENTITY)
+        return in_step(register, quorum.IDENTITY_KEY)
 
     until(is_repaired, "a repair of the name")
     identity = register.identity()
@@ -339,7 +339,7 @@ def test_a_proxy_is_refused(three: Three, proxies: int) -> None:
         if proxies == 1:
             write_to_two(register)
             reason = "it is a proxy: name the memcached itself"
-            said = {each.subject: each.text for each in of_quorum(probe.quorum(register, []))}
+            said = {each.subject: each.text for each in check_quorum(probe.quorum(register, []))}
             assert said[f"quorum server {behind[0].address}"] == f"is not used: {reason}"
         else:
             with pytest.raises(StoreUnavailable, match="it is a proxy: name the memcached itself") as raised:

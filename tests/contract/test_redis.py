@@ -14,7 +14,7 @@ from redis import Redis
 from redis.exceptions import RedisError
 
 from election import BadStoreURL, Register, StoreUnavailable, open_register
-from election.record import MAX_CELL
+from election.record import MAX_CELL_BYTES
 from election.register import Cell, Swap
 from election.stores.redis import register as adapter
 from tests.contract.conftest import client
@@ -281,7 +281,7 @@ def test_what_others_have_written(server: RedisServer) -> None:
         for value in (b"x", b"x" * 16, b"x" * 100_000):
             server.client.set("politics:a", value)
             cell = read(register)
-            assert cell.data == value[16 : 16 + MAX_CELL + 1]
+            assert cell.data == value[16 : 16 + MAX_CELL_BYTES + 1]
             assert register.version("a") == cell.version
             assert register.swap("a", b"", None) is None
             assert register.swap("a", b"ours", cell.version) is not None

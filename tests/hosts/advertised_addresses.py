@@ -13,8 +13,8 @@ from tests.support.processes import ROOT
 
 TOLD = """
 import json
-from discovery.addresses import own_hosts
-print(json.dumps([own_hosts(), own_hosts(toward=["192.168.56.10"]), own_hosts(toward=["172.17.0.2"])]))
+from discovery.addresses import advertised_hosts
+print(json.dumps([advertised_hosts(), advertised_hosts(toward=["192.168.56.10"]), advertised_hosts(toward=["172.17.0.2"])]))
 """
 
 

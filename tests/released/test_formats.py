@@ -55,8 +55,8 @@ def check_announcements(url):
         ids = read_roster(register.read(ROSTER).data).revisions
         sheets = [read_sheet(register.read(sheet_of(each)).data) for each in ids]
         notices = {name.split()[0]: (name.split()[1], each) for sheet in sheets for name, each in sheet.notices.items()}
-        assert peer.parse(notices[peer.KIND][1]).group == "announced"
-        assert offer.parse(*notices[offer.KIND], secret=b"", now=0).service[:2] == ("shop", "Prices")
+        assert peer.parse(notices[peer.ANNOUNCEMENT_KIND][1]).group == "announced"
+        assert offer.parse(*notices[offer.ANNOUNCEMENT_KIND], secret=b"", now=0).service[:2] == ("shop", "Prices")
         assert all(is_recent(register.read(pulse_of(each)).data, now=0, lifetime=1) for each in ids)
         with Idle(group="announced", store=url):
             until(lambda: not any(register.read_many([key(each) for each in ids for key in (sheet_of, pulse_of)])))

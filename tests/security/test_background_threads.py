@@ -15,7 +15,7 @@ from discovery.remote.client import Client
 from discovery.rings import Registration, RingFinger
 from discovery.rings.server import OBJECT_ID
 from discovery.tuples import SimpleRenewer
-from discovery.tuples.pool import MAX_THREADS
+from discovery.tuples.pool import MAX_RENEWER_THREADS
 from tests.support.processes import free_port
 from tests.support.waiting import DEADLINE, until
 
@@ -156,8 +156,8 @@ def test_renewers_that_hang_take_a_bounded_number_of_threads() -> None:
         for number in range(450):
             space.write(("hanging", number), hanging)
         try:
-            until(lambda: len(hanging.asked) == 450 + MAX_THREADS)
-            assert len(renewing_threads() - others) <= MAX_THREADS
+            until(lambda: len(hanging.asked) == 450 + MAX_RENEWER_THREADS)
+            assert len(renewing_threads() - others) <= MAX_RENEWER_THREADS
         finally:
             hanging.released.set()
         until(lambda: len(space.read_all(("hanging", None))) == 450)

@@ -13,7 +13,7 @@ from election import open_register
 from politics.ops.dashboard.actions import Actions
 from politics.ops.dashboard.app import Dashboard
 from politics.ops.dashboard.parts import PageParts
-from politics.ops.dashboard.server import CONNECTIONS, serving
+from politics.ops.dashboard.server import MAX_CONNECTIONS, serving
 from tests.support.waiting import DEADLINE, until
 
 TOKEN = "an operator's token"
@@ -132,6 +132,6 @@ def test_many_connections_take_a_few_descriptors(port: int, said: bytes) -> None
             with contextlib.suppress(OSError):  # it has been hung up on
                 client.sendall(said)
         assert ask(port)[0] == 200
-        until(lambda: descriptors() - before - len(clients) <= CONNECTIONS, "the end of the oldest connections")
+        until(lambda: descriptors() - before - len(clients) <= MAX_CONNECTIONS, "the end of the oldest connections")
         assert ask(port)[0] == 200
     until(lambda: descriptors() <= before, "the end of all connections")

@@ -8,7 +8,7 @@ import pytest
 
 from discovery import Registry, RingFinger, RingServer
 from discovery.errors import CannotTravel
-from discovery.registry.offer import KIND
+from discovery.registry.offer import ANNOUNCEMENT_KIND
 from discovery.rings import RemoteSpace
 from tests.support.waiting import DEADLINE
 
@@ -64,9 +64,9 @@ def test_a_ring_full_of_strange_offers_hides_nobody(server: RingServer) -> None:
     """Many messages of tuples that look like services, one of them endless: a new registry finds the real one."""
     app = f"app{secrets.token_hex(6)}"
     address = f"127.0.0.1:{server.port}"
-    server.space.write((KIND, "service-endless", {"app": "x" * SMALL}))
+    server.space.write((ANNOUNCEMENT_KIND, "service-endless", {"app": "x" * SMALL}))
     for number in range(1000):
-        server.space.write((KIND, f"service-{number:016}", {"app": "x" * 250}))
+        server.space.write((ANNOUNCEMENT_KIND, f"service-{number:016}", {"app": "x" * 250}))
     with Registry(app, interfaces=["127.0.0.1"], ring=address) as owner:
         owner.register("Greeter", url="http://x", shared=True)
         with Registry(interfaces=["127.0.0.1"], ring=address) as newcomer:

@@ -46,7 +46,7 @@ def url(data: bytes) -> object:
 
 
 def announcement(data: bytes) -> object:
-    return beacon.parse(data), beacon.parse(beacon.head(f"worker-{'0' * 16}", (), 1.0, 1) + data)
+    return beacon.parse(data), beacon.parse(beacon.txt_header(f"worker-{'0' * 16}", (), 1.0, 1) + data)
 
 
 def record(data: bytes) -> object:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from politics.metrics import CONNECTIONS, Metrics, serve
+from politics.metrics import MAX_CONNECTIONS, Metrics, serve
 from tests.support.processes import running
 from tests.support.waiting import SOON, until
 
@@ -47,8 +47,8 @@ def test_connections_to_the_metrics_port_take_a_few_descriptors(port: int, said:
             with contextlib.suppress(OSError):  # it has been hung up on
                 client.sendall(said)
         assert healthy(port)
-        until(lambda: descriptors() - before - len(clients) <= CONNECTIONS, "the end of the oldest connections")
-        until(lambda: threading.active_count() - threads <= CONNECTIONS, "the end of their threads")
+        until(lambda: descriptors() - before - len(clients) <= MAX_CONNECTIONS, "the end of the oldest connections")
+        until(lambda: threading.active_count() - threads <= MAX_CONNECTIONS, "the end of their threads")
         assert healthy(port)
     until(lambda: descriptors() <= before, "the end of all connections")
 

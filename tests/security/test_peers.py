@@ -9,8 +9,8 @@ import pytest
 
 from discovery.beacon import new_name
 from politics import Peer, TokenWorker
-from politics.peers.directory import of_this_process
-from politics.peers.peer import KIND, MAX_PEERS
+from politics.peers.directory import process_directory
+from politics.peers.peer import ANNOUNCEMENT_KIND, MAX_PEERS
 from tests.support.packets import GROUP, announcement, packet, sender
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, until
@@ -40,7 +40,9 @@ def worker(own_memcached: Memcached) -> Iterator[TokenWorker]:
     worker = Worker(store=patient(own_memcached))
     worker.start(lambda term: None)
     assert elected.wait(DEADLINE)
-    until(lambda: of_this_process().heard.count(worker.group) == 1, "itself")  # or it may come after a thousand others
+    until(
+        lambda: process_directory().heard.count(worker.group) == 1, "itself"
+    )  # or it may come after a thousand others
     yield worker
     worker.stop()
 
@@ -49,7 +51,7 @@ def forged(worker: TokenWorker, number: int, revision: int = 1, name: str = "") 
     """A member of the worker's group that is on another store."""
     peer = Peer(worker.group, f"forged{number}", "mallory", number, "memcached:another")
     period = 60.0  # all are still believed when the last one comes, however long that takes
-    return packet([announcement(name or new_name(KIND), peer.properties(), period, revision)], period)
+    return packet([announcement(name or new_name(ANNOUNCEMENT_KIND), peer.properties(), period, revision)], period)
 
 
 def flood(packets: list[bytes]) -> None:
@@ -79,7 +81,7 @@ def test_forged_members_do_not_make_workers_ask_the_store(worker: TokenWorker, o
 def test_forged_members_of_a_group_are_bounded(worker: TokenWorker) -> None:
     """A thousand are kept, ourselves among them, whatever comes."""
     flood([forged(worker, number) for number in range(MAX_PEERS + 300)])
-    until(lambda: of_this_process().heard.count(worker.group) == MAX_PEERS, "the forged members")
+    until(lambda: process_directory().heard.count(worker.group) == MAX_PEERS, "the forged members")
     assert len(worker.peers()) == MAX_PEERS - 1
 
 
@@ -89,7 +91,7 @@ def test_forged_ends_of_a_term_do_not_flood_the_store(worker: TokenWorker, own_m
     standby.start(lambda term: None)
     try:
         until(lambda: all(any(peer.store for peer in each.peers()) for each in (worker, standby)), "both to connect")
-        name, before, begun = new_name(KIND), own_memcached.stats(), time.monotonic()
+        name, before, begun = new_name(ANNOUNCEMENT_KIND), own_memcached.stats(), time.monotonic()
         flood([forged(worker, 1, revision, name) for revision in range(RATE)])
         after = own_memcached.stats()
         assert int(after["total_connections"]) - int(before["total_connections"]) <= 3

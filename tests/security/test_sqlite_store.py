@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from election import FenceGuard, Register, StoreUnavailable, open_register
-from election.record import MAX_CELL
+from election.record import MAX_CELL_BYTES
 from election.stores.sqlite.register import SQLiteRegister
 from politics.ops.doctor import findings, probe
 from tests.contract.test_register import in_fork
@@ -137,7 +137,7 @@ def test_whatever_is_in_the_file_it_is_a_store_or_unavailable(register: Register
     assert register.names() == ["a"]
     cell = register.read("a")
     assert cell is not None
-    assert len(cell.data) <= MAX_CELL + 1  # enough to see that it is too long
+    assert len(cell.data) <= MAX_CELL_BYTES + 1  # enough to see that it is too long
     assert register.versions(["b", "a"]) == [None, cell.version]
     assert register.swap("a", b"ours", cell.version) is not None
     assert register.read("a").data == b"ours"  # type: ignore[union-attr]

@@ -15,7 +15,7 @@ from election import open_register
 from election.clock import wall_ms
 from election.record import Record, State
 from politics.cli.common import err, out, styled
-from politics.peers.peer import KIND, Peer, parse
+from politics.peers.peer import ANNOUNCEMENT_KIND, Peer, parse
 from tests.support.commands import politics
 from tests.support.terminal import terminal
 from tests.support.waiting import DEADLINE, until
@@ -48,7 +48,7 @@ def announced(name: str, group: str) -> Iterator[None]:
     with Beacon(["127.0.0.1"]) as beacon:
         for number in (1, 2):
             peer = Peer(group, secrets.token_hex(8), "web", 4711 + number, f"memcached:{name[:40]}{number}", number)
-            beacon.announce(KIND, peer.properties())
+            beacon.announce(ANNOUNCEMENT_KIND, peer.properties())
         yield
 
 
@@ -130,7 +130,7 @@ def test_a_group_that_cannot_be_one_is_not_heard(store: str) -> None:
     assert [parse(stranger.properties()) for stranger in strangers] == [None] * 5
     with Beacon(["127.0.0.1"]) as beacon:
         for stranger in strangers:
-            beacon.announce(KIND, stranger.properties())
+            beacon.announce(ANNOUNCEMENT_KIND, stranger.properties())
         assert politics("status", "--store", store).status == 0
 
 

@@ -19,7 +19,7 @@ import politics.worker.executor
 from election import Candidate, LeaseTerm, StoreUnavailable
 from election.lease import Lease, LeasePolicy
 from election.record import State
-from election.rules import FEWER, Lost, Post, Rewrite, Take, View, Wait
+from election.rules import HINTED_POLL_FACTOR, Lost, PostVacancy, Rewrite, Take, View, Wait
 from election.term import Renewal
 from politics.worker.slots import Slot, Turn, next_turn
 from tests.simulation.hints import CALM, HINTS, HintWorld
@@ -131,7 +131,7 @@ def hand_over_while_valid(self: LeaseTerm) -> None:
 
 def missing_is_free(view: View, *rest: Any) -> Any:
     step = _next_step(view, *rest)
-    return Take(step.fence + 1) if isinstance(step, Post) else step
+    return Take(step.fence + 1) if isinstance(step, PostVacancy) else step
 
 
 def vacancy_is_free(self: View, policy: LeasePolicy) -> float:
@@ -213,7 +213,7 @@ def hint_ends_the_wait(self: Candidate) -> None:
 
 
 def waits_past_the_end(view: View, policy: LeasePolicy, now: float, live: bool) -> float:
-    return FEWER * policy.poll if live else policy.poll
+    return HINTED_POLL_FACTOR * policy.poll if live else policy.poll
 
 
 FAILURES = ("fail", "fail", "fail", "fail", "kill", "pause", "cut", "flush", "restart", "stop", "ask")

@@ -6,11 +6,11 @@ from typing import Any
 
 import politics.sharing.item_term
 from politics.sharing.agenda import ItemAgenda
-from politics.sharing.assignment_table import Table
+from politics.sharing.assignment_table import AssignmentTable
 from politics.sharing.connections import LocalConnection
 from politics.sharing.consumer import Connection, Consumer
 from politics.sharing.coordinator import Coordinator, SessionStream
-from politics.sharing.item_term import ItemTerm, SessionProof
+from politics.sharing.item_term import ItemTerm, SessionLease
 from politics.worker.agenda import Assignment
 from tests.simulation.batches import BatchWorld
 from tests.simulation.breakages import LONG, SHORT, Breakage
@@ -18,11 +18,11 @@ from tests.simulation.network import NETWORK
 from tests.simulation.sharing import SharingWorld
 from tests.simulation.store import TTL
 
-_init, _with_items, _own = Table.__init__, ItemAgenda._with_items, LocalConnection.__init__
+_init, _with_items, _own = AssignmentTable.__init__, ItemAgenda._with_items, LocalConnection.__init__
 _look = Consumer._look
 
 
-def nothing_in_doubt(self: Table, *args: Any, **more: Any) -> None:
+def nothing_in_doubt(self: AssignmentTable, *args: Any, **more: Any) -> None:
     _init(self, *args, **more)
     self._doubt_ends = 0.0
 
@@ -32,7 +32,7 @@ def renewed_by_anybody(self: Coordinator, consumer: str) -> None:
         self._table.renew(consumer, self._clock.now())
 
 
-def from_the_answer(self: SessionProof, asked: float) -> None:
+def from_the_answer(self: SessionLease, asked: float) -> None:
     self._until = self._clock.now() + self._seconds
 
 
@@ -61,7 +61,7 @@ def forgets_what_was_lost(self: ItemAgenda, inner: Assignment, *, lost: bool) ->
 
 def outlives_its_lease(self: LocalConnection, coordinator: Coordinator) -> None:
     _own(self, coordinator)
-    self.proof = proof = SessionProof(coordinator._clock, 20 * TTL)
+    self.proof = proof = SessionLease(coordinator._clock, 20 * TTL)
     proof.prolong(coordinator._clock.now())
 
 
@@ -92,7 +92,11 @@ LOSSES = ("flush", "kill", "kill", "restart")
 
 CAUGHT = (
     of_sharing(
-        4, "a new leader assigns at once what is in doubt", 20_000, (Table, "__init__", nothing_in_doubt), first=7
+        4,
+        "a new leader assigns at once what is in doubt",
+        20_000,
+        (AssignmentTable, "__init__", nothing_in_doubt),
+        first=7,
     ),
     of_sharing(
         2,
@@ -107,7 +111,7 @@ CAUGHT = (
         1,
         "a consumer counts its session from the answer",
         20_000,
-        (SessionProof, "prolong", from_the_answer),
+        (SessionLease, "prolong", from_the_answer),
         (politics.sharing.item_term, "SESSION_LEASES", 1.0),  # so that an answer can be late enough
         first=511,
         kinds=SLOW,

@@ -10,8 +10,8 @@ from election.cell import LeaseCell
 from election.record import Record, State
 from politics.worker.agenda import Assignment, TickAgenda, TickNote
 from politics.worker.cron import ticks
-from politics.worker.cron.ticks import RAN, RUNNING, Rules, Tick, TickTurn
-from politics.worker.executor import Duty
+from politics.worker.cron.ticks import RAN, RUNNING, Tick, TickPolicy, TickTurn
+from politics.worker.executor import AgendaExecutor
 from tests.simulation.breakages import LONG, SHORT, Breakage
 from tests.simulation.ticks import LEAPS, TICKS, ChangeWorld, TickWorld
 
@@ -27,21 +27,23 @@ def own_clock(known: Tick | None, _seen: Tick | None, _wall: int) -> Tick | None
     return known
 
 
-def set_back(known: Tick | None, rules: Rules, wall: int, **more: Any) -> TickTurn:
+def set_back(known: Tick | None, rules: TickPolicy, wall: int, **more: Any) -> TickTurn:
     if known and known.work != RUNNING:
         known = replace(known, at=min(known.at, wall), through=min(known.through, wall))
     return _next_turn(known, rules, wall, **more)
 
 
-def without_doubt(known: Tick | None, rules: Rules, wall: int, *, lost: bool, **more: Any) -> TickTurn:
+def without_doubt(known: Tick | None, rules: TickPolicy, wall: int, *, lost: bool, **more: Any) -> TickTurn:
     return _next_turn(known, rules, wall, lost=False, **more)
 
 
-def owes_what_only_a_new_schedule_has(known: Tick, rules: Rules, wall: int, since: int) -> tuple[Tick, Rules]:
+def owes_what_only_a_new_schedule_has(known: Tick, rules: TickPolicy, wall: int, since: int) -> tuple[Tick, TickPolicy]:
     return known, rules
 
 
-def drops_what_the_old_schedule_missed(known: Tick, rules: Rules, wall: int, since: int) -> tuple[Tick, Rules]:
+def drops_what_the_old_schedule_missed(
+    known: Tick, rules: TickPolicy, wall: int, since: int
+) -> tuple[Tick, TickPolicy]:
     if known.following in (None, rules.following(known.passed)):
         return known, rules
     return replace(known, through=max(known.passed, since)), rules
@@ -51,7 +53,7 @@ def unmarked(*args: Any, **kwargs: Any) -> TickTurn:
     return replace(_next_turn(*args, **kwargs), takeover=False)
 
 
-def runs_what_may_have_begun(known: Tick, rules: Rules, *rest: Any) -> Any:
+def runs_what_may_have_begun(known: Tick, rules: TickPolicy, *rest: Any) -> Any:
     return _choose(known, replace(rules, rerun=True), *rest)
 
 
@@ -74,7 +76,7 @@ def trigger_not_remembered(self: Tick) -> dict[str, Any]:
     return _note(replace(self, trigger=""))
 
 
-def named_by_the_clock_alone(after: int, rules: Rules, wall: int) -> int:
+def named_by_the_clock_alone(after: int, rules: TickPolicy, wall: int) -> int:
     return max(after, wall) + 1
 
 
@@ -86,7 +88,7 @@ def old_orders(record: Record, found: Record) -> Record:
     return replace(record, orders=found.orders) if found.holder == record.holder else record
 
 
-def pause_comes_too_late(self: Duty, lead: LeaseTerm) -> Assignment | None:
+def pause_comes_too_late(self: AgendaExecutor, lead: LeaseTerm) -> Assignment | None:
     assignment = self._agenda.next(lead.orders)
     return assignment if not assignment.news or self.tell(lead, assignment) else None
 
@@ -158,7 +160,9 @@ CAUGHT = (
     of_ticks(
         "a tick that came due while another ran is made up for", 20_000, (ticks, "ended", overrun_is_missed), first=1
     ),
-    of_ticks("what is skipped is not reported", 50_000, (Duty, "_report", lambda *_args: None), seconds=SHORT),
+    of_ticks(
+        "what is skipped is not reported", 50_000, (AgendaExecutor, "_report", lambda *_args: None), seconds=SHORT
+    ),
     of_ticks(
         "what is skipped is not in the record until it is reported",
         100_000,
@@ -193,7 +197,7 @@ CAUGHT = (
     of_ticks(
         "a pause that a tick's own write finds does not stop it",
         50_000,
-        (Duty, "next", pause_comes_too_late),
+        (AgendaExecutor, "next", pause_comes_too_late),
         rule="orders",
         first=49,
     ),

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from election import Candidate
-from election.rules import FEWER
+from election.rules import HINTED_POLL_FACTOR
 from tests.simulation.store import DRIFT, TTL, Link
 from tests.simulation.threads import Event, Process, Thread
 from tests.simulation.world import KINDS, Broken, Fault, World
@@ -77,7 +77,7 @@ class HintWorld(World):
 
     link = HintLink
     poll = TTL / 14
-    lost_hint = (FEWER - 1) * TTL / 14
+    lost_hint = (HINTED_POLL_FACTOR - 1) * TTL / 14
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, **more: Any) -> None:
         super().__init__(seed, faults, seconds, **more)
@@ -147,7 +147,9 @@ class HintWorld(World):
         if gone and calm and (fault.kind == "stop" or heard):
             # Its last renewal was heard of, or else a look finds that it has resigned.
             within = (
-                TTL * (1 + DRIFT) / (1 - DRIFT) + self.poll if fault.kind == "kill" else FEWER * self.poll / (1 - DRIFT)
+                TTL * (1 + DRIFT) / (1 - DRIFT) + self.poll
+                if fault.kind == "kill"
+                else HINTED_POLL_FACTOR * self.poll / (1 - DRIFT)
             )
             self.after(within + 0.05, self.verify_replaced, self.now, self.blows)
 

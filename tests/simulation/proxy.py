@@ -16,12 +16,12 @@ from unittest.mock import patch
 from pymemcache.client.base import Client
 
 import election.stores.memcached.register
-from election.register import identity_of
+from election.register import store_identity
 from election.stores.access import ServerAccess
 from election.stores.memcached import connection
-from election.stores.memcached.connection import IDENTITY, number_of
-from election.stores.memcached.protocol import CachedItem, answer_to, key
-from election.stores.memcached.register import LOSSES, MemcachedRegister
+from election.stores.memcached.connection import IDENTITY_KEY, epoch_flags
+from election.stores.memcached.protocol import CachedItem, format_item_response, key
+from election.stores.memcached.register import DATA_LOSS_STATS, MemcachedRegister
 from tests.simulation.breakages import Breakage
 from tests.simulation.store import TIMEOUT, TTL, Store
 from tests.simulation.threads import Process, Threading, simulate
@@ -111,7 +111,10 @@ class ProxyWorld(World):
         line, _, rest = commands.partition(b"\r\n")
         command, *words = line.split()
         if command == b"stats":
-            counters = {**dict.fromkeys(LOSSES, int(self.store.lossy)), b"uptime": int(self.now - self.store.started)}
+            counters = {
+                **dict.fromkeys(DATA_LOSS_STATS, int(self.store.lossy)),
+                b"uptime": int(self.now - self.store.started),
+            }
             return b"".join(b"STAT %b %d\r\n" % each for each in counters.items()) + b"END\r\n", rest
         if command == b"gets":
             return b"".join(self.item(word) for word in words) + b"END\r\n", rest
@@ -136,12 +139,12 @@ class ProxyWorld(World):
         found = self.store.cells.get(name_of(word))
         if found is None:
             return b""
-        return answer_to(word, CachedItem(found[0], b"%d" % found[1], self.flags.get((word, found[1]), 0)))
+        return format_item_response(word, CachedItem(found[0], b"%d" % found[1], self.flags.get((word, found[1]), 0)))
 
     def number(self) -> int:
         """The number of the present life; 0 if nobody has named it yet."""
-        found = self.store.cells.get(name_of(IDENTITY))
-        return number_of(identity_of("memcached", found[0])) if found else 0
+        found = self.store.cells.get(name_of(IDENTITY_KEY))
+        return epoch_flags(store_identity("memcached", found[0])) if found else 0
 
 
 NAMES = {key(name): name for name in ("job", "side", "other")}
@@ -233,10 +236,10 @@ def strays_are_believed(name: str, data: bytes, flags: int, life: str) -> bytes:
 
 
 def identity_of_another_server(self: RestartingStore, kind: str, now: float, rng: random.Random) -> None:
-    kept = self.cells.get(name_of(IDENTITY))
+    kept = self.cells.get(name_of(IDENTITY_KEY))
     _lose(self, kind, now, rng)
     if kept:
-        self.cells[name_of(IDENTITY)] = kept
+        self.cells[name_of(IDENTITY_KEY)] = kept
 
 
 def broken(what: str, *patches: tuple[Any, str, Any]) -> Breakage:

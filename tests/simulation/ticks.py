@@ -30,12 +30,12 @@ from unittest.mock import patch
 import politics.worker.agenda
 import politics.worker.cron.ticks
 from election import Event
-from election.cell import order
+from election.cell import write_orders
 from election.events import EventKind
 from election.record import Record, State
 from politics.worker.agenda import PAUSED, TRIGGER
 from politics.worker.cron.schedule import Every
-from politics.worker.cron.ticks import FAILED, NONE, RAN, REASONS, RUNNING, Rules, Tick, read_note
+from politics.worker.cron.ticks import FAILED, NONE, RAN, RUNNING, SKIP_REASONS, Tick, TickPolicy, read_note
 from tests.simulation import threads
 from tests.simulation.store import TTL, Hand
 from tests.simulation.threads import Process, simulate
@@ -106,7 +106,7 @@ class TickWorld(World):
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, **more: Any) -> None:
         self.dice = random.Random(f"ticks {seed}")
-        self.rules = Rules(
+        self.rules = TickPolicy(
             "job",
             Every(ITERATION),
             catch_up=self.dice.choice(["latest", "latest", "all", "skip"]),
@@ -177,7 +177,7 @@ class TickWorld(World):
         if found and readable(found[0]):
             self.operating = True
             with self.acting_for(self.processes[0]):
-                order(Hand(self.store), "job", lambda record: {**record.orders, **orders})
+                write_orders(Hand(self.store), "job", lambda record: {**record.orders, **orders})
             self.operating = False
 
     # The verifier: what is in the record.
@@ -294,7 +294,7 @@ class TickWorld(World):
         tick, kind = round(datetime.fromisoformat(event.tick).timestamp() * 1000), event.kind
         if kind is EventKind.SLOT_STARTED:
             self.begun[process] = self.wall_ms(), self.wrong[process]
-        elif event.reason == REASONS["crashed"]:  # reported by a successor that did not run it
+        elif event.reason == SKIP_REASONS["crashed"]:  # reported by a successor that did not run it
             self.failed.pop(tick, None)
             self._end(tick, event)
         elif kind in ENDS:
@@ -323,7 +323,7 @@ class TickWorld(World):
         """A tick is said to be skipped: only once, unless it is said that it may have been said before."""
         account = self.account(tick)
         done = [kind for at, kind in account.endings if at > self.lost_at and kind is not EventKind.SLOT_INTERRUPTED]
-        interrupted = event.reason == REASONS["interrupted"]
+        interrupted = event.reason == SKIP_REASONS["interrupted"]
         if done and not event.takeover and not interrupted:
             self.broken = Broken(f"tick {tick} was skipped ({event.reason}) after {done}, at {self.now:.3f}")
         account.skipped = True

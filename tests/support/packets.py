@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 from zeroconf import DNSOutgoing, DNSText
 
-from discovery.beacon.format import TYPE, head, name_in, pack
-from discovery.beacon.timing import seconds_to_live
+from discovery.beacon.format import SERVICE_TYPE, pack, peek_name, txt_header
+from discovery.beacon.timing import record_ttl_seconds
 
 GROUP = ("224.0.0.251", 5353)
 
@@ -16,15 +16,15 @@ def announcement(
     name: str, properties: Mapping[str, str], period: float = 4.0, revision: int = 1, address: str = "10.0.0.1"
 ) -> bytes:
     """The text of an announcement."""
-    return head(name, [address], period, revision) + pack(properties)
+    return txt_header(name, [address], period, revision) + pack(properties)
 
 
 def packet(announcements: Iterable[bytes], period: float = 4.0) -> bytes:
     """One packet with these texts."""
-    ttl = seconds_to_live(period)
+    ttl = record_ttl_seconds(period)
     out = DNSOutgoing(0x8400)
     for text in announcements:
-        out.add_answer_at_time(DNSText(f"{name_in(text)}.{TYPE}", 16, 0x8001, ttl, text), 0)
+        out.add_answer_at_time(DNSText(f"{peek_name(text)}.{SERVICE_TYPE}", 16, 0x8001, ttl, text), 0)
     (data,) = out.packets()
     return data
 

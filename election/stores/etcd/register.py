@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from election.clock import SystemClock
 from election.errors import StoreUnavailable
-from election.register import Cell, Swap, identity_of, names_of
+from election.register import Cell, Swap, lease_names, store_identity
 from election.stores.ensemble import EnsembleRegister, EnsembleSettings
 from election.stores.etcd.connection import EtcdConnection, NotDone
 from election.stores.etcd.generation import Generation, bound, parse_generation, restored
@@ -128,7 +128,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
             there = None if done.get("succeeded") else found(done["responses"][0]["response_range"])
             return there[0] if there else name
 
-        return identity_of("etcd", self._do(lambda _: [make], parse))
+        return store_identity("etcd", self._do(lambda _: [make], parse))
 
     def read(self, name: str) -> Cell | None:
         """Return the value of the key. The read is linearizable."""
@@ -196,7 +196,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
             return [b64decode(each["key"]) for each in answer["responses"][0]["response_range"].get("kvs", ())]
 
         keys = self._do(lambda _: [key_range(self._cells, keys_only=True, below=True)], parse)
-        return names_of(key.removeprefix(self._cells.encode()) for key in keys)
+        return lease_names(key.removeprefix(self._cells.encode()) for key in keys)
 
     def _stream(self) -> "_Changes":
         connection = self._next()

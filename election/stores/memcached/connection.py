@@ -31,7 +31,7 @@ from pymemcache.exceptions import MemcacheError, MemcacheServerError
 
 from election.errors import BadPolicy, BadRecord
 from election.record import State, decode
-from election.register import Cell, Swap, identity_of, names_of
+from election.register import Cell, Swap, lease_names, store_identity
 from election.stores.access import ServerAccess, StoreRefused
 from election.stores.memcached import name_index
 from election.stores.memcached.protocol import (
@@ -39,7 +39,7 @@ from election.stores.memcached.protocol import (
     NO_CAS,
     CachedItem,
     Items,
-    answer_to,
+    format_item_response,
     gets,
     items_in,
     key,
@@ -47,7 +47,7 @@ from election.stores.memcached.protocol import (
     swapped_in,
 )
 
-IDENTITY = b"politics-identity"
+IDENTITY_KEY = b"politics-identity"
 MANY = 48
 """For how many cells to ask at once. The answer to a swap has the whole record."""
 LARGE = 1 << 16  # with more bytes, malloc may need a system call each time
@@ -132,7 +132,7 @@ class ServerConnection:
 
     def names(self) -> list[str]:
         """Return the names in the server's list that have a cell."""
-        listed = names_of(name_index.read(self._client))
+        listed = lease_names(name_index.read(self._client))
         found = list[str]()
         for begin in range(0, len(listed), MANY):
             some = listed[begin : begin + MANY]
@@ -174,9 +174,9 @@ class ServerConnection:
         cells = [key(each.name) for each in sent]
         commands = [
             # Only vacant records are written where there is no cell. They mean the same in each life.
-            swap(cell, data, None, IDENTITY)
+            swap(cell, data, None, IDENTITY_KEY)
             if expected is None
-            else swap(cell, data, expected.cas, IDENTITY, flags=self._number)
+            else swap(cell, data, expected.cas, IDENTITY_KEY, flags=self._number)
             for cell, (_, data, expected) in zip(cells, sent, strict=True)
         ]
         readers = [functools.partial(self._swapped, cell, each.data) for cell, each in zip(cells, sent, strict=True)]
@@ -190,7 +190,7 @@ class ServerConnection:
             self.swap([Swap(name, data, expected)], answers)
             return answers[0]
         cell = key(name)
-        self.socket.sendall(swap(cell, data, expected.cas, IDENTITY, flags=self._number))
+        self.socket.sendall(swap(cell, data, expected.cas, IDENTITY_KEY, flags=self._number))
         received = self.socket.recv(LARGE)
         found = self._swapped(cell, data, received, 0)
         if found is None or found[1] != len(received):  # the answer comes in parts, or something is wrong with it
@@ -215,7 +215,7 @@ class ServerConnection:
         if found is None:
             return None
         cas, items, end = found
-        if cas is not None and (IDENTITY not in items or items[IDENTITY].data != self._identity):
+        if cas is not None and (IDENTITY_KEY not in items or items[IDENTITY_KEY].data != self._identity):
             raise ValueError("it has restarted in the middle")
         return cas, end
 
@@ -225,18 +225,21 @@ class ServerConnection:
     def _look(self, *keys: bytes) -> Items:
         """Return these items as they were in `life`."""
         for _ in range(5):
-            (answer,) = self._ask(gets(*keys, IDENTITY), [items_in])
+            (answer,) = self._ask(gets(*keys, IDENTITY_KEY), [items_in])
             items: Items = answer[0]
-            if found := items.get(IDENTITY):
+            if found := items.get(IDENTITY_KEY):
                 known = self.life and self._identity == found.data
                 if not known:
-                    self.life, self._identity = identity_of("memcached", found.data), found.data
-                    self._number, self._end = number_of(self.life), answer_to(IDENTITY, found) + b"END\r\n"
+                    self.life, self._identity = store_identity("memcached", found.data), found.data
+                    self._number, self._end = (
+                        epoch_flags(self.life),
+                        format_item_response(IDENTITY_KEY, found) + b"END\r\n",
+                    )
                 if known or not keys:
                     return items
                 # These items may be older than this life. So ask again, now that the identity is known.
             else:
-                self._client.add(IDENTITY, uuid.uuid4().hex, noreply=False)
+                self._client.add(IDENTITY_KEY, uuid.uuid4().hex, noreply=False)
         raise ValueError("it does not keep its identity")
 
     def _ask(self, commands: bytes, readers: Iterable[Callable[[bytes, int], Any]]) -> Iterator[Any]:
@@ -255,7 +258,7 @@ class ServerConnection:
             raise ValueError("there are more answers than questions")
 
 
-def number_of(life: str) -> int:
+def epoch_flags(life: str) -> int:
     """Return the number of a life, for the flags of items. It is never 0, which released versions write."""
     return zlib.crc32(life.encode()) | 1
 
@@ -266,7 +269,7 @@ def believed(name: str, data: bytes, flags: int, life: str) -> bytes:
     If it was written over a version of another life, it may have replaced any record, and the holder of that one may
     still lead. So it counts as vacant and forgotten.
     """
-    if flags in (0, number_of(life)):
+    if flags in (0, epoch_flags(life)):
         return data
     try:
         # Without what is only for people there is room for the mark.

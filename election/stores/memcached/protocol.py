@@ -91,7 +91,7 @@ def items_in(received: bytes, begin: int = 0) -> tuple[Items, int] | None:
     return items, begin + 5
 
 
-def answer_to(key: bytes, item: CachedItem) -> bytes:
+def format_item_response(key: bytes, item: CachedItem) -> bytes:
     """Return what the server answers for one item."""
     return b"VALUE %b %d %d %b\r\n%b\r\n" % (key, item.flags, len(item.data), item.cas, item.data)
 

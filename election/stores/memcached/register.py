@@ -16,7 +16,7 @@ from pymemcache.exceptions import MemcacheError, MemcacheServerError
 
 from election.errors import StoreUnavailable
 from election.register import BatchRegister, Cell, FullRegister, Register, Swap
-from election.runtime.forks import call_in_children, fork_detector
+from election.runtime.forks import call_after_fork, fork_detector
 from election.stores.access import Files, ServerAccess, StoreRefused
 from election.stores.idle_connection import LastUse, is_readable
 from election.stores.memcached.connection import MANY, ClosedAtStats, LifeVersion, ServerConnection
@@ -30,7 +30,7 @@ DEFAULT_PORT = 11211
 LONGEST_LOGIN = 255
 # The counters in `stats` that grow when memcached may have dropped a cell. Besides evictions and flushes, memcached
 # deletes an item if there is no memory for its new value (with -M, say), or if it is in use while its page is moved.
-LOSSES = {b"cmd_flush", b"evictions", b"store_no_memory", b"store_too_large", b"slab_reassign_busy_deletes"}
+DATA_LOSS_STATS = {b"cmd_flush", b"evictions", b"store_no_memory", b"store_too_large", b"slab_reassign_busy_deletes"}
 
 AHEAD = 3
 """The counter `uptime` is ahead of the server's age by less than so many seconds.
@@ -62,7 +62,7 @@ class MemcachedRegister(BatchRegister):
     def __init__(self, host: str, port: int, timeout: float, access: ServerAccess | None = None) -> None:
         self.host, self.port, self.timeout, self.access = host, port, timeout, access or ServerAccess()
         self._begin()
-        call_in_children(self._begin)
+        call_after_fork(self._begin)
 
     def _begin(self) -> None:
         self._forked, self._lock, self._last_use = fork_detector(), threading.Lock(), LastUse()
@@ -242,10 +242,10 @@ def _loss_reason(stats: dict[bytes, Any], seconds: float) -> str:
     """Return why a server with these counters may have lost a lease in the last `seconds`; "" if it cannot have."""
     if any(name.startswith(b"proxy_") for name in stats):
         return "is a proxy"  # the uptime is that of the proxy
-    if any(value for name, value in stats.items() if name in LOSSES or b"evict" in name):
+    if any(value for name, value in stats.items() if name in DATA_LOSS_STATS or b"evict" in name):
         return "has evicted or flushed items"
     uptime = stats.get(b"uptime")
-    if not (stats.keys() >= LOSSES and isinstance(uptime, int)):
+    if not (stats.keys() >= DATA_LOSS_STATS and isinstance(uptime, int)):
         return "does not count the items that it drops (1.6.13 and later do)"
     return "has just started" if uptime < seconds + AHEAD else ""
 

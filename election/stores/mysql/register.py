@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
 from election.errors import StoreUnavailable
-from election.record import MAX_CELL
-from election.register import Cell, Swap, identity_of, names_of
-from election.runtime.forks import call_in_children
+from election.record import MAX_CELL_BYTES
+from election.register import Cell, Swap, lease_names, store_identity
+from election.runtime.forks import call_after_fork
 from election.stores.ensemble import EnsembleSettings
 from election.stores.mysql.session import MySQLSession, RolledBack, Row
 from election.stores.sql_session import SessionRegister, Version
@@ -71,7 +71,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
 
     def __init__(self, settings: EnsembleSettings, path: str = "", tls: str = "PREFERRED") -> None:
         super().__init__()
-        call_in_children(self._begin)
+        call_after_fork(self._begin)
         self._settings, self._path, self._tls = settings, path, tls
 
     def __repr__(self) -> str:
@@ -124,7 +124,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
     def identity(self) -> str:
         """Return a random name, kept in a row of the table."""
         ((_, rows),) = self._ask(_MAIN)
-        return identity_of("mysql", rows[0][0].partition(b" ")[0] if rows else b"")
+        return store_identity("mysql", rows[0][0].partition(b" ")[0] if rows else b"")
 
     def read(self, name: str) -> Cell | None:
         """Return the row, or None."""
@@ -133,7 +133,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
     def read_some(self, names: Sequence[str]) -> list[Cell | None]:
         """Return the rows, which one statement reads."""
         # Data that are too long for a cell need not be read to their end.
-        return self._rows(names, f"SUBSTR(data, 1, {MAX_CELL + 1})", lambda version, data: Cell(data, version))
+        return self._rows(names, f"SUBSTR(data, 1, {MAX_CELL_BYTES + 1})", lambda version, data: Cell(data, version))
 
     def versions_of_some(self, names: Sequence[str]) -> list[Version | None]:
         """Return the versions of the rows, which one statement reads."""
@@ -177,7 +177,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
     def names(self) -> Iterable[str]:
         """Return all names, sorted."""
         ((_, rows),) = self._ask("SELECT name FROM politics_cells")
-        return names_of(row[0] for row in rows)
+        return lease_names(row[0] for row in rows)
 
 
 def _state(session: MySQLSession) -> tuple[str, bool, str, str | None, set[Row]]:

@@ -16,7 +16,7 @@ from election.runtime.forks import no_fork
 from election.stores.access import Files, StoreRefused
 from election.stores.ensemble import EnsembleSettings
 from election.stores.mysql.handshakes import wait_for_greeting, wait_for_turn
-from election.stores.urls import OTHER_HOST
+from election.stores.urls import HOSTNAME_MISMATCH_HINT
 
 Row = tuple[Any, ...]
 
@@ -104,7 +104,7 @@ class MySQLSession:
         code = exc.args[0] if isinstance(exc, pymysql.MySQLError) and len(exc.args) > 1 else 0
         text = " ".join(str(exc.args[1] if code else exc).split()) or type(exc).__name__
         lasts = code in _PERMANENT or isinstance(exc, StoreRefused) or "certificate verify failed" in text
-        advice = OTHER_HOST if "mismatch, certificate" in text else _ADVICE.get(code, "")
+        advice = HOSTNAME_MISMATCH_HINT if "mismatch, certificate" in text else _ADVICE.get(code, "")
         if code == CR.CR_SERVER_LOST and "timed out" in text:
             advice = f"it is busy or cut off, or {_LOCKED}"
         if isinstance(exc, RuntimeError):  # PyMySQL needs a library to encrypt the password

@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
 from election.errors import StoreUnavailable
-from election.record import MAX_CELL
-from election.register import Cell, Hints, Swap, identity_of, names_of
+from election.record import MAX_CELL_BYTES
+from election.register import Cell, Hints, Swap, lease_names, store_identity
 from election.stores.notifications import HintListener
 from election.stores.postgresql.notifications import Notifications, channel_of
 from election.stores.postgresql.session import PostgreSQLSession, Row, Settings, attempts, parse, place
@@ -137,7 +137,7 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         if cell is None:
             self._ask(f"{_insert(IDENTITY.encode(), uuid.uuid4().hex.encode(), b'1')} SELECT 1")
             cell = self.read(IDENTITY)
-        return identity_of("postgresql", cell.data if cell else b"")
+        return store_identity("postgresql", cell.data if cell else b"")
 
     def read(self, name: str) -> Cell | None:
         """Return the row, or None."""
@@ -146,7 +146,7 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
     def read_some(self, names: Sequence[str]) -> list[Cell | None]:
         """Return the rows, which one statement reads."""
         # Data that are too long for a cell need not be read to their end.
-        data = f"encode(substr(data, 1, {MAX_CELL + 1}), 'hex')"
+        data = f"encode(substr(data, 1, {MAX_CELL_BYTES + 1}), 'hex')"
         return self._rows(names, data, lambda version, raw: Cell(bytes.fromhex(raw.decode()), version))
 
     def versions_of_some(self, names: Sequence[str]) -> list[Version | None]:
@@ -187,7 +187,7 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
     def names(self) -> Iterable[str]:
         """Return all names, sorted."""
         rows = self._ask("SELECT encode(name, 'hex') FROM politics_cells")[0]
-        return names_of(bytes.fromhex((row[0] or b"").decode()) for row in rows)
+        return lease_names(bytes.fromhex((row[0] or b"").decode()) for row in rows)
 
     def close(self) -> None:
         """Close the connections, if this process opened them, and end all hints."""

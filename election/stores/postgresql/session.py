@@ -16,7 +16,7 @@ from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo
 
 from election.errors import StoreUnavailable
 from election.stores.idle_connection import new_selector
-from election.stores.urls import NO_OPTIONS, UNESCAPED
+from election.stores.urls import POOLER_OPTIONS_HINT, UNESCAPED
 
 Row = list[bytes | None]
 Settings = dict[str, Any]
@@ -213,7 +213,7 @@ def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
     elif state and state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # which a table of other types lacks
         text += " (it takes PostgreSQL itself: CockroachDB and others that speak its protocol lack what leases need)"
     elif "unsupported startup parameter" in text:
-        text += f" ({NO_OPTIONS})"
+        text += f" ({POOLER_OPTIONS_HINT})"
     elif state == "57014":
         text += " (it is busy, or somebody has locked politics_cells: let that transaction end)"
     return StoreUnavailable(f"PostgreSQL at {place(settings)} cannot be used: {text}", permanent=lasts)

@@ -14,9 +14,9 @@ from typing import TypeVar
 from urllib.parse import SplitResult
 
 from election.errors import StoreUnavailable
-from election.register import BatchRegister, Cell, Register, Swap, identity_of, names_of
+from election.register import BatchRegister, Cell, Register, Swap, lease_names, store_identity
 from election.retries import backoff
-from election.runtime.forks import call_in_children, fork_detector
+from election.runtime.forks import call_after_fork, fork_detector
 from election.stores.memcached.listed_names import Listed, pack_page, unpack_page
 from election.stores.memcached.register import addresses_of, timeout_of
 from election.stores.quorum import rules
@@ -25,7 +25,7 @@ from election.stores.quorum.parallel import Link, Links, Operation
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 
 SIZES = (3, 5, 7, 9)
-IDENTITY = "\0identity"
+IDENTITY_KEY = "\0identity"
 """The name of the cell with the identity of the register. No lease can have this name."""
 LISTS = [f"\0names {number}" for number in range(64)]
 """The names of the cells that list the names of all others: each has those with a certain hash, one in a line."""
@@ -67,7 +67,7 @@ class QuorumRegister(BatchRegister):
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
         self.addresses, self.timeout = sorted(addresses), timeout
         self._process = _Process(self.addresses, timeout)
-        call_in_children(self._here)
+        call_after_fork(self._here)
 
     @property
     def configuration(self) -> str:
@@ -81,11 +81,11 @@ class QuorumRegister(BatchRegister):
 
     def identity(self) -> str:
         """Return a random name that the servers keep in a cell, as long as a majority remembers it."""
-        cell = self.read(IDENTITY)
+        cell = self.read(IDENTITY_KEY)
         while cell is None:
-            self.swap(IDENTITY, secrets.token_hex(16).encode(), None)
-            cell = self.read(IDENTITY)
-        return identity_of("quorum", cell.data)
+            self.swap(IDENTITY_KEY, secrets.token_hex(16).encode(), None)
+            cell = self.read(IDENTITY_KEY)
+        return store_identity("quorum", cell.data)
 
     def read(self, name: str) -> Cell | None:
         """Return the cell that a majority agrees on, or None if a majority has none, or has forgotten it."""
@@ -213,16 +213,16 @@ class QuorumRegister(BatchRegister):
 
     def _keep_identity(self, here: _Process) -> bool:
         """Repair the cell with the identity, which no lease renews. Return whether a server may still lack it."""
-        (((state, version), _),) = _run(here.links, [(IDENTITY, rules.look(here.setup))], REPAIR_LIMIT)
+        (((state, version), _),) = _run(here.links, [(IDENTITY_KEY, rules.look(here.setup))], REPAIR_LIMIT)
         if version is None or not isinstance(state, Choice):
             return not isinstance(state, NoChoice)
         lacking = [link for link in here.links.each if link.connected and link.place not in state.cells]
         if not any(link.idle for link in lacking):
             return bool(lacking)
-        ((version, _),) = _run(here.links, [(IDENTITY, rules.repair(here.setup, version))], REPAIR_LIMIT)
-        ((done, _),) = _run(here.links, [(IDENTITY, rules.swap(here.setup, state.value, version))], REPAIR_LIMIT)
+        ((version, _),) = _run(here.links, [(IDENTITY_KEY, rules.repair(here.setup, version))], REPAIR_LIMIT)
+        ((done, _),) = _run(here.links, [(IDENTITY_KEY, rules.swap(here.setup, state.value, version))], REPAIR_LIMIT)
         if isinstance(done, Version):
-            _run(here.links, [(IDENTITY, rules.repair(here.setup, done))], REPAIR_LIMIT)
+            _run(here.links, [(IDENTITY_KEY, rules.repair(here.setup, done))], REPAIR_LIMIT)
         return True  # the next look finds out
 
     def _list(self, here: _Process, names: Sequence[str]) -> None:
@@ -271,7 +271,7 @@ class QuorumRegister(BatchRegister):
 
         They lack what only earlier versions have written, and for up to an hour what a majority has lost.
         """
-        return names_of(name for cell in self.read_many(LISTS) if cell for name in unpack_page(cell.data))
+        return lease_names(name for cell in self.read_many(LISTS) if cell for name in unpack_page(cell.data))
 
     def close(self) -> None:
         """Close the sockets, if this process opened them."""

@@ -20,9 +20,9 @@ from redis.connection import Connection, SSLConnection, parse_url
 
 from election.clock import SystemClock
 from election.errors import StoreUnavailable
-from election.record import MAX_CELL
-from election.register import BatchRegister, Cell, Hints, Swap, identity_of, names_of
-from election.runtime.forks import call_in_children, fork_detector
+from election.record import MAX_CELL_BYTES
+from election.register import BatchRegister, Cell, Hints, Swap, lease_names, store_identity
+from election.runtime.forks import call_after_fork, fork_detector
 from election.stores.idle_connection import LastUse
 from election.stores.notifications import HintListener, HintStream
 from election.stores.redis.server_state import RedisState, UnfitRedis, state_of
@@ -214,7 +214,7 @@ class RedisRegister(BatchRegister):
         host, port = settings.get("host", "localhost"), settings.get("port", 6379)
         self.address: str = settings.get("path") or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
         self._server = _Server(self._settings)
-        call_in_children(self._in_child)
+        call_after_fork(self._in_child)
         self._listener = HintListener(lambda: _Messages(self._settings))
 
     def _in_child(self) -> None:
@@ -248,7 +248,7 @@ class RedisRegister(BatchRegister):
         """Return a random name that the database keeps."""
         ours = secrets.token_hex(16).encode()
         _, name = self._use(_Server.ask, [(b"SET", PREFIX, ours, b"NX"), (b"GET", PREFIX)])
-        return identity_of("redis", name or b"")
+        return store_identity("redis", name or b"")
 
     def read(self, name: str) -> Cell | None:
         """Return the value without its version, or None."""
@@ -257,7 +257,7 @@ class RedisRegister(BatchRegister):
     def read_some(self, names: Sequence[str]) -> list[Cell | None]:
         """Send all questions at once, and read all answers."""
         # Data that are too long for a cell need not be read to their end.
-        generation, values = self._use(_Server.ranges, names, VERSION_BYTES + MAX_CELL + 1)
+        generation, values = self._use(_Server.ranges, names, VERSION_BYTES + MAX_CELL_BYTES + 1)
         return [Cell(raw[VERSION_BYTES:], (generation, raw[:VERSION_BYTES])) if raw else None for raw in values]
 
     def versions_of_some(self, names: Sequence[str]) -> list[Version | None]:
@@ -293,7 +293,7 @@ class RedisRegister(BatchRegister):
             ((cursor, keys),) = self._use(_Server.ask, [(b"SCAN", cursor, b"MATCH", PREFIX + b"*", b"COUNT", b"1000")])
             found.update(keys)
             if cursor == b"0":
-                return names_of(key.removeprefix(PREFIX) for key in found)
+                return lease_names(key.removeprefix(PREFIX) for key in found)
 
     def close(self) -> None:
         """Close the connections, if this process opened them, and end all watches."""

@@ -30,7 +30,7 @@ class ForkedFile(Protocol):
     def _close(self) -> None: ...
 
 
-def close_at_forks(file: ForkedFile) -> None:
+def close_before_fork(file: ForkedFile) -> None:
     """Close this file whenever the process forks. Its next use opens it again."""
     with _forks:
         _files.add(file)

@@ -32,11 +32,11 @@ from urllib.parse import SplitResult
 
 from election.clock import SystemClock, wall_ms
 from election.errors import BadPolicy, BadRecord, StoreUnavailable
-from election.record import MAX_CELL, State, decode
-from election.register import Cell, FullRegister, identity_of, names_of
+from election.record import MAX_CELL_BYTES, State, decode
+from election.register import Cell, FullRegister, lease_names, store_identity
 from election.runtime.forks import fork_detector
 from election.stores.placeholders import check_path
-from election.stores.sqlite.forks import close_at_forks
+from election.stores.sqlite.forks import close_before_fork
 
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS cells (name TEXT PRIMARY KEY, data BLOB NOT NULL, version TEXT NOT NULL);
@@ -102,7 +102,7 @@ class SQLiteRegister(FullRegister):
             raise ValueError("the folder in which this was started is gone: write the whole path") from exc
         self._left_behind: list[sqlite3.Connection | None] = []
         self._begin()
-        close_at_forks(self)
+        close_before_fork(self)
 
     def _begin(self) -> None:
         self._forked = fork_detector()
@@ -114,7 +114,7 @@ class SQLiteRegister(FullRegister):
     @contextlib.contextmanager
     def _open(self) -> Iterator[sqlite3.Connection]:
         if self._forked():
-            # The parent had the file open if `close_at_forks` did not hear of the fork, or did not get the lock. SQLite
+            # The parent had the file open if `close_before_fork` did not hear of the fork, or did not get the lock. SQLite
             # forbids a child even to close what it has inherited. So keep that, and begin anew with a new lock, since
             # another thread of the parent may have held the old one.
             self._left_behind.append(self._db)
@@ -163,7 +163,7 @@ class SQLiteRegister(FullRegister):
                 self._db.execute("PRAGMA journal_mode=WAL")
             # Sync each commit. Otherwise a power cut could undo a takeover, and its fence would be given out again.
             self._db.execute("PRAGMA synchronous=FULL")
-            reach_the_disk(self._db)
+            enable_full_sync(self._db)
             self._db.executescript(_SCHEMA)
             self._describe(self._db)
         except BaseException:
@@ -239,7 +239,7 @@ class SQLiteRegister(FullRegister):
     def identity(self) -> str:
         """Return a random name that the file has had since it was made. A copy gets another one at its first use."""
         raw: bytes = self._about("CAST(identity AS BLOB)")
-        return identity_of("sqlite", raw.removeprefix(b"sqlite:"))
+        return store_identity("sqlite", raw.removeprefix(b"sqlite:"))
 
     def shard(self, name: str) -> "SQLiteRegister":
         """Return itself."""
@@ -256,7 +256,7 @@ class SQLiteRegister(FullRegister):
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
         """Return the rows. One statement reads `MANY` of them."""
         # Data that are too long for a cell need not be read to their end.
-        rows = self._cells(names, f"substr(CAST(data AS BLOB), 1, {MAX_CELL + 1})")
+        rows = self._cells(names, f"substr(CAST(data AS BLOB), 1, {MAX_CELL_BYTES + 1})")
         found = {
             name: Cell(self._named(name, data or b"", generation), (generation, version))
             for generation, name, version, data in rows
@@ -347,7 +347,7 @@ class SQLiteRegister(FullRegister):
     def names(self) -> Iterable[str]:
         """Return all names, sorted."""
         with self._open() as db:
-            return names_of(row[0] for row in db.execute("SELECT CAST(name AS BLOB) FROM cells"))
+            return lease_names(row[0] for row in db.execute("SELECT CAST(name AS BLOB) FROM cells"))
 
     def close(self) -> None:
         """Close the file, if this process opened it."""
@@ -368,7 +368,7 @@ def _transaction(db: sqlite3.Connection) -> Iterator[None]:
         raise
 
 
-def refuse_old_versions() -> None:
+def check_sqlite_version() -> None:
     """Raise ValueError if Python uses an SQLite that does not know our SQL."""
     if sqlite3.sqlite_version_info < OLDEST:
         raise ValueError(
@@ -379,7 +379,7 @@ def refuse_old_versions() -> None:
 
 def connect(parts: SplitResult, options: dict[str, str]) -> SQLiteRegister:
     """Return the register for `///path`. The path may have a `#`."""
-    refuse_old_versions()
+    check_sqlite_version()
     path = parts.netloc + parts.path.removeprefix("/")
     if parts.fragment:
         # Versions up to 0.2.0 end the path before the `#`. If there is such a file, they may be using it.
@@ -390,7 +390,7 @@ def connect(parts: SplitResult, options: dict[str, str]) -> SQLiteRegister:
     return SQLiteRegister(path)
 
 
-def reach_the_disk(db: sqlite3.Connection) -> None:
+def enable_full_sync(db: sqlite3.Connection) -> None:
     """Let SQLite wait until its writes are on the disk. On a Mac they may otherwise still be in the disk's cache."""
     db.execute("PRAGMA fullfsync = ON")
     db.execute("PRAGMA checkpoint_fullfsync = ON")

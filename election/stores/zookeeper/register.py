@@ -18,7 +18,7 @@ from urllib.parse import quote, unquote
 
 from election.clock import SystemClock
 from election.errors import StoreUnavailable
-from election.register import Cell, Swap, identity_of, names_of
+from election.register import Cell, Swap, lease_names, store_identity
 from election.stores.ensemble import EnsembleRegister, EnsembleSettings
 from election.stores.zookeeper.connection import ZooKeeperConnection, is_missing, succeeded
 
@@ -142,7 +142,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             ((data, _),) = connection.wait([connection.client.get_async(self._identity)])
             return bytes(data)
 
-        return identity_of("zookeeper", self._do(work))
+        return store_identity("zookeeper", self._do(work))
 
     def read(self, name: str) -> Cell | None:
         """Return the data of the node, after the server has caught up with its leader."""
@@ -249,7 +249,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             )
             return list(children)
 
-        return names_of(unquote(child).encode() for child in self._do(work))
+        return lease_names(unquote(child).encode() for child in self._do(work))
 
     def _stream(self) -> "_Changes":
         # On the connection that there is, since ZooKeeper allows each address only 60.

@@ -3,7 +3,7 @@
 import importlib
 
 from election import BadStoreURL
-from election.stores.install_hints import installing
+from election.stores.install_hints import install_command
 
 
 def require_extra() -> None:
@@ -15,4 +15,4 @@ def require_extra() -> None:
     try:
         importlib.import_module("politics.jobs")
     except ModuleNotFoundError as exc:
-        raise BadStoreURL(f"the commands for jobs need a library: {installing('jobs')} ({exc})") from exc
+        raise BadStoreURL(f"the commands for jobs need a library: {install_command('jobs')} ({exc})") from exc

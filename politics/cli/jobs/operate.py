@@ -27,7 +27,7 @@ with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs.admin import JobAdmin, JobDetails, QueueStats
     from politics.jobs.database import Database
     from politics.jobs.tables import JobState
-    from politics.jobs.validation import cause, shown
+    from politics.jobs.validation import error_summary, to_display_json
 
 DatabaseOption = Annotated[
     str | None,
@@ -170,8 +170,8 @@ def list_(
     rows = [
         (
             *(str(job.id), job.queue, str(job.state), str(job.attempt), moment(job.put_at)),
-            short(readable(shown(job.data))),
-            *([short(cause(job.error or ""), 2 * LONGEST)] if failed else []),
+            short(readable(to_display_json(job.data))),
+            *([short(error_summary(job.error or ""), 2 * LONGEST)] if failed else []),
         )
         for job in found
     ]
@@ -207,9 +207,9 @@ def moment(seconds: float | None) -> str:
 
 def described(job: JobDetails) -> dict[str, Any]:
     """Return a job as `--json` prints it."""
-    row: dict[str, Any] = job._asdict() | {"state": str(job.state), "data": shown(job.data)}
+    row: dict[str, Any] = job._asdict() | {"state": str(job.state), "data": to_display_json(job.data)}
     times = {name: None if row[name] is None else moment(row[name]) for name in ("put_at", "began_at", "ended_at")}
-    said = None if job.result is None else shown(job.result)
+    said = None if job.result is None else to_display_json(job.result)
     done = job.state is JobState.DONE
     return row | times | {"result": said if done else None, "progress": None if done else said}
 

@@ -23,14 +23,14 @@ from politics.cli.importing import import_place
 from politics.cli.jobs import require_extra
 from politics.cli.logs import LogLevel, configure
 from politics.cli.run import LogLevelOption, MetricsHostOption, MetricsPortOption, saying_whose_error
-from politics.runtime.daemon import Begin, process
+from politics.runtime.daemon import RunFactory, process
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs import BadJob, Jobs, JobWorker
     from politics.jobs.admin import JobAdmin
     from politics.jobs.tasks.processes import WorkerProcesses
-    from politics.jobs.tasks.worker import Ended
-    from politics.jobs.validation import shown
+    from politics.jobs.tasks.worker import JobResult
+    from politics.jobs.validation import to_display_json
 
 if TYPE_CHECKING:
     from politics.metrics import JobMetrics
@@ -110,7 +110,7 @@ def work(
     metrics = None if metrics_port is None else _new_metrics()
     if metrics:
         worker.on_end = lambda ended: metrics.see(*ended)
-    begin: Begin = worker.begin
+    begin: RunFactory = worker.begin
     healthy: Callable[[], bool] = lambda: worker.running  # noqa: E731
     with contextlib.ExitStack() as stack:
         if processes:
@@ -129,7 +129,7 @@ def _doing(jobs: Jobs, process: int) -> str:
     """Return which job a process was doing when it died. Another process does it when its hold has run out."""
     with contextlib.suppress(ElectionError):  # the database is silent: then nobody works anyway
         for job in JobAdmin(jobs.database).held_by(process):
-            data = shown(job.data)
+            data = to_display_json(job.data)
             return f" in job {job.id} ({data.get('task') if isinstance(data, dict) else job.queue})"
     return ""
 
@@ -200,20 +200,20 @@ def work_alone(
     worker.run()
 
 
-def _tell(told: int, ended: Ended) -> None:
+def _tell(told: int, ended: JobResult) -> None:
     with contextlib.suppress(OSError):  # if the pipe is full or closed, this job is not counted
         os.write(told, json.dumps(ended).encode() + b"\n")
 
 
 @contextlib.contextmanager
-def _heard(see: Callable[[Ended], object]) -> Iterator[int]:
+def _heard(see: Callable[[JobResult], object]) -> Iterator[int]:
     """Yield a pipe into which the processes write how jobs have ended."""
     reader, writer = os.pipe()
 
     def listen() -> None:
         with open(reader) as lines:
             for line in lines:
-                see(Ended(*json.loads(line)))
+                see(JobResult(*json.loads(line)))
 
     threading.Thread(target=listen, daemon=True).start()
     try:

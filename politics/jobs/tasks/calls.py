@@ -20,7 +20,7 @@ from typing import Any, NoReturn
 from politics.jobs.errors import BadJob, ObjectGone
 from politics.jobs.tasks.typed_arguments import apart, classes_of, extra_state, restored, together
 from politics.jobs.typed_json import dumps
-from politics.runtime.validation import refuse_what_a_call_does_not_run, signature
+from politics.runtime.validation import check_plain_callables, signature
 
 OURS = {"priority", "run_at", "key", "once", "on"}
 """The options of `later`, which are not passed to the task. So no task can have a parameter of these names."""
@@ -63,7 +63,7 @@ class Known:
             if not (self.find or dataclasses.is_dataclass(work)):
                 raise BadJob(f"no {name} can travel: make the class a dataclass, or pass find=, a function of an id")
             return
-        refuse_what_a_call_does_not_run("Jobs", [(name, work)], work=name)
+        check_plain_callables("Jobs", [(name, work)], work=name)
         if inspect.isfunction(work) and next(iter(_signature(work).parameters), "") == "self":
             raise BadJob(f"{work.__qualname__} is a method: write @jobs.task above its class")
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 
 from election.clock import SystemClock
 from election.retries import backoff
-from politics.runtime.daemon import OUTLASTED
+from politics.runtime.daemon import EXIT_TIMED_OUT
 from politics.runtime.run import Run
 
 log = logging.getLogger("politics")
@@ -90,7 +90,7 @@ class WorkerProcesses(Run):
 
     def _end(self) -> None:
         if self._outlasted:  # and not before, since the other processes have their time, too
-            self.failure = self.failure or SystemExit(OUTLASTED)
+            self.failure = self.failure or SystemExit(EXIT_TIMED_OUT)
 
     def _keep(self) -> None:
         """Start a process whenever the last one has ended, until we are to stop."""
@@ -99,11 +99,11 @@ class WorkerProcesses(Run):
             began = now()
             how, status = self._run_one()
             if self._stop.is_set():
-                if status == OUTLASTED:
+                if status == EXIT_TIMED_OUT:
                     self._outlasted = True
                 return
             log.warning("%s: starting another one", how)
-            failures = 0 if status == OUTLASTED or now() - began > SETTLED else failures + 1
+            failures = 0 if status == EXIT_TIMED_OUT or now() - began > SETTLED else failures + 1
             if failures > 1:
                 self._stop.wait(backoff(failures - 1, random.random(), first=0.2, longest=5.0))
 

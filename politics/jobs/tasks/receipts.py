@@ -23,7 +23,7 @@ from politics.jobs.errors import NoResult
 from politics.jobs.status import JobStatus, fate, status
 from politics.jobs.tables import JobState
 from politics.jobs.typed_json import dumps, loads
-from politics.jobs.validation import cause
+from politics.jobs.validation import error_summary
 
 log = logging.getLogger("politics")
 
@@ -146,11 +146,11 @@ class Receipt:
             raise NoResult(f"job {self.id} is not there any more, or not yet: {why}")
         state, text, error, _, queue = found
         if state == JobState.DEAD:
-            raise NoResult(f"job {self.id} is a dead letter: {cause(error or 'canceled')}")
+            raise NoResult(f"job {self.id} is a dead letter: {error_summary(error or 'canceled')}")
         if state < JobState.RUNNING and (begin := helper.get(None)):
             begin(self.id, queue)
         if state != JobState.DONE:
-            raise TimeoutError(f"job {self.id} is not done yet{f': {cause(error)}' if error else ''}")
+            raise TimeoutError(f"job {self.id} is not done yet{f': {error_summary(error)}' if error else ''}")
         if error:
             raise NoResult(f"job {self.id} is done, but {error}")
         result = None if text is None else loads(text)

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Iterator
 
 from politics.jobs.job import Job
-from politics.runtime.daemon import OUTLASTED
+from politics.runtime.daemon import EXIT_TIMED_OUT
 
 log = logging.getLogger("politics")
 
@@ -43,7 +43,7 @@ def process_ends_after(seconds: float, job: Job, tell: Callable[[], None]) -> It
             job.__exit__(Outlasted, error, None)
             tell()
             log.error("%r: the process ends, since the job still runs", job)
-            os._exit(OUTLASTED)
+            os._exit(EXIT_TIMED_OUT)
 
     timer = threading.Timer(seconds, end)
     timer.daemon = True

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from election.clock import SystemClock
 from election.durations import Duration, total_seconds
 from election.errors import ElectionError, StoreUnavailable
-from election.retries import LogThrottle, Silence
+from election.retries import LogThrottle, OutageTracker
 from politics.jobs.admin import waiting
 from politics.jobs.errors import BadJob, ObjectGone
 from politics.jobs.job import Job
@@ -26,8 +26,8 @@ from politics.jobs.tasks.timeouts import Outlasted, process_ends_after
 from politics.runtime.daemon import Daemon, begun_once, process
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.run import Run
-from politics.runtime.user_code import REACHES_ALL, has_succeeded, run_work, was_killed
-from politics.runtime.validation import is_async, refuse_event_loop, without_our_frames
+from politics.runtime.user_code import SIGNAL_SPREAD_SECONDS, child_was_killed, is_success_exit, run_work
+from politics.runtime.validation import check_not_in_event_loop, is_async, trim_traceback
 
 log = logging.getLogger("politics")
 
@@ -49,7 +49,7 @@ def current_job() -> Job:
     return _current.get()
 
 
-class Ended(NamedTuple):
+class JobResult(NamedTuple):
     """How a job has ended here. `task` is empty if no such task is known."""
 
     task: str
@@ -57,7 +57,7 @@ class Ended(NamedTuple):
     seconds: float
 
 
-def _count_none(_: Ended) -> None:
+def _count_none(_: JobResult) -> None:
     """Do nothing. Unlike a lambda, this can be pickled."""
 
 
@@ -86,7 +86,7 @@ class JobWorker(Daemon):
         concurrency: int = 10,
         grace: Duration = 10.0,
         alone: bool = False,
-        on_end: Callable[[Ended], object] = _count_none,
+        on_end: Callable[[JobResult], object] = _count_none,
     ) -> None:
         if not jobs.tasks:
             raise BadJob("there are no tasks: write @jobs.task above a function, in a module that is imported here")
@@ -108,7 +108,7 @@ class JobWorker(Daemon):
         Raises:
             SystemExit: a job has not ended within `grace` (status 124), and ends with the process.
         """
-        refuse_event_loop("run()")
+        check_not_in_event_loop("run()")
         process([self.begin])
 
     def start(self) -> None:
@@ -136,7 +136,7 @@ class JobRun(Run):
         super().__init__(", ".join(worker.queues), grace, SystemClock())
         self._worker, self._jobs = worker, worker.jobs
         self._queues = [worker.jobs.queue(name) for name in worker.queues]
-        self._silence = Silence(log, self.group, self._clock, first=0.1, longest=5.0, store="the database")
+        self._silence = OutageTracker(log, self.group, self._clock, first=0.1, longest=5.0, store="the database")
         self._unknown = LogThrottle(log, self._clock)
         self._news, self._claiming = News(worker.jobs.database), threading.Lock()
         self._running = dict[Job, None]()
@@ -231,7 +231,7 @@ class JobRun(Run):
         name, done, began = "", False, self._clock.now()
 
         def tell() -> None:
-            ended = Ended(name, done, self._clock.now() - began)
+            ended = JobResult(name, done, self._clock.now() - began)
             if done:
                 fields = {"job": job.id, "task": name, "attempt": job.attempt, "seconds": ended.seconds}
                 log.info("%s: job %d is done after %.3g s", name, job.id, ended.seconds, extra=fields)
@@ -255,14 +255,14 @@ class JobRun(Run):
             try:
                 result = run_work(lambda: self._call(call, job, tell), self.group, f"job {job.id}")
             except BaseException as error:
-                without_our_frames(error)
-                if was_killed(error) and self._stop.wait(REACHES_ALL):
+                trim_traceback(error)
+                if child_was_killed(error) and self._stop.wait(SIGNAL_SPREAD_SECONDS):
                     log.warning("%r was interrupted, and is given to another worker", job, exc_info=True)
                     job.release()
                     return
                 if isinstance(error, Exception):
                     raise
-                if not (isinstance(error, SystemExit) and has_succeeded(error)):  # it would end all workers in turn
+                if not (isinstance(error, SystemExit) and is_success_exit(error)):  # it would end all workers in turn
                     raise RuntimeError(f"the task raised {error!r}") from error
                 result = None
             finally:
@@ -293,7 +293,7 @@ class JobRun(Run):
         """Run a coroutine of a task in the event loop that all of them share."""
         import asyncio  # here, since only async tasks need it
 
-        from politics.runtime.event_loop import loop_of
+        from politics.runtime.event_loop import event_loop_for
 
         async def limited() -> Any:
             try:
@@ -304,4 +304,4 @@ class JobRun(Run):
                     raise Outlasted(limit) from None
                 raise
 
-        return loop_of(self).wait(limited(), name)
+        return event_loop_for(self).wait(limited(), name)

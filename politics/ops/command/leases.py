@@ -14,7 +14,14 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from election.locks.rules import ASKED, CONTINUOUS, HELD, RAN, SHARED, carried
+from election.locks.rules import (
+    CONTINUOUS,
+    LAST_HOLD_KEY,
+    LAST_SUCCESS_KEY,
+    RESIGN_REQUESTED_KEY,
+    SHARERS_KEY,
+    inherited_metadata,
+)
 from election.record import Record, State
 
 SLACK = 0.1
@@ -49,16 +56,20 @@ def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
     date of a run, for as long as a `--once-per` may ask for it. The next fence is not below the wall clock. So the old
     one must be far behind that, or the fence could go back.
     """
-    if record.note.keys() - {RAN, ON_TIME, HELD, SHARED, ASKED, CONTINUOUS} or record.orders or record.unknown:
+    if (
+        record.note.keys() - {LAST_SUCCESS_KEY, ON_TIME, LAST_HOLD_KEY, SHARERS_KEY, RESIGN_REQUESTED_KEY, CONTINUOUS}
+        or record.orders
+        or record.unknown
+    ):
         return False
-    ran = max(carried(record).values(), default=0)
+    ran = max(inherited_metadata(record).values(), default=0)
     return max(record.at_ms, record.fence) < wall_ms - 1000 * seconds and ran < wall_ms - 1000 * LONGEST
 
 
 def carried_on(record: Record | None) -> dict[str, Any]:
     """Return the metadata that the next `politics lock` takes over from `record`: when runs ended well."""
-    found = carried(record)
-    on_time = record.note.get(ON_TIME) if record and RAN in found else None
+    found = inherited_metadata(record)
+    on_time = record.note.get(ON_TIME) if record and LAST_SUCCESS_KEY in found else None
     return found | ({ON_TIME: on_time} if type(on_time) is int and 0 < on_time < 2**53 else {})
 
 
@@ -79,11 +90,11 @@ def ran_within(
     one that is as long ago. So even with a wrong clock, nobody waits longer than twice the time.
     """
     found = carried_on(record)
-    if RAN not in found or once_per is None:
+    if LAST_SUCCESS_KEY not in found or once_per is None:
         return ""
-    ago, asked = wall_ms - found[RAN], wall_ms - 1000 * waited
-    counts_for = _counts_for(found, once_per, found[RAN], asked, utc_offset)
-    if asked - found[RAN] >= counts_for or -ago >= 1000 * once_per * (1 - SLACK):
+    ago, asked = wall_ms - found[LAST_SUCCESS_KEY], wall_ms - 1000 * waited
+    counts_for = _counts_for(found, once_per, found[LAST_SUCCESS_KEY], asked, utc_offset)
+    if asked - found[LAST_SUCCESS_KEY] >= counts_for or -ago >= 1000 * once_per * (1 - SLACK):
         return ""
     return f"{abs(ago) / 1000:.0f} s {'ago' if ago >= 0 else 'ahead of this clock'}"
 
@@ -124,10 +135,10 @@ def after_success(before: Mapping[str, Any], once_per: float, began: int, waited
         waited: for how many seconds its process had waited then.
     """
     asked = began - round(1000 * waited)
-    if any(abs(_off(before.get(key), once_per, asked)) <= ALIKE for key in (ON_TIME, RAN)):
-        return {**before, RAN: began, ON_TIME: asked}
+    if any(abs(_off(before.get(key), once_per, asked)) <= ALIKE for key in (ON_TIME, LAST_SUCCESS_KEY)):
+        return {**before, LAST_SUCCESS_KEY: began, ON_TIME: asked}
     early = -SLACK <= _off(before.get(ON_TIME), once_per, asked) < 0
-    return {key: value for key, value in before.items() if not (early and key == ON_TIME)} | {RAN: began}
+    return {key: value for key, value in before.items() if not (early and key == ON_TIME)} | {LAST_SUCCESS_KEY: began}
 
 
 def _counts_for(found: Mapping[str, Any], once_per: float, began: int, asked: float, utc_offset: UtcOffset) -> float:

@@ -15,7 +15,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from politics.ops.dashboard.app import Dashboard
 
-CONNECTIONS = 64
+MAX_CONNECTIONS = 64
 """How many connections there are at most. The browser of one that we end connects again."""
 LAST_WORD = 2.0
 """Seconds for which we wait for the end of the server."""
@@ -39,7 +39,7 @@ class _Connection(H11Protocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
         self.made = self.loop.time()
-        if len(self.connections) > CONNECTIONS:
+        if len(self.connections) > MAX_CONNECTIONS:
             oldest = min(self.connections, key=lambda each: getattr(each, "made", 0.0))
             self.connections.discard(oldest)
             oldest.transport.abort()
@@ -63,7 +63,7 @@ def serving(dashboard: Dashboard, host: str, port: int) -> Iterator[int]:
         http=_Connection,
         loop="asyncio",
         ws="none",
-        backlog=CONNECTIONS,  # this is how many are accepted at a time, before we count them
+        backlog=MAX_CONNECTIONS,  # this is how many are accepted at a time, before we count them
         lifespan="off",
         headers=list(HEADERS.items()),
         server_header=False,

@@ -24,7 +24,7 @@ from politics.ops.overview.groups import Rows
 from politics.ops.overview.incidents import BRIEF, Troubles
 from politics.ops.overview.services import describe_service
 from politics.ops.overview.timeline import History
-from politics.peers.directory import RETRY, listening
+from politics.peers.directory import MULTICAST_RETRY_SECONDS, listening
 from politics.peers.peer import Peer
 from politics.settings import interfaces
 
@@ -77,11 +77,11 @@ class _Members:
     def __init__(self, stack: contextlib.ExitStack, register: Register) -> None:
         self.trouble = ""
         self._heard: Callable[[], list[Peer]] = list
-        self._tried: float | None = -RETRY
+        self._tried: float | None = -MULTICAST_RETRY_SECONDS
         self._stack, self._register = stack, register
 
     def __call__(self) -> list[Peer]:
-        if self._tried is not None and now() - self._tried >= RETRY:
+        if self._tried is not None and now() - self._tried >= MULTICAST_RETRY_SECONDS:
             self._tried = now()
             try:
                 self._heard = self._stack.enter_context(listening(self._register))
@@ -144,7 +144,7 @@ def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) 
 def jobs(parts: PageParts, admin: JobAdmin) -> Look:
     """Return the function that looks at the queues of jobs in a database."""
     from politics.jobs.tables import JobState
-    from politics.jobs.validation import cause  # here, since only jobs need SQLAlchemy
+    from politics.jobs.validation import error_summary  # here, since only jobs need SQLAlchemy
 
     troubles = Troubles({"database": BRIEF, "dead": 0.0, "paused": 0.0}, minor=("paused",))
     queues, letters = list[dict[str, Any]](), list[dict[str, Any]]()
@@ -167,7 +167,12 @@ def jobs(parts: PageParts, admin: JobAdmin) -> Look:
                 for each in found
             ]
             letters = [
-                {"job": each.id, "queue": each.queue, "ended": each.ended_at, "error": cause(each.error or "")[:200]}
+                {
+                    "job": each.id,
+                    "queue": each.queue,
+                    "ended": each.ended_at,
+                    "error": error_summary(each.error or "")[:200],
+                }
                 for each in dead
             ]
         parts.publish("jobs", {"queues": queues, "letters": letters, **troubles.told(wall)}, time.time())

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from election import Register
-from election.stores import ignored_path_of, kind_of
+from election.stores import ignored_path_of, store_kind
 from election.stores.memcached.register import MemcachedRegister, ShardedRegister
 from election.stores.memory import MemoryRegister
 from election.stores.quorum import QuorumRegister
@@ -31,7 +31,7 @@ def of_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer])
             f"the path {path} in its URL is ignored, so all clients of this memcached share the same groups",
             "remove the path, and separate environments with different group names or servers",
         )
-    yield from CHECKS.get(kind_of(register), _any_store)(register, named, ttl, peers)
+    yield from CHECKS.get(store_kind(register), _any_store)(register, named, ttl, peers)
 
 
 def _any_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
@@ -51,13 +51,13 @@ def _memcached(
     register: MemcachedRegister | ShardedRegister, named: bool, ttl: float, peers: Sequence[Peer]
 ) -> Iterator[Finding]:
     for server in _measured(register.servers):
-        yield from findings.of_server(server, ttl)
+        yield from findings.check_memcached_server(server, ttl)
 
 
 def _quorum(register: QuorumRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
-    yield from quorums.of_quorum(probe.quorum(register, peers))
+    yield from quorums.check_quorum(probe.quorum(register, peers))
     for server in _measured([MemcachedRegister(*address, register.timeout) for address in register.addresses]):
-        yield from findings.of_server(server, ttl, alone=False) if server.reached else ()
+        yield from findings.check_memcached_server(server, ttl, alone=False) if server.reached else ()
 
 
 def _measured(servers: Sequence[MemcachedRegister]) -> Iterator[MemcachedServer]:

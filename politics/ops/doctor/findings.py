@@ -7,7 +7,7 @@ import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from politics.peers.peer import Peer, stores
+from politics.peers.peer import Peer, distinct_stores
 
 MIN_VERSION = (1, 4, 0)
 MAX_GROUPS = 10  # named on one line
@@ -59,7 +59,7 @@ def danger(subject: str, text: str, remedy: str) -> Finding:
     return Finding(Level.DANGER, subject, text, remedy)
 
 
-def of_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "") -> Iterator[Finding]:
+def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "") -> Iterator[Finding]:
     """Yield the findings about the workers on the network.
 
     Args:
@@ -79,7 +79,7 @@ def of_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "") ->
     yield fine("peers", f"{number} heard: {heard}{more}" if peers else "no worker is heard")
     elsewhere: dict[str, list[str]] = {}
     for group, members in sorted(groups.items()):
-        named = sorted(stores(members))
+        named = sorted(distinct_stores(members))
         if len(named) > 1:
             places = "; ".join(f"{store}: {_places(members, store)}" for store in named)
             yield danger(
@@ -152,7 +152,7 @@ def to_reach(where: str, error: str) -> str:
     return "start it, or correct the address"
 
 
-def of_server(server: MemcachedServer, ttl: float, alone: bool = True) -> Iterator[Finding]:
+def check_memcached_server(server: MemcachedServer, ttl: float, alone: bool = True) -> Iterator[Finding]:
     """Yield the findings about one memcached server, for leases of `ttl` seconds, that it keeps `alone`."""
     subject = f"memcached {server.address}"
     if "Too many open connections" in server.error:

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
-from discovery.addresses import chosen_interfaces, hosts_of, own_hosts
+from discovery.addresses import advertised_hosts, configured_interfaces, store_hosts
 from discovery.beacon.links import Wire, wires
-from discovery.interfaces import Interface, interfaces, shown
+from discovery.interfaces import Interface, format_interfaces, interfaces
 from discovery.remote.server import Server
 from election.clock import SystemClock
 from politics.ops.doctor.network import MachineNetwork
@@ -38,19 +38,19 @@ def network(store: str = "", others: int = 0, noted: int = 0, *, services: bool 
         noted: how many other machines are in the store alone.
         services: whether services of other machines are heard.
     """
-    chosen, every = chosen_interfaces(), list[Interface]()
+    chosen, every = configured_interfaces(), list[Interface]()
     with contextlib.suppress(OSError, ImportError):  # a service manager may forbid this
         every = interfaces()
     used = wires(interfaces(chosen) if every and chosen else every, chosen=chosen is not None)
     if chosen is None:
         used = [wire for wire in used if not wire.is_loopback]
-    hosts, told = own_hosts(chosen, hosts_of(store)), Server(toward=hosts_of(store)).advertise
+    hosts, told = advertised_hosts(chosen, store_hosts(store)), Server(toward=store_hosts(store)).advertise
     return MachineNetwork(
         links=_hear_themselves(used),
         hosts=hosts,
         chosen=chosen,
         missing=[each for each in chosen or () if every and not interfaces([each])],
-        has=shown(every) if every else "",
+        has=format_interfaces(every) if every else "",
         others=others,
         noted=noted,
         services=services,

@@ -18,11 +18,11 @@ from election.cell import read_record
 from election.clock import CLOCK, SystemClock
 from election.errors import BadRecord
 from election.record import State, is_usable
-from election.register import Cell, completed
-from election.stores import kind_of
+from election.register import Cell, with_default_methods
+from election.stores import store_kind
 from election.stores.access import AT_CONNECTION_LIMIT, LIMIT_RESPONSE
 from election.stores.memcached.register import MemcachedRegister
-from election.stores.quorum.register import IDENTITY, QuorumRegister
+from election.stores.quorum.register import IDENTITY_KEY, QuorumRegister
 from election.stores.sqlite.register import SQLiteRegister
 from politics.ops.doctor.clocks import Look
 from politics.ops.doctor.findings import ClockTick, File, MemcachedServer
@@ -72,7 +72,11 @@ def unreadable(register: Register, peers: Sequence[Peer]) -> list[str]:
 def _cells(register: Register, peers: Sequence[Peer]) -> dict[str, Cell]:
     """Return the cells of the groups that the store lists and of those of these peers, in alphabetical order."""
     groups = sorted({*(register.names() or ()), *(peer.group for peer in peers)})
-    return {group: cell for group, cell in zip(groups, completed(register).read_many(groups), strict=True) if cell}
+    return {
+        group: cell
+        for group, cell in zip(groups, with_default_methods(register).read_many(groups), strict=True)
+        if cell
+    }
 
 
 def looks(register: Register, peers: Sequence[Peer]) -> list[Look]:
@@ -96,7 +100,7 @@ def looks(register: Register, peers: Sequence[Peer]) -> list[Look]:
 
 def quorum(register: QuorumRegister, peers: Sequence[Peer]) -> Quorum:
     """Measure what each server has in the cells of these peers' groups, and in the cell with the identity."""
-    names = [IDENTITY, *sorted({peer.group for peer in peers})[:MAX_COMPARED]]
+    names = [IDENTITY_KEY, *sorted({peer.group for peer in peers})[:MAX_COMPARED]]
     return Quorum(
         [Address("", host, port).place for host, port in register.addresses],
         register.configuration,
@@ -139,7 +143,7 @@ def _mode(path: Path, private: int) -> int:
 
 def any_server(register: Register) -> StoreServer:
     """Measure a store of any kind through its `Register`. If the store lacks its table, say, this makes it."""
-    kind = kind_of(register)
+    kind = store_kind(register)
     try:
         identity, names = register.identity(), register.names()
         listed = None if names is None else sorted(names)

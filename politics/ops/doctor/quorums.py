@@ -54,7 +54,7 @@ def _standing(members: Mapping[int, Sight], state: object, number: int, sight: A
     return Participation.SYNCED if synced else Participation.BEHIND
 
 
-def of_quorum(quorum: Quorum) -> Iterator[Finding]:
+def check_quorum(quorum: Quorum) -> Iterator[Finding]:
     """Yield the findings about the quorum as a whole, and how far each of its servers takes part."""
     needed, size = majority(len(quorum.servers)), len(quorum.servers)
     states = {name: judge(sights, quorum.configuration) for name, sights in quorum.cells.items()}

@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from election import ElectionError, Register, StoreUnavailable
-from election.cell import order
+from election.cell import write_orders
 from election.record import RETIRED, Record, State
-from politics.sharing.feeds.failure_store import is_place
+from politics.sharing.feeds.failure_store import is_failure_record
 from politics.worker.agenda import PAUSED
 from politics.worker.cron.ticks import read_note
 from politics.worker.slots import read_note as read_slot
@@ -72,7 +72,7 @@ def give_orders(
         return ordered
 
     try:
-        record = order(register, group, change)
+        record = write_orders(register, group, change)
     except StoreUnavailable as exc:
         if before is None:
             raise
@@ -89,13 +89,15 @@ def give_orders(
 
 def retire(register: Register, group: str, fence: int) -> None:
     """Hide a group from monitoring until a leader with a later fence than `fence` is elected."""
-    order(register, group, lambda record: {**record.orders, RETIRED: fence})
+    write_orders(register, group, lambda record: {**record.orders, RETIRED: fence})
 
 
 def meant(register: Register, group: str) -> str:
     """Return a question that names a group like this one, which the store does not know; "" if there is none."""
     try:
-        names = [name for name in register.names() or () if not (is_place(name) or name.startswith(f"{group}/"))]
+        names = [
+            name for name in register.names() or () if not (is_failure_record(name) or name.startswith(f"{group}/"))
+        ]
     except StoreUnavailable:
         return ""
     jobs = [name for name in names if name.endswith(f"/{group}")]  # that of a Scheduler was left out

@@ -13,9 +13,9 @@ from election.errors import BadRecord
 from election.record import check_name
 from politics.ops.overview.row import ANSWER, describe, is_old_lock, weight
 from politics.ops.overview.snapshot import Snapshot
-from politics.peers.peer import Peer, stores
+from politics.peers.peer import Peer, distinct_stores
 from politics.sharding import ownership
-from politics.sharing.feeds.failure_store import is_place
+from politics.sharing.feeds.failure_store import is_failure_record
 
 ASKED_AGAIN = 30.0
 """Seconds after which a leader that did not answer is asked again. A firewall may be in the way, and then each question
@@ -111,7 +111,7 @@ class Rows:
             return row
         names = {peer.group for peer in self._heard()}
         with contextlib.suppress(StoreUnavailable):
-            names.update(name for name in self._register.names() or () if not is_place(name))
+            names.update(name for name in self._register.names() or () if not is_failure_record(name))
         similar = difflib.get_close_matches(row["group"], names - {row["group"]}, n=1)
         return {**row, "similar": similar[0]} if similar else row
 
@@ -165,7 +165,7 @@ class Rows:
         try:
             names = self._register.names()
             if names is not None:
-                names = {name for name in names if not is_place(name)}
+                names = {name for name in names if not is_failure_record(name)}
                 known = [name for name in self._unused if name in names and name not in heard]
                 versions = zip(known, self._register.versions(known), strict=True)
                 self._unused = {name: version for name, version in versions if version == self._unused[name]}
@@ -193,7 +193,7 @@ class Rows:
 
     def _row(self, group: str, members: list[Peer]) -> dict[str, Any]:
         told: dict[str, Any] = {
-            "split": len(stores(members)) > 1,
+            "split": len(distinct_stores(members)) > 1,
             "members": [
                 {"host": peer.host, "pid": peer.pid, "leads": peer.leads, "fence": peer.fence, "store": peer.store}
                 | {"store_url": peer.store_url}
@@ -210,7 +210,11 @@ class Rows:
                     here = True  # whatever it announces: after a restart the store has another identity
                 elif record and peer.store == identity and (peer.fence or 0) <= record.fence:
                     each |= {"leads": False, "fence": None}  # it did when we heard of it, and has handed over since
-            return {**row, **told, "elsewhere": not here and bool(stores(members)) and identity not in stores(members)}
+            return {
+                **row,
+                **told,
+                "elsewhere": not here and bool(distinct_stores(members)) and identity not in distinct_stores(members),
+            }
         except StoreUnavailable as exc:
             self._fail(str(exc), bool(members))
             return {"group": group, **self._unreachable(), **told, "elsewhere": False}

@@ -7,17 +7,17 @@ from typing import Any
 
 from election import BadPolicy
 from election.errors import BadRecord
-from election.locks.rules import carried
+from election.locks.rules import inherited_metadata
 from election.record import Record, State, is_retired
 from politics.ops.overview.runs import of_runs
 from politics.ops.overview.summaries import next_tick
 from politics.sharding import ownership
 from politics.sharing.connections import look as look_at_coordinator
-from politics.sharing.feeds.position import AT
+from politics.sharing.feeds.position import POSITION_KEY
 from politics.sharing.feeds.state import FeedState
-from politics.worker.agenda import PAUSED, text_of
+from politics.worker.agenda import PAUSED, format_instant
 from politics.worker.cron import ticks
-from politics.worker.cron.schedule import YEAR_9999
+from politics.worker.cron.schedule import YEAR_9999_MS
 from politics.worker.slots import read_failures, read_note
 
 ANSWER = 1.0
@@ -47,9 +47,9 @@ def describe(look: ownership.Look, group: str, where: str, now: float, answer: f
     except (BadRecord, BadPolicy) as exc:  # the store may list what is no name of a group
         return {**row, "state": "unreadable", "trouble": str(exc)}
     if record is None:
-        records = ownership.survey(look, group)
+        records = ownership.read_shard_records(look, group)
         written = max((record.at_ms / 1000 for record in records if record), default=now)
-        sharded = {"state": "sharded", "shards": ownership.describe(records, now), "written": written}
+        sharded = {"state": "sharded", "shards": ownership.describe_ownership(records, now), "written": written}
         return {**row, **sharded} if records else row
     slot, tick = read_note(record.note, 0.0, math.inf), ticks.read_note(record.note)
     silent, left, failures = silence(record, now), lease_left(record, now), read_failures(record.note)
@@ -65,13 +65,13 @@ def describe(look: ownership.Look, group: str, where: str, now: float, answer: f
         "slot": slot.number if slot else None,
         "work": ("done" if slot.done else "running") if slot else tick.work if tick else None,
         **(of_tick(tick, record.note.get("next")) if tick else {}),
-        **({"feed": {**assigned, "aside": feed.aside}} if assigned and AT in record.note else {}),
-        **({"buckets": assigned} if assigned and AT not in record.note else {}),
+        **({"feed": {**assigned, "aside": feed.aside}} if assigned and POSITION_KEY in record.note else {}),
+        **({"buckets": assigned} if assigned and POSITION_KEY not in record.note else {}),
         **({"trouble": feed.over} if isinstance(feed.over, str) else {}),
         "failures": failures.count,
         "error": failures.error,
         **of_pause(record.orders.get(PAUSED)),
-        **({"ran": text_of(max(runs) // 1000 * 1000)} if (runs := carried(record).values()) else {}),
+        **({"ran": format_instant(max(runs) // 1000 * 1000)} if (runs := inherited_metadata(record).values()) else {}),
         **of_runs(record),
         **({"retired": True} if is_retired(record) else {}),
         "lease_left": round(left, 3),
@@ -139,16 +139,16 @@ def lease_left(record: Record, now: float) -> float:
 
 def of_pause(order: object) -> dict[str, Any]:
     """Return what a row says of a pause. Released versions have written down that there is one, and not since when."""
-    known = type(order) is int and 0 < order < YEAR_9999 // 1000
-    since = {"paused_since": text_of(order * 1000)} if known and isinstance(order, int) else {}
+    known = type(order) is int and 0 < order < YEAR_9999_MS // 1000
+    since = {"paused_since": format_instant(order * 1000)} if known and isinstance(order, int) else {}
     return {"paused": bool(order), **since}
 
 
 def of_tick(tick: ticks.Tick, following: object) -> dict[str, Any]:
     """Return what a row says of a schedule: its last tick, and the next one as its leader saw it."""
-    usable = type(following) is int and 0 <= following < YEAR_9999
+    usable = type(following) is int and 0 <= following < YEAR_9999_MS
     return {
-        "tick": None if tick.work == ticks.NONE else text_of(tick.at),
-        "next": text_of(following) if usable and isinstance(following, int) else None,
+        "tick": None if tick.work == ticks.NONE else format_instant(tick.at),
+        "next": format_instant(following) if usable and isinstance(following, int) else None,
         **({"due": tick.due / 1000} if tick.due else {}),
     }

@@ -3,10 +3,10 @@
 import math
 from typing import Any
 
-from election.locks.rules import ASKED, SHARED, carried
+from election.locks.rules import RESIGN_REQUESTED_KEY, SHARERS_KEY, inherited_metadata
 from election.record import PAUSED, Record
 from politics.worker import slots
-from politics.worker.agenda import text_of
+from politics.worker.agenda import format_instant
 from politics.worker.attempts import read_attempts
 from politics.worker.cron import ticks
 
@@ -20,11 +20,17 @@ def of_runs(record: Record) -> dict[str, Any]:
     """
     slot, tick = slots.read_note(record.note, 0.0, math.inf), ticks.read_note(record.note)
     if not (slot or tick):
-        return {"continuous": True} if record.note.keys() - {ASKED, SHARED} and not carried(record) else {}
+        return (
+            {"continuous": True}
+            if record.note.keys() - {RESIGN_REQUESTED_KEY, SHARERS_KEY} and not inherited_metadata(record)
+            else {}
+        )
     succeeded = slots.read_success(record.note)
     # Older versions do not record the start of a run, so use the closest time that they do record.
     if not succeeded and tick and tick.work == ticks.RAN:
         succeeded = tick.at
     elif not succeeded and slot and slot.done and not (slot.failures.count or record.orders.get(PAUSED)):
         succeeded = min(record.at_ms, slots.FAR_MS)
-    return read_attempts(record.note).note() | ({"succeeded": text_of(succeeded // 1000 * 1000)} if succeeded else {})
+    return read_attempts(record.note).note() | (
+        {"succeeded": format_instant(succeeded // 1000 * 1000)} if succeeded else {}
+    )

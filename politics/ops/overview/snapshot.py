@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from election import Register, StoreUnavailable
-from election.cell import record_of
+from election.cell import decode_cell
 from election.clock import SystemClock
 from election.record import Record, check_name
-from election.register import Cell, FullRegister, completed
+from election.register import Cell, FullRegister, with_default_methods
 
 PART = 1000
 """How many cells are read before we note that the server answers."""
@@ -39,7 +39,7 @@ class Snapshot:
         for name in dict.fromkeys(names):
             if name not in self.cells:
                 server = self._register.shard(name)
-                servers.setdefault(id(server), _Server(completed(server), [])).names.append(name)
+                servers.setdefault(id(server), _Server(with_default_methods(server), [])).names.append(name)
         for key, (server, some) in servers.items():
             if key not in self._silent:
                 try:
@@ -56,7 +56,7 @@ class Snapshot:
         server = self._register.shard(name)
         self._refuse(server)
         cell = self.cells[name]
-        return record_of(server, name, cell) if cell else None
+        return decode_cell(server, name, cell) if cell else None
 
     def identity(self, name: str) -> str:
         """Return the identity of the server that keeps `name`."""

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any
 
-from politics.peers.peer import known_as
+from politics.peers.peer import normalize_hostname
 
 
 def on_which(what: str, items: list[int]) -> str:
@@ -48,7 +48,7 @@ def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
         count = f" of {assigned['items']}" if assigned["items"] else ""
         aside = f", {assigned['aside']} of them set aside: see politics feeds" if assigned.get("aside") else ""
         yield f"{'items' if what == 'feed' else what}: {assigned['done']}{count} done{aside}"
-    owners = {(known_as(owner["host"]), owner["pid"]) for owner in shards["owners"]}
+    owners = {(normalize_hostname(owner["host"]), owner["pid"]) for owner in shards["owners"]}
     for member in sorted(row["members"], key=lambda member: not member["leads"]):
         bucket = hands.pop(f"{member['host']}:{member['pid']}", None)
         owns = (member["host"], member["pid"]) in owners

@@ -15,7 +15,7 @@ from typing import Any
 
 from politics.ops.overview.incidents import BRIEF, HOUR, Trouble, Troubles
 from politics.ops.overview.summaries import next_tick, remarks, work_of
-from politics.worker.slots import TOLERATED
+from politics.worker.slots import FAILURES_BEFORE_YIELDING
 
 MOST = 100
 """How many leaderships are kept for one group."""
@@ -273,7 +273,7 @@ def wrong_with_work(row: dict[str, Any], now: float, *, led: bool) -> Iterator[t
     """Yield what is wrong with the work of a group, as items of a `Found`. `led`: somebody leads, and should do it."""
     what, work, failures = "tick" if "tick" in row else "slot", row.get("work"), row.get("failures", 0)
     why = f": {row['error']}" if row.get("error") else "."
-    if failures >= TOLERATED:
+    if failures >= FAILURES_BEFORE_YIELDING:
         yield "failing", (None, f"The work has failed {failures} times in a row{why}")
     elif work == "failed" or (failures and work != "running"):
         yield "failed", (None, f"A {what} failed{why}")

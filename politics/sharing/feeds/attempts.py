@@ -18,7 +18,7 @@ LONGEST_ERROR = 200
 """The bytes that an error may take in a record, as JSON."""
 
 
-class TrialState(enum.StrEnum):
+class AttemptState(enum.StrEnum):
     """What becomes of the item."""
 
     TRIED = "tried"
@@ -30,7 +30,7 @@ class TrialState(enum.StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Trial:
+class ItemAttempts:
     """An item whose work has failed.
 
     `number`: that of the item. `position`: where the source is before it. `attempts`: how often it was tried. `error`:
@@ -46,7 +46,7 @@ class Trial:
     error: str = ""
     who: str = ""
     consumer: str = ""
-    state: TrialState = TrialState.TRIED
+    state: AttemptState = AttemptState.TRIED
     order: str = ""
     skip: int = 0
 
@@ -65,8 +65,8 @@ class Trial:
         }
 
 
-def read(note: Mapping[str, Any]) -> Trial | None:
-    """Return the trial that `Trial.note` has written; None if this is nothing that it writes."""
+def read(note: Mapping[str, Any]) -> ItemAttempts | None:
+    """Return the trial that `ItemAttempts.note` has written; None if this is nothing that it writes."""
     number, attempts, skip = note.get("item"), note.get("attempts"), note.get("skip", 0)
     texts = [note.get(key) for key in ("error", "who", "by", "state", "order")]
     if type(number) is not int or type(attempts) is not int or type(skip) is not int:
@@ -74,9 +74,11 @@ def read(note: Mapping[str, Any]) -> Trial | None:
     if not all(isinstance(text, str) for text in texts):
         return None
     error, who, consumer, state, order = map(str, texts)
-    if state not in [*map(str, TrialState)]:
+    if state not in [*map(str, AttemptState)]:
         return None
-    return Trial(number, SignedPosition.read(note), attempts, error, who, consumer, TrialState(state), order, skip)
+    return ItemAttempts(
+        number, SignedPosition.read(note), attempts, error, who, consumer, AttemptState(state), order, skip
+    )
 
 
 def shortened(error: str) -> str:

@@ -1,7 +1,7 @@
 """What an elected feeder does: it reads a source, and assigns its items from where the last feeder was.
 
 What is known of an item whose work has failed is written down before the item is dealt again or counts as done: see
-`GrowingTable` and `Shelf`.
+`GrowingTable` and `FailureStore`.
 
 An item that cannot travel ends the feed with an error for all, when all items before it are done: no other process
 could send it either. So does an error of a source that is certainly a mistake in its program: see `is_hopeless`. Any
@@ -24,12 +24,12 @@ from typing import Any
 from discovery.errors import CannotTravel
 from election import LeaseTerm, StoreUnavailable
 from election.clock import Clock
-from politics.runtime.user_code import tend_connections
-from politics.sharing.assignment_table import Ending, ItemAssignment, Return, Session, first_fence
-from politics.sharing.coordinator import Coordinator, Ended
-from politics.sharing.feeds.attempts import ATTEMPTS, MOST_ASIDE, Trial, TrialState, told
+from politics.runtime.user_code import close_stale_django_connections
+from politics.sharing.assignment_table import ItemAssignment, ItemOutcome, Return, Session, first_fence
+from politics.sharing.coordinator import Coordinator, FinishedItems
+from politics.sharing.feeds.attempts import ATTEMPTS, MOST_ASIDE, AttemptState, ItemAttempts, told
 from politics.sharing.feeds.encoding import keep, packed, unpack
-from politics.sharing.feeds.failure_store import Shelf
+from politics.sharing.feeds.failure_store import FailureStore
 from politics.sharing.feeds.sources import POLL, Changed, Found, Source, is_hopeless
 from politics.sharing.feeds.state import FeedState
 from politics.sharing.feeds.streaming_table import GrowingTable
@@ -77,7 +77,7 @@ class FeedCoordinator(Coordinator):
         clock: Clock,
         timeout: float,
         near_timeout: float,
-        shelf: Shelf,
+        shelf: FailureStore,
         attempts: int = ATTEMPTS,
         failing: dict[str, float] | None = None,
     ) -> None:
@@ -164,7 +164,7 @@ class FeedCoordinator(Coordinator):
     def exchange(
         self,
         consumer: str,
-        ended: Ended,
+        ended: FinishedItems,
         wanted: int,
         session_number: int = 1,
         given_up: Callable[[], bool] = lambda: False,
@@ -174,7 +174,7 @@ class FeedCoordinator(Coordinator):
         return assignments and [each._replace(data=packed(each.data)) for each in assignments]
 
     def deal(
-        self, consumer: str, ended: Ended, wanted: int, session_number: int, given_up: Callable[[], bool]
+        self, consumer: str, ended: FinishedItems, wanted: int, session_number: int, given_up: Callable[[], bool]
     ) -> list[ItemAssignment] | None:
         """Do what `exchange` does, for a loop in this process. Each assignment has what `keep` has made of its item."""
         wanted = min(wanted, max(1, MAX_BATCH // max(1, self._longest)))
@@ -186,17 +186,21 @@ class FeedCoordinator(Coordinator):
         with self._lock:
             return self._table.over or (self.error is not None and self._table.all_done)
 
-    def _settle(self, consumer: str, ended: Ended) -> None:
+    def _settle(self, consumer: str, ended: FinishedItems) -> None:
         plain, using = [], None
         try:
             for each in ended:
                 number, fence, outcome, result = each
-                if outcome == Ending.FAILED or (outcome == Ending.DONE and result is not None):
+                if outcome == ItemOutcome.FAILED or (outcome == ItemOutcome.DONE and result is not None):
                     with self._lock:
                         if not self._table.accept(consumer, number, fence):
                             continue
                     using = number
-                    error = (result or "it failed") if outcome == Ending.FAILED else self._use(number, result or "null")
+                    error = (
+                        (result or "it failed")
+                        if outcome == ItemOutcome.FAILED
+                        else self._use(number, result or "null")
+                    )
                     if error:
                         self._fail(number, consumer, error)
                     using = None
@@ -212,13 +216,13 @@ class FeedCoordinator(Coordinator):
         finally:
             self._end(consumer, plain)
 
-    def _end(self, consumer: str, ended: Ended) -> None:
+    def _end(self, consumer: str, ended: FinishedItems) -> None:
         """Take note of how the work on some items ended, whose results are used."""
         tried = []
         with self._lock:
             now = self._clock.now()
             for number, fence, outcome, _ in ended:
-                self._table.end(consumer, number, fence, Ending(outcome), now)
+                self._table.end(consumer, number, fence, ItemOutcome(outcome), now)
                 self._change()
                 if self._table.is_done(number):
                     self._drop(number)
@@ -242,7 +246,7 @@ class FeedCoordinator(Coordinator):
                 with self._reducing:
                     self._reduce(unpack(result))
         except BaseException as exc:
-            tend_connections(shared=True)
+            close_stale_django_connections(shared=True)
             if not isinstance(exc, Exception) and threading.current_thread() is threading.main_thread():
                 raise
             log.exception("%s: reduce() failed with the result of item %d", self.lead.name, number)
@@ -259,7 +263,7 @@ class FeedCoordinator(Coordinator):
             trial = self._table.tried(number, consumer, who, error, position, skip=number - known)
         self._conclude(trial)
 
-    def _conclude(self, trial: Trial) -> None:
+    def _conclude(self, trial: ItemAttempts) -> None:
         """Write down what is known of an item, and then let it be dealt again or set it aside."""
         trial = replace(trial, order=self._order)
         with self._writing_down(trial.number):
@@ -269,7 +273,7 @@ class FeedCoordinator(Coordinator):
             self._change()
             if self._table.is_done(trial.number):
                 self._drop(trial.number)
-        if trial.state is TrialState.ASIDE:
+        if trial.state is AttemptState.ASIDE:
             text = "%s: item %d is set aside, since its work has failed %s%s: %s"
             times, last = ("once", "") if trial.attempts == 1 else (f"{trial.attempts} times", ", the last time")
             where = f"{last} on {trial.who}" if trial.who else ""
@@ -360,7 +364,7 @@ class FeedCoordinator(Coordinator):
         """
         found = dict[int, tuple[str, int]]()
         for trial in [*self._table.trials.values()]:
-            if trial.state is TrialState.TRIED:
+            if trial.state is AttemptState.TRIED:
                 with contextlib.suppress(Exception):  # it is gone, or comes with the others
                     item = self._source.found_again(trial.position, trial.skip, self._newest)
                     found[trial.number] = keep(item)
@@ -372,13 +376,13 @@ class FeedCoordinator(Coordinator):
         for number, trial in trials.items():
             with self._writing_down(number):
                 if number in found:
-                    self._shelf.keep(replace(trial, state=TrialState.AGAIN))
+                    self._shelf.keep(replace(trial, state=AttemptState.AGAIN))
                 else:
                     self._shelf.clear(number)
         with self._lock:
             for number in found.keys() & trials.keys():
                 data, size = found[number]
-                self._table.trials[number] = replace(trials[number], state=TrialState.AGAIN)
+                self._table.trials[number] = replace(trials[number], state=AttemptState.AGAIN)
                 self._table.reopen(number)
                 self._table.data[number] = data, size
                 self._bytes += size
@@ -388,18 +392,18 @@ class FeedCoordinator(Coordinator):
     def _read_again(self) -> None:
         """Read the items that are to be dealt again although they count as done."""
         for trial in [*self._table.trials.values()]:
-            if trial.state is TrialState.ASIDE and self._order not in ("", trial.order):
-                trial = replace(trial, state=TrialState.AGAIN, attempts=0, consumer="", order=self._order)
+            if trial.state is AttemptState.ASIDE and self._order not in ("", trial.order):
+                trial = replace(trial, state=AttemptState.AGAIN, attempts=0, consumer="", order=self._order)
                 self._shelf.keep(trial)
                 with self._lock:
                     self._table.trials[trial.number] = trial
                     self._table.reopen(trial.number)
-            if trial.state is TrialState.AGAIN:
+            if trial.state is AttemptState.AGAIN:
                 try:
                     data, size = keep(self._source.found_again(trial.position, trial.skip, self._newest))
                 except Exception as exc:  # noqa: BLE001 - the rest of the feed must not suffer from it
                     error = f"it cannot be read again: {told(exc)}"
-                    self._conclude(replace(trial, state=TrialState.ASIDE, error=error))
+                    self._conclude(replace(trial, state=AttemptState.ASIDE, error=error))
                     continue
                 with self._lock:
                     self._table.data[trial.number] = data, size

@@ -12,10 +12,10 @@ import threading
 from typing import Any
 
 from election import BadPolicy, Register
-from election.cell import LeaseCell, read_record, until_settled
+from election.cell import LeaseCell, read_record, retry_until_settled
 from election.errors import BadRecord
 from election.record import MAX_NAME_BYTES, Record, State
-from politics.sharing.feeds.attempts import Trial, read
+from politics.sharing.feeds.attempts import ItemAttempts, read
 
 PLACE = "/failed item "
 """What is in the name of each of these records, between that of the feed and a number."""
@@ -31,13 +31,13 @@ def place_of(feed: str, number: int) -> str:
     return name
 
 
-def is_place(name: str) -> bool:
+def is_failure_record(name: str) -> bool:
     """Return whether this is the name of such a record, and so of no lease."""
     feed, place, number = name.rpartition(PLACE)
     return bool(feed and place) and number.isdecimal()
 
 
-class Shelf:
+class FailureStore:
     """The trials of one feed. Its methods may be called from any thread, and raise `StoreUnavailable`."""
 
     def __init__(self, register: Register, feed: str) -> None:
@@ -45,9 +45,9 @@ class Shelf:
         self._places = dict[int, int]()  # the number of the record of each trial, by that of its item
         self._lock = threading.Lock()
 
-    def read(self) -> list[Trial]:
+    def read(self) -> list[ItemAttempts]:
         """Return all trials."""
-        found, place, missing = dict[int, Trial](), 0, 0
+        found, place, missing = dict[int, ItemAttempts](), 0, 0
         while missing < TRIES:
             record = self._look(place)
             missing = 0 if record else missing + 1
@@ -56,7 +56,7 @@ class Shelf:
             place += 1
         return [*found.values()]
 
-    def keep(self, trial: Trial) -> None:
+    def keep(self, trial: ItemAttempts) -> None:
         """Write a trial, in place of the last one of the same item."""
         with self._lock:
             taken = self._places.values()
@@ -88,4 +88,4 @@ class Shelf:
             record = cell.record(0, State.VACANT, ttl=0.001, note=note, before=None, over=version)
             return cell.swap(record, version) is not None, None
 
-        until_settled(write, None)
+        retry_until_settled(write, None)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import Any, NoReturn, Self, Unpack
 
-from discovery.addresses import hosts_of
+from discovery.addresses import store_hosts
 from discovery.errors import CannotTravel
 from election import BadPolicy, LeaseTerm
 from election.clock import SystemClock
@@ -32,13 +32,13 @@ from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint
 from politics.sharing.feeds.attempts import ATTEMPTS
 from politics.sharing.feeds.coordinator import FeedCoordinator
-from politics.sharing.feeds.failure_store import Shelf
+from politics.sharing.feeds.failure_store import FailureStore
 from politics.sharing.feeds.iterables import as_source
 from politics.sharing.feeds.progress_line import is_seen, showing
 from politics.sharing.feeds.sources import Source
 from politics.sharing.feeds.state import FeedState
 from politics.sharing.item_term import session_distrusted
-from politics.worker.executor import record
+from politics.worker.executor import write_metadata
 
 log = logging.getLogger("politics")
 
@@ -82,7 +82,7 @@ class Feed:
             raise RuntimeError("a feed is entered once: call feed() again")
         self._forked = fork_detector()
         self._network = Network(self._endpoint, self._clock, self._standing.policy)
-        self._network.toward = hosts_of(address_of(self._register))
+        self._network.toward = store_hosts(address_of(self._register))
         self._standing.begin()
         return self
 
@@ -160,11 +160,11 @@ class Feed:
             note.start,
             self._source,
             reduce=self._reduce,
-            record=lambda: record(lead, note, "what is done", self._clock, random.random),
+            record=lambda: write_metadata(lead, note, "what is done", self._clock, random.random),
             clock=self._clock,
             timeout=session_distrusted(policy),
             near_timeout=policy.distrusted(policy.ttl),
-            shelf=Shelf(self._register, lead.name),
+            shelf=FailureStore(self._register, lead.name),
             attempts=self._attempts,
             failing=self._failing,
         )

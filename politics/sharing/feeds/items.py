@@ -18,10 +18,10 @@ from election.runtime.forks import fork_detector
 from election.stores import address_of
 from politics.leading.leader_loop import OPTIONS, Options
 from politics.leading.lease_server import address_in
-from politics.runtime.user_code import tend_connections
+from politics.runtime.user_code import close_stale_django_connections
 from politics.settings import find_store
-from politics.sharing.agenda import COORDINATOR
-from politics.sharing.assignment_table import Ending
+from politics.sharing.agenda import COORDINATOR_KEY
+from politics.sharing.assignment_table import ItemOutcome
 from politics.sharing.connections import RemoteConnection
 from politics.sharing.consumer import Connection, Consumer, Notice
 from politics.sharing.feeds.attempts import shortened, told
@@ -73,7 +73,7 @@ class Items:
             raise
         finally:
             if self._item and not self._item.outcome:
-                self._item.outcome = Ending.INTERRUPTED
+                self._item.outcome = ItemOutcome.INTERRUPTED
             self._item = None
             work.close()
 
@@ -86,7 +86,7 @@ class Items:
             return False  # Ctrl-C, say, or no error
         log.error("%s: the work on an item has failed", self._name, exc_info=exc)
         self._fail(told(exc))
-        tend_connections(shared=True)  # otherwise the next item may fail for the same reason
+        close_stale_django_connections(shared=True)  # otherwise the next item may fail for the same reason
         return True
 
     def done(self, result: Any = None) -> None:
@@ -105,7 +105,7 @@ class Items:
         item = self._present()
         if item.outcome is None:
             item.result = None if result is None else pack(result)
-            item.outcome = Ending.DONE
+            item.outcome = ItemOutcome.DONE
 
     def _present(self) -> ItemTerm:
         if self._item is None:
@@ -115,7 +115,7 @@ class Items:
     def _fail(self, error: str) -> None:
         """Say that the present item has failed, unless it is done."""
         if self._item and self._item.outcome is None:
-            self._item.outcome, self._item.result = Ending.FAILED, shortened(error)
+            self._item.outcome, self._item.result = ItemOutcome.FAILED, shortened(error)
 
 
 class ItemWorker:
@@ -187,7 +187,7 @@ class ItemWorker:
         elif state.over and (fence != self._first_fence or waited > PATIENCE * self._policy.poll):
             self.error = CannotTravel(f"{self._name}: {state.over}")
             self.consumer.close()
-        elif record and record.state is State.HELD and (address := address_in(record.note, COORDINATOR)):
+        elif record and record.state is State.HELD and (address := address_in(record.note, COORDINATOR_KEY)):
             self.consumer.hear(Notice(address, fence, 0))
             self._warned = True
         elif waited > 1.5 * self._policy.ttl and not self._warned and not self._feed:

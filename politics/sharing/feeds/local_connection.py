@@ -14,9 +14,9 @@ from election.clock import Clock
 from politics.sharing.assignment_table import ItemAssignment, Session
 from politics.sharing.connections import asking, own_name
 from politics.sharing.consumer import CoordinatorLost
-from politics.sharing.coordinator import Ended
+from politics.sharing.coordinator import FinishedItems
 from politics.sharing.feeds.coordinator import FeedCoordinator
-from politics.sharing.item_term import Proof, SessionProof
+from politics.sharing.item_term import Proof, SessionLease
 
 
 class NearConnection:
@@ -31,7 +31,7 @@ class NearConnection:
     own = False
 
     def __init__(self, find: Callable[[float], FeedCoordinator | None], clock: Clock, policy: LeasePolicy) -> None:
-        self._session_proof = SessionProof(clock, policy.trusted)
+        self._session_proof = SessionLease(clock, policy.trusted)
         self.proof: Proof = self._session_proof
         self._find, self._clock, self._within = find, clock, policy.renew_every
         self._coordinator: FeedCoordinator | None = None
@@ -59,7 +59,7 @@ class NearConnection:
             self._coordinator.renew_near(self._consumer)
             self._session_proof.prolong(asked)
 
-    def exchange(self, ended: Ended, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """See `Connection.exchange`."""
         assert self._coordinator
         with asking():

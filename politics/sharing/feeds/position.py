@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Self
 
 # Keys in the metadata of a record.
-AT = "at"
+POSITION_KEY = "at"
 """The position of the source: in the record of a feed that at the first item that is not done."""
 SIGN = "sign"
 """The `sign` of that position, if it is a `SignedPosition`. Versions that do not know it go on at the bare number."""
@@ -31,7 +31,7 @@ class SignedPosition(int):
     @classmethod
     def read(cls, note: Mapping[str, Any]) -> Any:
         """Return the position that is in a note, which may be none of these."""
-        at, sign, following = note.get(AT), note.get(SIGN), note.get(NEXT)
+        at, sign, following = note.get(POSITION_KEY), note.get(SIGN), note.get(NEXT)
         if type(at) is not int or type(sign or following) is not int:
             return at
         return cls(at, *(each if type(each) is int else None for each in (sign, following)))
@@ -40,4 +40,4 @@ class SignedPosition(int):
     def note(position: Any) -> dict[str, Any]:
         """Return what to write of a position, of whatever kind; `read` reads it."""
         signs = {SIGN: position.sign, NEXT: position.following} if isinstance(position, SignedPosition) else {}
-        return {AT: position} | {key: sign for key, sign in signs.items() if sign is not None}
+        return {POSITION_KEY: position} | {key: sign for key, sign in signs.items() if sign is not None}

@@ -9,11 +9,11 @@ from typing import Any
 
 from election.record import Record, State
 from politics.leading.lease_server import OTHERS, written
-from politics.sharing.agenda import COORDINATOR, PROGRESS, ROOM
+from politics.sharing.agenda import COORDINATOR_KEY, PROGRESS, ROOM
 from politics.sharing.feeds.position import SignedPosition
 from politics.sharing.progress import WINDOW, Progress, read
 
-# Keys in the metadata of the record, beside `COORDINATOR`, `PROGRESS` and those of a `SignedPosition`.
+# Keys in the metadata of the record, beside `COORDINATOR_KEY`, `PROGRESS` and those of a `SignedPosition`.
 OVER = "over"
 """True if all items are done, or the reason why the next one cannot travel. It stays in the record for good."""
 ENDED = "ended"
@@ -26,7 +26,7 @@ MOST_NEAR = 4
 """How many rows of numbers the metadata names, at most."""
 ASIDE = "aside"
 """How many items are set aside; it is not there if none are."""
-AGAIN = "again"
+RETRY_REQUEST_KEY = "again"
 """The last order to deal again what is set aside: an order in the record, and in the metadata once it is followed."""
 
 
@@ -67,10 +67,10 @@ class FeedState:
         progress, over = read(note.get(PROGRESS)), note.get(OVER, False)
         if progress is None or not isinstance(over, bool | str):
             return cls()
-        aside, order = note.get(ASIDE, 0), record.orders.get(AGAIN) if record else None
+        aside, order = note.get(ASIDE, 0), record.orders.get(RETRY_REQUEST_KEY) if record else None
         order = order if isinstance(order, str) else ""
         ended = note.get(ENDED) is True
-        if over is True and order and order != note.get(AGAIN):
+        if over is True and order and order != note.get(RETRY_REQUEST_KEY):
             over, ended = False, True
         state = cls(
             progress,
@@ -95,10 +95,10 @@ class FeedState:
             address: where the coordinator is.
         """
         progress = self.progress.note()
-        where = written(COORDINATOR, address)
+        where = written(COORDINATOR_KEY, address)
         note = {**where, PROGRESS: progress, **SignedPosition.note(self.position), OVER: self.over}
         note |= {ASIDE: self.aside} if self.aside else {}
-        note |= {AGAIN: self.order} if self.order else {}
+        note |= {RETRY_REQUEST_KEY: self.order} if self.order else {}
         note |= {ENDED: True} if self.ended else {}
         newest = {} if self.newest is None else {NEWEST: SignedPosition.note(self.newest)}
         near = {NEAR: _rows(self.near)} if self.near else {}

@@ -11,16 +11,16 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from politics.sharing.assignment_table import FIRST_PAUSE, LONGEST_PAUSE, Free, ItemAssignment, Table
-from politics.sharing.feeds.attempts import ATTEMPTS, MOST_ASIDE, Trial, TrialState
+from politics.sharing.assignment_table import FIRST_PAUSE, LONGEST_PAUSE, AssignmentTable, Free, ItemAssignment
+from politics.sharing.feeds.attempts import ATTEMPTS, MOST_ASIDE, AttemptState, ItemAttempts
 from politics.sharing.progress import WINDOW, Progress
 
 ACCEPTED = Free(math.inf, "", math.inf)
 """The work on the item has ended, and what came of it is being used or written down."""
 
 
-class GrowingTable(Table):
-    """Assigns the items that are known so far. See `Table` for the arguments that are not here.
+class GrowingTable(AssignmentTable):
+    """Assigns the items that are known so far. See `AssignmentTable` for the arguments that are not here.
 
     Args:
         trials: the items whose work had failed before.
@@ -40,7 +40,7 @@ class GrowingTable(Table):
         fence: int,
         timeout: float,
         now: float,
-        trials: Iterable[Trial] = (),
+        trials: Iterable[ItemAttempts] = (),
         attempts: int = ATTEMPTS,
         near: Iterable[int] = (),
         near_timeout: float = 0.0,
@@ -57,9 +57,9 @@ class GrowingTable(Table):
         self._alone = set[int]()  # dealt one by one, since a worker has died with several of them
         self._failed_at = dict.fromkeys(self.trials, now)
         for number, trial in self.trials.items():
-            if trial.state is TrialState.AGAIN:
+            if trial.state is AttemptState.AGAIN:
                 self.reopen(number, in_doubt=True)
-            elif trial.state is TrialState.ASIDE and not self.is_done(number) and number < progress.assigned:
+            elif trial.state is AttemptState.ASIDE and not self.is_done(number) and number < progress.assigned:
                 self._in_doubt.pop(number, None)  # the feeder ended before the record of the feed said that
                 self._finish(number)
             elif number in self._free:
@@ -80,10 +80,10 @@ class GrowingTable(Table):
     @property
     def aside(self) -> int:
         """How many items are set aside."""
-        return sum(trial.state is TrialState.ASIDE for trial in self.trials.values())
+        return sum(trial.state is AttemptState.ASIDE for trial in self.trials.values())
 
     def progress(self, own: str = "") -> Progress:
-        """See `Table.progress`. What is dealt again counts as done."""
+        """See `AssignmentTable.progress`. What is dealt again counts as done."""
         progress = super().progress(own)
         return replace(progress, free=tuple(number for number in progress.free if number not in self._repeated))
 
@@ -106,7 +106,7 @@ class GrowingTable(Table):
         held |= {number for number, free in self._free.items() if free == ACCEPTED}
         return self._in_doubt.keys() | held <= self._repeated
 
-    def number_anew(self) -> dict[int, Trial] | None:
+    def number_anew(self) -> dict[int, ItemAttempts] | None:
         """Let all items that are not done get new numbers, and count the old ones as done, if all `are_free`.
 
         Return what is known of these.
@@ -124,7 +124,7 @@ class GrowingTable(Table):
         self._began.setdefault(consumer, now)
 
     def assign(self, consumer: str, wanted: int, now: float) -> list[ItemAssignment]:
-        """See `Table.assign`. Nobody gets more than an equal share of the items that are there."""
+        """See `AssignmentTable.assign`. Nobody gets more than an equal share of the items that are there."""
         there = len(self._free) + max(0, self.size - self._assigned)
         share = min(wanted, -(-there // max(1, len(self.sessions))))
         alone = any(number in self._free and self._is_ready(number, consumer, now) for number in self._alone)
@@ -144,31 +144,31 @@ class GrowingTable(Table):
         return True
 
     def leave(self, consumer: str, now: float, why: str = "has ended") -> None:
-        """See `Table.leave`. If the consumer had one item, it may have died of it. If it had several, they go alone."""
+        """See `AssignmentTable.leave`. If the consumer had one item, it may have died of it. If it had several, they go alone."""
         session = self.sessions.get(consumer)
         super().leave(consumer, now, why)
         self._began.pop(consumer, None)
         self._suspect([*session.fences] if session else [], f"{session.who if session else ''}")
 
     def expire(self, now: float) -> None:
-        """See `Table.expire`. The doubt ends earlier for what was with the process of the earlier feeder."""
+        """See `AssignmentTable.expire`. The doubt ends earlier for what was with the process of the earlier feeder."""
         super().expire(now)
         if self._near and self._near_ends <= now:
             self._end_doubt(sorted(self._near & self._in_doubt.keys()), now)
             self._near = set()
 
     def _end_doubt(self, numbers: Iterable[int], now: float) -> None:
-        """See `Table._end_doubt`. Items are dealt in their order, so a worker may have died of the first one."""
+        """See `AssignmentTable._end_doubt`. Items are dealt in their order, so a worker may have died of the first one."""
         numbers = [*numbers]
         super()._end_doubt(numbers, now)
         self._suspect([number for number in numbers if number in self._free], "", first=True)
 
-    def tried(self, number: int, consumer: str, who: str, error: str, position: object, skip: int = 0) -> Trial:
+    def tried(self, number: int, consumer: str, who: str, error: str, position: object, skip: int = 0) -> ItemAttempts:
         """Return what is known of an accepted item after one more failure. This changes nothing: see `settle`."""
-        before = self.trials.get(number, Trial(number, position, skip=skip))
+        before = self.trials.get(number, ItemAttempts(number, position, skip=skip))
         attempts = before.attempts + 1
         last = attempts >= self._attempts and self.aside < MOST_ASIDE and self._is_its_fault(number)
-        state = TrialState.ASIDE if last else before.state
+        state = AttemptState.ASIDE if last else before.state
         return replace(before, attempts=attempts, who=who, consumer=consumer, error=error, state=state)
 
     def _is_its_fault(self, number: int) -> bool:
@@ -183,17 +183,17 @@ class GrowingTable(Table):
     def _worked(self) -> int:
         return self._mark + self._done.bit_count() - self.aside
 
-    def settle(self, trial: Trial, now: float) -> None:
+    def settle(self, trial: ItemAttempts, now: float) -> None:
         """Take note of a trial that was written down: set the item aside, or let it be dealt again after a pause."""
         self._worked_before.setdefault(trial.number, self._worked())
         self.trials[trial.number], self._failed_at[trial.number] = trial, now
-        if trial.state is TrialState.ASIDE:
+        if trial.state is AttemptState.ASIDE:
             self._finish(trial.number)
         else:
             pause = self._pause(trial)
             self._free[trial.number] = Free(now + pause, trial.consumer, now + 2 * pause)
 
-    def hopeless(self, now: float) -> list[Trial]:
+    def hopeless(self, now: float) -> list[ItemAttempts]:
         """Reserve the items that no loop here may try, if no other loop has come for a whole session, and return them.
 
         They are to be set aside.
@@ -208,10 +208,10 @@ class GrowingTable(Table):
             and not any(self._may_try(consumer, trial) for consumer in self.sessions)
         ]
         self._free |= {trial.number: ACCEPTED for trial in found}
-        return [replace(trial, state=TrialState.ASIDE) for trial in found]
+        return [replace(trial, state=AttemptState.ASIDE) for trial in found]
 
     def due(self, now: float) -> float:
-        """See `Table.due`."""
+        """See `AssignmentTable.due`."""
         waits = [self._failed_at[number] + self._timeout for number in self.trials if number in self._free]
         waits += [self._near_ends] if self._near else []
         return min([super().due(now), *(at for at in waits if at > now)])
@@ -232,7 +232,7 @@ class GrowingTable(Table):
         ready = super()._is_ready(number, consumer, now) and (number in self.data or number not in self._repeated)
         return ready and (trial is None or self._may_try(consumer, trial))
 
-    def _may_try(self, consumer: str, trial: Trial) -> bool:
+    def _may_try(self, consumer: str, trial: ItemAttempts) -> bool:
         """Return whether a loop may try an item that has failed."""
         if not trial.consumer or trial.consumer in self.sessions:
             return True  # a process has died, maybe for another reason; or the error has ended no loop
@@ -255,7 +255,7 @@ class GrowingTable(Table):
         else:
             super()._finish(number)
 
-    def _pause(self, trial: Trial) -> float:
+    def _pause(self, trial: ItemAttempts) -> float:
         """Return for how many seconds nobody gets an item that has failed. The first death counts for nothing."""
         failures = trial.attempts - (not trial.consumer)
         return min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** min(failures - 1, 30)) if failures > 0 else 0.0

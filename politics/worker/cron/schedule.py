@@ -18,7 +18,7 @@ from election.durations import Duration, total_seconds
 from election.errors import BadPolicy
 from politics.worker.cron.pitfalls import find_surprises, find_surprises_of_zone
 
-YEAR_9999 = 253_370_764_800_000
+YEAR_9999_MS = 253_370_764_800_000
 """The beginning of the year 9999. No tick is that late, so that each has a date that Python can show."""
 
 _ALLOWED = {
@@ -195,7 +195,7 @@ def _zone_meant(name: str, known: set[str]) -> str | None:
     return best if scores[best] > _TYPO_SIMILARITY else None
 
 
-def as_time(instant: int) -> datetime:
+def to_datetime(instant: int) -> datetime:
     """Return an instant in milliseconds as a date and time in UTC."""
     return datetime.fromtimestamp(instant / 1000, UTC)
 

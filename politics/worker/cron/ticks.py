@@ -6,7 +6,7 @@ known of the last one: `{"tick": 1764036000000, "work": "ran", "next": 176412240
 - Wall clocks decide when a tick is run. They never decide who runs it, nor whether it is run again. docs/proof.md shows
   that no tick is run twice without `takeover`.
 - If the schedule is changed, `next` in that metadata says what the old one would have run: see `after_change`.
-- Every tick is accounted for. If it is run, one event says how that ended. If not, it is skipped for one of `REASONS`,
+- Every tick is accounted for. If it is run, one event says how that ended. If not, it is skipped for one of `SKIP_REASONS`,
   and an event says so. It gets a second event only if it was interrupted, or with `takeover`.
 """
 
@@ -18,14 +18,14 @@ from typing import Any, TypeGuard
 
 from election.errors import BadPolicy
 from politics.worker.attempts import MAX_CRASHES, Attempts, read_attempts
-from politics.worker.cron.schedule import YEAR_9999, OneMore, Schedule
+from politics.worker.cron.schedule import YEAR_9999_MS, OneMore, Schedule
 from politics.worker.slots import FAILURES, Failures, count_crash, read_failures, read_success, success_note
 
 YEAR = 366 * 24 * 3600.0
 RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE = "running", "ran", "failed", "interrupted", "skipped", "none"
 STATES = (RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE)
 CATCH_UP = ("latest", "all", "skip")
-REASONS = {
+SKIP_REASONS = {
     "interrupted": "it was interrupted, and is not run again",
     "crashed": Attempts(MAX_CRASHES).error,
     "doubt": "a leader that was lost with its record may have begun it, and it is not run again",
@@ -37,18 +37,18 @@ REASONS = {
     "many": "a hundred later ones are made up for, and no more",
 }
 """Why ticks are not run: the word in the metadata, and a sentence for people."""
-MOST_SKIPS = 4
+MAX_SKIP_ENTRIES = 4
 """The most entries for skipped ticks in the metadata, so that it fits into a record of 1 KB."""
 MAX_SKIPS_READ = 6
 """Older versions write up to this many entries."""
-LONGEST_TRIGGER = 64
+MAX_TRIGGER_LENGTH = 64
 """The most characters in the name of an order to run at once. All are printable ASCII, so that the record has room."""
 MOST = 100
 """How many missed ticks are made up for, at most."""
 DOUBT_MS = 60_000
 """We assume that no two wall clocks of a group differ by more. So a leader that was lost together with its record may
 have begun the ticks of the next minute."""
-EARLIEST = 1_735_689_600_000
+EARLIEST_VALID_CLOCK_MS = 1_735_689_600_000
 """The beginning of 2025. A clock that shows an earlier time has not been set since its machine was started."""
 LATENESS_MS = 2000
 """A tick is on time if it begins within one lease and this many milliseconds. So a failover misses nothing."""
@@ -58,7 +58,7 @@ LATENESS_MS = 2000
 class Skip:
     """Ticks that follow each other and are not run: the last of them, how many (None: not counted), and why.
 
-    `reason` is one of `REASONS`. `again`: an earlier leader may have reported them.
+    `reason` is one of `SKIP_REASONS`. `again`: an earlier leader may have reported them.
     """
 
     last: int
@@ -146,7 +146,7 @@ class TickTurn:
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class TickPolicy:
     """What a group does with its ticks: the settings of `TokenWorker`, in milliseconds."""
 
     group: str
@@ -167,7 +167,7 @@ class Rules:
     def following(self, tick: int) -> int | None:
         """Return the next tick after this one; None if there is none before the year 9999."""
         following = next(iter(self.schedule.after(tick)), None)
-        return following if following is not None and following < YEAR_9999 else None
+        return following if following is not None and following < YEAR_9999_MS else None
 
     def follow(self, tick: Tick) -> Tick:
         """Return this tick with the one that comes after all that are accounted for."""
@@ -184,7 +184,7 @@ def make_rules(
     jitter: float,
     lease_ttl: float,
     rerun: bool,
-) -> Rules:
+) -> TickPolicy:
     """Return the rules that these settings make; times are in seconds.
 
     Raises:
@@ -196,7 +196,7 @@ def make_rules(
         check_seconds("deadline", deadline)
     if jitter != 0 or isinstance(jitter, bool):
         check_seconds("jitter", jitter)
-    return Rules(
+    return TickPolicy(
         group,
         schedule,
         catch_up,
@@ -240,17 +240,17 @@ def _read_skipped(entries: object) -> tuple[Skip, ...]:
                 found.append(Skip(last, count, reason, again=True))
             case _:
                 return ()
-    return _shorten(found) if all(skip.reason in REASONS for skip in found) else ()
+    return _shorten(found) if all(skip.reason in SKIP_REASONS for skip in found) else ()
 
 
 def _is_number(value: object) -> TypeGuard[int]:
     """Return whether it may be an instant of ours, or a number of ticks."""
-    return type(value) is int and 0 <= value < YEAR_9999
+    return type(value) is int and 0 <= value < YEAR_9999_MS
 
 
 def read_trigger(name: object) -> str:
     """Return the name of an order to run at once; empty if the metadata has no room for it."""
-    if not isinstance(name, str) or len(name) > LONGEST_TRIGGER:
+    if not isinstance(name, str) or len(name) > MAX_TRIGGER_LENGTH:
         return ""
     return name if name.isascii() and name.isprintable() else ""
 
@@ -262,7 +262,7 @@ def merge(known: Tick | None, seen: Tick | None, wall: int) -> Tick | None:
     """
     if known is None or seen is None:
         return seen or known
-    if seen.at < known.at and ahead(known, wall):
+    if seen.at < known.at and tick_lead_ms(known, wall):
         return seen
     doubt, trigger = max(known.doubt, seen.doubt), seen.trigger or known.trigger
     if (seen.passed, seen.at, seen.work != RUNNING) >= (known.passed, known.at, known.work != RUNNING):
@@ -278,10 +278,12 @@ def is_void(known: Tick, forgotten: object, wall: int) -> bool:
     """
     if known.work == RUNNING:
         return False
-    return (known.passed == forgotten and ahead(known, wall) > 0) or known.passed < EARLIEST <= wall
+    return (
+        known.passed == forgotten and tick_lead_ms(known, wall) > 0
+    ) or known.passed < EARLIEST_VALID_CLOCK_MS <= wall
 
 
-def after_change(known: Tick, rules: Rules, wall: int, since: int) -> tuple[Tick, Rules]:
+def after_change(known: Tick, rules: TickPolicy, wall: int, since: int) -> tuple[Tick, TickPolicy]:
     """Return both in such a way that only what the schedule in force would have run counts as missed.
 
     Whoever wrote `known` had another schedule if it names another next tick than ours. Before that tick nothing was
@@ -299,7 +301,7 @@ def after_change(known: Tick, rules: Rules, wall: int, since: int) -> tuple[Tick
 
 def next_turn(
     known: Tick | None,
-    rules: Rules,
+    rules: TickPolicy,
     wall: int,
     *,
     since: int | None = None,
@@ -368,7 +370,7 @@ def is_unrecorded(known: Tick | None, recorded: Tick | None) -> bool:
     return known.at == recorded.at and recorded.work == RUNNING and known.work != RUNNING
 
 
-def ended(tick: Tick, work: str, rules: Rules, begun: int, wall: int) -> TickTurn:
+def ended(tick: Tick, work: str, rules: TickPolicy, begun: int, wall: int) -> TickTurn:
     """Return what to write when the work of a tick has ended as `work` says. It began at `begun`.
 
     Ticks that came due while it ran are skipped, whatever `catch_up` says: nobody has missed them. Ticks that were due
@@ -382,7 +384,7 @@ def ended(tick: Tick, work: str, rules: Rules, begun: int, wall: int) -> TickTur
     return TickTurn(rules.follow(tick), run=False)
 
 
-def ahead(known: Tick | None, wall: int) -> int:
+def tick_lead_ms(known: Tick | None, wall: int) -> int:
     """Return by how many milliseconds the last tick is ahead of `wall`; 0 if the clocks of a group may differ so much.
 
     If it is further ahead, either the record is wrong, because somebody's clock was fast, or our own clock is slow. A
@@ -393,7 +395,7 @@ def ahead(known: Tick | None, wall: int) -> int:
     return difference if difference > DOUBT_MS else 0
 
 
-def wait(tick: Tick, rules: Rules, wall: int) -> int | None:
+def wait(tick: Tick, rules: TickPolicy, wall: int) -> int | None:
     """Return the milliseconds from `wall` until the next tick after `tick` is due; None if there is none."""
     following = rules.following(tick.passed)
     return None if following is None else max(0, rules.due(following) - wall)
@@ -408,7 +410,7 @@ class _Older:
     count: int | None
 
 
-def _choose(known: Tick, rules: Rules, wall: int, paused: bool) -> tuple[int | None, list[Skip]]:
+def _choose(known: Tick, rules: TickPolicy, wall: int, paused: bool) -> tuple[int | None, list[Skip]]:
     """Return the tick to run of those that are due, if any, and those before it that are skipped."""
     older, recent = _due(known.passed, rules, wall)
 
@@ -441,8 +443,8 @@ def _skip(older: _Older | None, ticks: list[int], why: Callable[[int], str]) -> 
 
 
 def _shorten(skipped: list[Skip]) -> tuple[Skip, ...]:
-    """Merge the first entries into one if there are more than `MOST_SKIPS`."""
-    first, rest = skipped[: 1 - MOST_SKIPS], skipped[1 - MOST_SKIPS :]
+    """Merge the first entries into one if there are more than `MAX_SKIP_ENTRIES`."""
+    first, rest = skipped[: 1 - MAX_SKIP_ENTRIES], skipped[1 - MAX_SKIP_ENTRIES :]
     if len(first) < 2:
         return tuple(skipped)
     counts = [skip.count for skip in first]
@@ -450,7 +452,7 @@ def _shorten(skipped: list[Skip]) -> tuple[Skip, ...]:
     return (replace(first[-1], count=count, again=any(skip.again for skip in first)), *rest)
 
 
-def _due(after: int, rules: Rules, wall: int) -> tuple[_Older | None, list[int]]:
+def _due(after: int, rules: TickPolicy, wall: int) -> tuple[_Older | None, list[int]]:
     """Return the last `MOST` ticks after `after` that are due, and what is known of older ones.
 
     After a long time millions may be due. So only those in a window before now are listed, and the others not counted.
@@ -472,14 +474,14 @@ def _due(after: int, rules: Rules, wall: int) -> tuple[_Older | None, list[int]]
         window *= 2
 
 
-def _name_of_trigger(after: int, rules: Rules, wall: int) -> int | None:
+def _name_of_trigger(after: int, rules: TickPolicy, wall: int) -> int | None:
     """Return an instant to name a run that was ordered; None if there is none before the next tick: the order waits.
 
     The instant is now if possible. It is after all ticks that are accounted for, and before the next tick, which may be
     in the past already and wait for its jitter. It is never a whole second, since those name the ticks of a crontab.
     """
     name, following = max(after, wall) + 1, rules.following(after)
-    end = YEAR_9999 if following is None else following
+    end = YEAR_9999_MS if following is None else following
     name = min(name, end - 1)
     if name % 1000 == 0:
         name += 1 if name + 1 < end else -1

@@ -54,13 +54,13 @@ class Greeter:
 def test_a_copy_that_is_deleted_is_not_the_service(server: RingServer, app: str) -> None:
     """Of two equal tuples one goes: the service is there until the other goes too."""
     properties = {"app": app, "name": "Greeter", "url": "http://x", "n": "0"}
-    tuple_ = (offer.KIND, "service-0123456789abcdef", properties)
+    tuple_ = (offer.ANNOUNCEMENT_KIND, "service-0123456789abcdef", properties)
     with registry(server) as listening:
         copies = [server.space.write(tuple_) for _ in range(2)]
         assert listening.lookup(f"distributed://{app}/Greeter", timeout=DEADLINE) == "http://x"
         watch = listening.watch((None, None, None, None))
         copies[0].cancel()
-        server.space.write((offer.KIND, "service-fedcba9876543210", properties | {"name": "Later"}))
+        server.space.write((offer.ANNOUNCEMENT_KIND, "service-fedcba9876543210", properties | {"name": "Later"}))
         until(lambda: "Later" in names(listening, app))
         assert names(listening, app) == ["Greeter", "Later"]
         copies[1].cancel()
@@ -75,13 +75,15 @@ def test_a_copy_that_is_deleted_is_not_the_service(server: RingServer, app: str)
 
 def test_an_offer_is_written_once(server: RingServer, app: str) -> None:
     """However early it is made: one write, and one for each change."""
-    events = server.space.notify(None, (offer.KIND, str, dict))
+    events = server.space.notify(None, (offer.ANNOUNCEMENT_KIND, str, dict))
     with registry(server, app) as owner:
         url = owner.register("Greeter", Greeter(), shared=True)
         until(lambda: len(server.space) == 1)
         with owner.borrow(url):
-            until(lambda: len(server.space) == 1 and "loan" in server.space.read((offer.KIND, str, dict))[2])
-        until(lambda: "loan" not in server.space.read((offer.KIND, str, dict))[2])
+            until(
+                lambda: len(server.space) == 1 and "loan" in server.space.read((offer.ANNOUNCEMENT_KIND, str, dict))[2]
+            )
+        until(lambda: "loan" not in server.space.read((offer.ANNOUNCEMENT_KIND, str, dict))[2])
     until(lambda: len(server.space) == 0)
     events.cancel()
     revisions = [(event.kind, event.tuple[2]["n"]) for event in events if event.kind != "close"]
@@ -104,7 +106,9 @@ def test_who_did_not_come_back_with_the_ring_is_forgotten(server: RingServer, ap
     """The ring and one of two owners die together; the other is there again, the dead one is not."""
     with registry(server, app) as alive, registry(server, heartbeat=BEAT) as other:
         alive.register("Alive", Greeter(), shared=True)
-        server.space.write((offer.KIND, "service-0123456789abcdef", {"app": app, "name": "Dead", "url": "", "n": "0"}))
+        server.space.write(
+            (offer.ANNOUNCEMENT_KIND, "service-0123456789abcdef", {"app": app, "name": "Dead", "url": "", "n": "0"})
+        )
         until(lambda: names(other, app) == ["Alive", "Dead"])
         server.close()
         with RingServer(port=server.port, host="127.0.0.1", announce=False):
@@ -178,7 +182,7 @@ def test_closing_is_prompt_while_the_ring_is_away(
     server: RingServer, app: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its threads end, though the next attempt is far away."""
-    monkeypatch.setattr(ring_transport, "keep_trying", partial(ring_transport.keep_trying, first=3600.0))
+    monkeypatch.setattr(ring_transport, "retry_forever", partial(ring_transport.retry_forever, first=3600.0))
     with registry(server, app, heartbeat=60.0) as owner:
         owner.register("Greeter", Greeter(), shared=True)
         transport = owner._transport

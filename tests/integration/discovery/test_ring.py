@@ -817,7 +817,7 @@ def test_closing_a_registration_is_prompt_while_the_ring_is_away(
 ) -> None:
     """It does not wait for the next attempt, which is far away."""
     lost = threading.Event()
-    monkeypatch.setattr(registration, "keep_trying", partial(registration.keep_trying, first=3600.0))
+    monkeypatch.setattr(registration, "retry_forever", partial(registration.retry_forever, first=3600.0))
     greeter = Registration(Hello(), "Greeter", finger=RingFinger([HOST], server.port), retry=3600.0)
     failed = greeter._failed
     greeter._failed = lambda error, attempt: (failed(error, attempt), lost.set())  # type: ignore[assignment, method-assign]

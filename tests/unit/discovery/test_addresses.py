@@ -4,7 +4,7 @@ from ipaddress import ip_interface
 
 import pytest
 
-from discovery.addresses import Interface, hosts_of, outside, to_call, to_tell
+from discovery.addresses import Interface, outside, store_hosts, to_call, to_tell
 
 OWN: list[Interface] = [ip_interface(each) for each in ("10.0.0.7/24", "172.17.0.1/16", "fd00::7/64", "127.0.0.1/8")]
 
@@ -49,7 +49,7 @@ def test_the_way_to_others_is_told_first() -> None:
 )
 def test_the_hosts_of_a_store(url: str, hosts: list[str]) -> None:
     """Whatever the kind of store, and however its servers are separated."""
-    assert hosts_of(url) == hosts
+    assert store_hosts(url) == hosts
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from election.cell import LeaseCell, ask_to_resign, order, read_record
+from election.cell import LeaseCell, ask_to_resign, read_record, write_orders
 from election.errors import BadRecord
-from election.record import LONGEST_STATE, MAX_BYTES, State, decode
+from election.record import LONGEST_STATE, MAX_RECORD_BYTES, State, decode
 from election.stores.memory import MemoryRegister
 from election.testing import FakeClock, FaultyStore
 from tests.support.fakes import NAME
@@ -45,7 +45,7 @@ def test_a_note_that_fitted_into_a_released_record_still_fits(cell: LeaseCell) -
     fields = json.loads(record.encode())
     released = ("v", "fence", "holder", "ttl_ms", "state", "host", "pid", "seq", "at_ms", "asked", "note")
     size = len(json.dumps({key: fields[key] for key in released}, separators=(",", ":")))
-    longest = {"a": "x" * (MAX_BYTES - size - LONGEST_STATE + len(State.HELD))}
+    longest = {"a": "x" * (MAX_RECORD_BYTES - size - LONGEST_STATE + len(State.HELD))}
     assert decode(NAME, replace(record, note=longest).encode()).note == longest
 
 
@@ -97,7 +97,7 @@ def test_orders_over_a_record_of_another_generation_do_not_make_it_one_of_this(s
     store.corrupt(NAME, before.encode())
     store.restore(store.cells)
     assert ask_to_resign(cell.register, NAME) is None
-    ordered = order(cell.register, NAME, lambda record: {"foreign": record.foreign})
+    ordered = write_orders(cell.register, NAME, lambda record: {"foreign": record.foreign})
     assert ordered is not None
     assert ordered.state is State.VACANT
     assert decode(NAME, store.cells[NAME].data) == replace(before, orders={"foreign": True})

@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 
-from election.runtime.forks import call_in_children, fork_detector, no_fork
+from election.runtime.forks import call_after_fork, fork_detector, no_fork
 from tests.support.waiting import DEADLINE
 
 
@@ -17,7 +17,7 @@ class Owner:
     def __init__(self) -> None:
         self.told = 0
         self.forked = fork_detector()
-        call_in_children(self.tell)
+        call_after_fork(self.tell)
 
     def tell(self) -> None:
         self.told += 1
@@ -49,7 +49,7 @@ def test_a_child_knows_that_it_is_one() -> None:
 def test_a_function_is_called_too() -> None:
     """One of a module resets its globals."""
     owner = Owner()
-    call_in_children(lambda: setattr(owner, "told", owner.told + 7))
+    call_after_fork(lambda: setattr(owner, "told", owner.told + 7))
     assert in_child("owner.told", owner) == b"8"
 
 
@@ -91,9 +91,9 @@ from types import SimpleNamespace
 zero, options = lambda: 0, {"master": True}
 sys.modules["uwsgi"] = SimpleNamespace(worker_id=zero, mule_id=zero, masterpid=os.getpid, numproc=2, opt=options)
 from election import Lock
-from election.runtime.forks import call_in_children, fork_detector
+from election.runtime.forks import call_after_fork, fork_detector
 forked = fork_detector()
-call_in_children(lambda: print("told"))
+call_after_fork(lambda: print("told"))
 assert not forked()
 if child := ctypes.PyDLL(None).fork():
     os.waitpid(child, 0)

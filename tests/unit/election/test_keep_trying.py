@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from discovery.errors import ConnectionLost
-from election.retries import keep_trying
+from election.retries import retry_forever
 from election.testing import FakeClock
 
 OUTAGE = 60.0
@@ -27,7 +27,7 @@ def member_of_a_fleet() -> list[float]:
         if clock.now() < OUTAGE:
             raise ConnectionLost("the server is away")
 
-    keep_trying(threading.Event(), longest=LONGEST, failed=ignore, clock=clock)(call)
+    retry_forever(threading.Event(), longest=LONGEST, failed=ignore, clock=clock)(call)
     return tried
 
 
@@ -59,7 +59,7 @@ def test_each_failure_is_told_with_its_number() -> None:
         return "done"
 
     stop = threading.Event()
-    again = keep_trying(stop, longest=LONGEST, failed=lambda exc, n: told.append((str(exc), n)), clock=FakeClock())
+    again = retry_forever(stop, longest=LONGEST, failed=lambda exc, n: told.append((str(exc), n)), clock=FakeClock())
     assert again(call) == "done"
     assert told == [("one", 1), ("two", 2)]
 
@@ -73,7 +73,7 @@ def test_an_error_of_any_class_is_tried_again() -> None:
             raise left.pop()
         return "done"
 
-    assert keep_trying(threading.Event(), longest=LONGEST, failed=ignore, clock=FakeClock())(call) == "done"
+    assert retry_forever(threading.Event(), longest=LONGEST, failed=ignore, clock=FakeClock())(call) == "done"
 
 
 def test_the_end_of_the_process_is_not_tried_again() -> None:
@@ -85,7 +85,7 @@ def test_the_end_of_the_process_is_not_tried_again() -> None:
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        keep_trying(threading.Event(), longest=LONGEST, failed=ignore, clock=FakeClock())(call)
+        retry_forever(threading.Event(), longest=LONGEST, failed=ignore, clock=FakeClock())(call)
     assert calls == [1]
 
 
@@ -98,7 +98,7 @@ def test_stopping_ends_a_wait() -> None:
         tried.append(clock.now())
         raise ConnectionLost("away")
 
-    again = keep_trying(stop, longest=LONGEST, failed=lambda exc, n: n == 9 and stop.set(), clock=clock)
+    again = retry_forever(stop, longest=LONGEST, failed=lambda exc, n: n == 9 and stop.set(), clock=clock)
     assert again(call) is None
     assert len(tried) == 10
     assert tried[-3] < tried[-2] == tried[-1]

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from election import BadPolicy
 from election.errors import BadRecord
-from election.record import MAX_BYTES, Record, State, check_name, decode
+from election.record import MAX_RECORD_BYTES, Record, State, check_name, decode
 
 RECORD = Record(fence=7, holder="me", seq=3, ttl_ms=10_000, state=State.HELD, host="here", pid=42, at_ms=5)
 SMALL = st.text(max_size=8)
@@ -54,11 +54,11 @@ def test_round_trip(record: Record) -> None:
         data = record.encode()
     except BadPolicy:  # too long
         return
-    assert len(data) <= MAX_BYTES
+    assert len(data) <= MAX_RECORD_BYTES
     read = decode("a", data)
     assert read in as_far_as_there_is_room(record)
     left_out = len(json.dumps(record.unknown)) + len(json.dumps(record.orders)) * (read.orders != record.orders)
-    assert read == record or left_out + len(data) > MAX_BYTES - 100
+    assert read == record or left_out + len(data) > MAX_RECORD_BYTES - 100
 
 
 @given(st.binary(max_size=1100) | JSON.map(lambda value: json.dumps(value).encode()))
@@ -113,14 +113,14 @@ def test_what_is_read_can_be_written_again(record: Record, number: bytes) -> Non
         for state in State:
             for asked in (True, False):
                 again = replace(found, state=state, asked=asked).encode()
-                assert len(again) <= MAX_BYTES
+                assert len(again) <= MAX_RECORD_BYTES
                 assert decode("a", again).unknown in (found.unknown, {})
 
 
 def test_a_number_that_grows_when_it_is_written() -> None:
     """Unknown fields whose numbers are short, but too long when they are written again, are dropped then."""
     data = RECORD.encode()[:-1] + b',"later":[' + b",".join([b"1E15"] * 100) + b"]}"
-    assert len(data) < MAX_BYTES
+    assert len(data) < MAX_RECORD_BYTES
     assert decode("a", data).encode() == RECORD.encode()
 
 
@@ -154,14 +154,14 @@ def test_deep_note() -> None:
 def test_long_note() -> None:
     """A note that makes the record too long is refused."""
     with pytest.raises(BadPolicy, match="shorten"):
-        replace(RECORD, note={"a": "x" * MAX_BYTES}).encode()
+        replace(RECORD, note={"a": "x" * MAX_RECORD_BYTES}).encode()
 
 
 def test_whatever_fits_fits_in_every_state() -> None:
     """Any record that could be written can be asked for, opened and posted again, though it fills its cell."""
-    free = MAX_BYTES - len(replace(RECORD, note={"a": ""}, state=State.VACANT).encode())
+    free = MAX_RECORD_BYTES - len(replace(RECORD, note={"a": ""}, state=State.VACANT).encode())
     full = replace(RECORD, note={"a": "x" * free})
-    assert len(replace(full, state=State.VACANT, asked=False).encode()) == MAX_BYTES
+    assert len(replace(full, state=State.VACANT, asked=False).encode()) == MAX_RECORD_BYTES
     assert decode("a", replace(full, asked=True).encode()).asked
     with pytest.raises(BadPolicy):
         replace(RECORD, note={"a": "x" * (free + 1)}).encode()

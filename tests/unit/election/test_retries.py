@@ -14,7 +14,7 @@ from tenacity import retry_if_exception_type, stop_after_attempt
 
 from election import Candidate, Event, LeasePolicy, NotElected, StoreUnavailable
 from election.errors import BadRecord, StoreUnusable
-from election.retries import LogThrottle, Silence, backoff, retrying
+from election.retries import LogThrottle, OutageTracker, backoff, retrying
 from election.testing import FakeClock, FaultyRegister, FaultyStore
 from tests.support.fakes import NAME
 
@@ -183,7 +183,7 @@ def test_a_trouble_is_logged_when_it_begins_changes_or_has_lasted_a_minute() -> 
 def test_a_silence_is_told_when_it_begins_and_ends_and_logged_each_minute(caplog: pytest.LogCaptureFixture) -> None:
     """Each lease has its own events. The pauses grow, and begin anew with the next silence."""
     clock, events, trouble = FakeClock(), list[Event](), StoreUnavailable("it is cut")
-    silence = Silence(
+    silence = OutageTracker(
         logging.getLogger("election"), "shop", clock, first=1.0, longest=4.0, rng=lambda: 0.0,
         on_event=events.append, leases=["shop/a", "shop/b"],
     )  # fmt: skip
@@ -210,7 +210,7 @@ def test_a_silence_is_told_when_it_begins_and_ends_and_logged_each_minute(caplog
 
 def test_what_no_waiting_mends_is_an_error_before_the_first_answer_alone() -> None:
     """Later somebody may be about to mend it."""
-    silence = Silence(logging.getLogger("election"), "shop", FakeClock(), first=1.0, longest=4.0)
+    silence = OutageTracker(logging.getLogger("election"), "shop", FakeClock(), first=1.0, longest=4.0)
     trouble = StoreUnavailable("no such folder", permanent=True)
     with pytest.raises(StoreUnusable, match="shop: no such folder"):
         silence.goes_on(trouble)

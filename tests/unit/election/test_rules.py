@@ -14,7 +14,7 @@ from election.rules import (
     Adopt,
     Ask,
     Lost,
-    Post,
+    PostVacancy,
     Rewrite,
     Step,
     Take,
@@ -49,9 +49,9 @@ def just_before(moment: float) -> float:
 
 STEPS: list[tuple[str, View, float, bool | None, Step]] = [
     # rule 5: nothing is there
-    ("empty", view(None), 100, None, Post(fence=0)),
-    ("empty, after a leader", view(None, fence=9_000), 100, None, Post(fence=9_000)),
-    ("empty, though the store remembers", view(None), 100, True, Post(fence=0)),
+    ("empty", view(None), 100, None, PostVacancy(fence=0)),
+    ("empty, after a leader", view(None, fence=9_000), 100, None, PostVacancy(fence=9_000)),
+    ("empty, though the store remembers", view(None), 100, True, PostVacancy(fence=0)),
     # rule 3: somebody's
     ("held", view(HELD), 100, None, Wait(until=110.1)),
     ("held, the store's word is worth nothing", view(HELD), 100, True, Wait(until=110.1)),

@@ -11,7 +11,7 @@ import pytest
 
 from election import Event
 from election.events import EventKind
-from politics.metrics import Families, Metrics, serve
+from politics.metrics import MetricFamilies, Metrics, serve
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
 
@@ -111,7 +111,7 @@ def test_when_the_last_slot_was_done_and_how_long_work_takes(scene: Scene) -> No
 
 def test_several_groups_share_one_registry() -> None:
     """Each metric is there once, with a sample for each group."""
-    families = Families()
+    families = MetricFamilies()
     first, second = Metrics("pork", families), Metrics("beans", families)
     first.see(Event(EventKind.ELECTED, "pork", fence=7, until=1e12))
     assert first.registry is second.registry
@@ -142,7 +142,7 @@ def test_load_balancers_may_ask_in_their_own_way(method: str, version: str) -> N
             head, _, body = client.makefile("rb").read().partition(b"\r\n\r\n")
             return int(head.split()[1]), body
 
-    led, alone = Metrics("why? me", families := Families()), Metrics("mailer", families)
+    led, alone = Metrics("why? me", families := MetricFamilies()), Metrics("mailer", families)
     led.see(Event(EventKind.ELECTED, led.group, fence=7, until=1e12))
     alive = [True]
     with serve([led, alone], "127.0.0.1", 0, lambda: alive[0]) as port:

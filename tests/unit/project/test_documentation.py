@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from election.events import EventKind
-from election.record import _TYPES
+from election.record import _FIELD_TYPES
 from politics import cli
 from politics.worker.token_worker import WorkerOptions
 from tests.support import warm
@@ -129,7 +129,7 @@ def test_every_field_of_the_record_is_in_the_design() -> None:
     """docs/design.md has a row for each field that is written into a cell, and for nothing else."""
     table = (ROOT / "docs/design.md").read_text().partition("## The record")[2].partition("## ")[0]
     named = {name for row in re.findall(r"^\| (`.*?) \|", table, re.M) for name in re.findall(r"`(\w+)`", row)}
-    assert named ^ {"v", *_TYPES} == set(), "these are only in the table, or only in election/record.py"
+    assert named ^ {"v", *_FIELD_TYPES} == set(), "these are only in the table, or only in election/record.py"
 
 
 def test_every_setting_of_a_worker_is_documented() -> None:

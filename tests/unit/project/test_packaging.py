@@ -17,7 +17,7 @@ import pytest
 from packaging.requirements import Requirement
 
 import politics
-from election.stores.install_hints import installing
+from election.stores.install_hints import install_command
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
 from tests.tools.minimum import FOR_US, constraints
@@ -96,7 +96,7 @@ def test_a_missing_library_is_named_as_pyproject_has_it() -> None:
     """So the command works wherever we came from, and no second list of libraries gets old."""
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     for extra in extras.keys() - FOR_US:
-        command, _, libraries = installing(extra).partition(" install ")
+        command, _, libraries = install_command(extra).partition(" install ")
         assert command.endswith("pip")
         assert set(map(Requirement, shlex.split(libraries))) == set(map(Requirement, extras[extra]))
 
@@ -110,7 +110,7 @@ def test_a_library_is_installed_where_we_are(tmp_path: Path, monkeypatch: pytest
         with monkeypatch.context() as patch:
             if not module:
                 patch.setattr(importlib.util, "find_spec", lambda _: None)
-            found.append(installing("redis").partition(" 'redis")[0])
+            found.append(install_command("redis").partition(" 'redis")[0])
     assert found == [
         "pip install",
         f"{sys.executable} -m pip install",
@@ -125,7 +125,7 @@ def test_a_checkout_that_was_never_installed_is_named(monkeypatch: pytest.Monkey
         raise importlib.metadata.PackageNotFoundError
 
     monkeypatch.setattr(importlib.metadata, "requires", unknown)
-    assert shlex.split(installing("redis"))[-1] == f"{ROOT}[redis]"
+    assert shlex.split(install_command("redis"))[-1] == f"{ROOT}[redis]"
 
 
 @pytest.mark.parametrize("target", ["check", "docs", "minimum", "pythons", "release", "test"])

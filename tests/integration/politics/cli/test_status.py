@@ -13,7 +13,7 @@ from discovery.beacon import Beacon
 from election import BadPolicy, open_register
 from election.stores import public_url
 from politics import Peer, TokenWorker
-from politics.peers.peer import KIND, parse
+from politics.peers.peer import ANNOUNCEMENT_KIND, parse
 from tests.support.commands import politics
 from tests.support.processes import python, running
 from tests.support.terminal import terminal
@@ -68,8 +68,8 @@ def test_status_without_a_store_shows_leader_and_standby(group, old_memcached, h
 def test_status_never_connects_to_an_announced_store(group):
     with socket.create_server(("127.0.0.1", 0)) as server, Beacon() as beacon:
         url = f"memcached://127.0.0.1:{server.getsockname()[1]}"
-        beacon.announce(KIND, Peer(group, "new", "web1", 1, "memcached:a", 8, url).properties())
-        beacon.announce(KIND, Peer(group, "killed", "web2", 2, "memcached:a", 7).properties())
+        beacon.announce(ANNOUNCEMENT_KIND, Peer(group, "new", "web1", 1, "memcached:a", 8, url).properties())
+        beacon.announce(ANNOUNCEMENT_KIND, Peer(group, "killed", "web2", 2, "memcached:a", 7).properties())
         row = until(lambda: found if len((found := row_of(group))["members"]) == 2 else None)
         assert (row["store"], [each["leads"] for each in row["members"]]) == (url, [True, False])
         server.setblocking(False)

@@ -18,7 +18,7 @@ from election.record import State
 from election.stores.memcached.register import MemcachedRegister
 from politics import TokenWorker
 from politics.ops.doctor import checks
-from politics.ops.doctor.findings import DROPS, ClockTick, Level, MemcachedServer, of_server
+from politics.ops.doctor.findings import DROPS, ClockTick, Level, MemcachedServer, check_memcached_server
 from politics.ops.doctor.network_probe import network
 from politics.ops.doctor.probe import MAX_COMPARED, looks
 from tests.support.commands import Result, politics
@@ -97,7 +97,7 @@ def test_a_busy_server_has_no_wrong_clock() -> None:
     for moments, levels in (((0.0, 1.0, 2.2, 3.2), {Level.FINE}), ((0.0, 1.1, 2.2, 3.3), {Level.DANGER, Level.FINE})):
         ticks = tuple(ClockTick(second, at, at + 0.01) for second, at in enumerate(moments))
         server = MemcachedServer("a:1", round_trips=(0.001,), version="1.6.18", stats=SOUND, ticks=ticks)
-        assert {each.level for each in of_server(server, 10.0)} == levels
+        assert {each.level for each in check_memcached_server(server, 10.0)} == levels
 
 
 def test_a_server_with_a_past(own_memcached: Memcached) -> None:

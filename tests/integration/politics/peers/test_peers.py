@@ -263,7 +263,7 @@ def test_an_error_of_ours_ends_no_announcement(
         return update(self, beacon)
 
     monkeypatch.setattr(Membership, "update", failing)
-    monkeypatch.setattr("politics.peers.directory.RETRY", 0.05)
+    monkeypatch.setattr("politics.peers.directory.MULTICAST_RETRY_SECONDS", 0.05)
     worker(group=group, store="memory://peers", lease_ttl=60.0)
     for _ in range(2):
         with listening() as heard:

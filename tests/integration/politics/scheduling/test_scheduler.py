@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from election import Register, look, open_register
-from election.cell import order
+from election.cell import write_orders
 from election.register import Cell
 from election.stores.memcached.register import MemcachedRegister
 from tests.support.processes import Process, running
@@ -68,7 +68,7 @@ class Shop:
         with contextlib.closing(open_register(patient)) as register:
             lease = f"{self.group}/{job}"
             until(lambda: (record := look(register, lease)) and "tick" in record.note, "a record")
-            assert order(register, lease, lambda record: {**record.orders, **orders})
+            assert write_orders(register, lease, lambda record: {**record.orders, **orders})
 
     def assert_that_nobody_doubts(self, begun: Sequence[Entry]) -> None:
         """None is a takeover, on the store that has been there for long; a young memcached cannot say what it lost."""

@@ -23,8 +23,8 @@ from election import Register, StoreUnavailable, look, open_register
 from election.record import Record
 from election.testing import Claim, Verifier
 from politics import ShardWorker, Term
-from politics.sharding.balance import lease_of
-from politics.sharding.ownership import describe, survey
+from politics.sharding.balance import shard_lease_name
+from politics.sharding.ownership import describe_ownership, read_shard_records
 from tests.integration.conftest import MakeStage
 from tests.support.harness import Process, Stage
 from tests.support.programs.token_worker import now
@@ -54,12 +54,12 @@ class Crowd:
 
     def records(self) -> list[Record]:
         """What is in the store of each shard."""
-        return [record for record in survey(partial(look, self.register), self.group) if record]
+        return [record for record in read_shard_records(partial(look, self.register), self.group) if record]
 
     def counts(self) -> dict[int, int]:
         """How many shards each process has, if nobody else has one and none is free; else nothing."""
-        found = describe(
-            survey(partial(look, self.register), self.group), now=0.0
+        found = describe_ownership(
+            read_shard_records(partial(look, self.register), self.group), now=0.0
         )  # the wall clock does not matter: see `rest`
         counts = {owner["pid"]: owner["count"] for owner in found["owners"]}
         return counts if not found["free"] and counts.keys() == {process.pid for process in self.alive} else {}
@@ -162,7 +162,9 @@ def test_a_server_that_is_silent_costs_its_own_shards() -> None:
 
             until(shared, "all shards")
             port = int(one.address.rpartition(":")[2])
-            kept = {shard for shard in range(24) if first._register.shard(lease_of("index", shard)).port == port}
+            kept = {
+                shard for shard in range(24) if first._register.shard(shard_lease_name("index", shard)).port == port
+            }
             two.freeze()
             until(lambda: {*first.owned, *second.owned} == kept, "the end of the leases there, and of no other")
             two.thaw()

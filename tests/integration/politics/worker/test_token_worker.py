@@ -20,7 +20,7 @@ from election.record import State
 from election.stores.memory import MemoryRegister
 from election.testing import Fault, FaultyStore
 from politics import StaticQueueWorker, Term, TokenWorker
-from politics.runtime.daemon import OUTLASTED
+from politics.runtime.daemon import EXIT_TIMED_OUT
 from politics.worker.executor import Work
 from tests.integration.conftest import MakeStage
 from tests.support.harness import Stage
@@ -273,7 +273,7 @@ def test_work_that_does_not_listen_is_not_waited_for(stage: Stage, then: str) ->
     stage.log(leader.name, "SIGTERM: stopping")
     if then == "a second signal":
         stopped = leader.send(signal.SIGINT)
-    assert leader.wait() == OUTLASTED == 124
+    assert leader.wait() == EXIT_TIMED_OUT == 124
     stage.elected(after=stopped)
     stage.log(leader.name, "the work did not stop in time")
     stage.log(leader.name, "the process ends with status 124, and with it the work that has not returned")

@@ -10,8 +10,8 @@ import pytest
 from discovery.beacon import PERIOD, PERIODS, Change, Sighting
 from discovery.beacon.cache import TICKS
 from discovery.beacon.engine import Engine, Own
-from discovery.beacon.format import goodbye, head, name_in, pack, parse, with_period
-from discovery.beacon.timing import CROWD, MAX_REPLY_DELAY_SECONDS, next_pace
+from discovery.beacon.format import goodbye, pack, parse, peek_name, txt_header, with_period
+from discovery.beacon.timing import CROWD, MAX_REPLY_DELAY_SECONDS, next_heartbeat_seconds
 
 NAME = "ring-0123456789abcdef"
 GOODBYE = goodbye(NAME)
@@ -59,7 +59,7 @@ class Network:
 
     def announce(self, services):
         self.services |= {service.key: service for service in services}
-        self.sent += [(self.loop.time, name_in(service.text), service.text) for service in services]
+        self.sent += [(self.loop.time, peek_name(service.text), service.text) for service in services]
 
     def withdraw(self, key, goodbye=True):
         self.services.pop(key, None)
@@ -87,7 +87,7 @@ class Network:
 
 
 def text(revision: int, period: float = 4.0, name: str = NAME, **properties: str) -> bytes:
-    return head(name, ["10.0.0.1"], period, revision) + pack(properties)
+    return txt_header(name, ["10.0.0.1"], period, revision) + pack(properties)
 
 
 def test_what_is_sent_again_is_the_latest() -> None:
@@ -238,7 +238,7 @@ def test_who_hears_many_speaks_less_often_and_says_so() -> None:
     network.loop.run(until=2.0)
     for number in range(5000):
         network.receive(text(1, name=f"ring-{number:016x}"))
-    network.engine.pace = next_pace(4.0, 4.0, len(network.engine.cache.known))
+    network.engine.pace = next_heartbeat_seconds(4.0, 4.0, len(network.engine.cache.known))
     network.sent.clear()
     network.engine.repeat()
     network.loop.run(until=3.0)
@@ -389,7 +389,7 @@ def test_a_goodbye_spares_what_is_called_the_same() -> None:
     network.add(third)
     network.loop.run(until=4.0)
     assert set(network.services) == keys
-    assert {name_in(service.text) for service in network.services.values()} == {other, third}
+    assert {peek_name(service.text) for service in network.services.values()} == {other, third}
     assert [name for _, name, sent in network.sent if sent == GOODBYE] == [NAME] * 3
 
 

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from discovery.beacon import MAX_SIZE, PERIOD, Beacon, Sighting, pack, parse, understand
-from discovery.beacon.format import MAX_HEAD, MAX_LABEL, goodbye, head, instance, name_in
-from discovery.beacon.timing import seconds_to_live
+from discovery.beacon.format import MAX_HEAD, MAX_LABEL, goodbye, instance, peek_name, txt_header
+from discovery.beacon.timing import record_ttl_seconds
 from discovery.errors import BadAnnouncement, BadTime
 from discovery.registry import Registry
 
@@ -17,7 +17,7 @@ OURS = b"\x19_id=" + NAME.encode()
 def test_what_is_packed_is_parsed() -> None:
     """Properties arrive as they were sent, the addresses and the period beside them."""
     properties = {"empty": "", "sum": "1=1", "name": "Zoë"}
-    text = head(NAME, ["10.0.0.1", "10.0.0.2"], 0.4, 17) + pack(properties)
+    text = txt_header(NAME, ["10.0.0.1", "10.0.0.2"], 0.4, 17) + pack(properties)
     assert parse(text) == Sighting("ring", NAME, properties, ("10.0.0.1", "10.0.0.2"), 0.4)
 
 
@@ -63,7 +63,7 @@ def test_properties_that_do_not_fit_one_packet_are_refused() -> None:
 def test_what_is_packed_always_fits() -> None:
     """As much as may be packed, from a machine with many long addresses, is still an announcement."""
     full = {f"{number:03}": "x" * 178 for number in range(6)}
-    text = head(f"{'k' * 40}-0123456789abcdef", ["255.255.255.255"] * 20, 59.123456, 10**9) + pack(full)
+    text = txt_header(f"{'k' * 40}-0123456789abcdef", ["255.255.255.255"] * 20, 59.123456, 10**9) + pack(full)
     assert MAX_SIZE < len(text) <= MAX_SIZE + MAX_HEAD
     assert parse(text) is not None
 
@@ -107,8 +107,8 @@ def test_what_is_malformed_or_oversized_is_no_announcement(text: bytes) -> None:
 
 def test_the_name_is_read_without_the_rest() -> None:
     """Of an announcement and of its goodbye, whatever follows it."""
-    assert name_in(OURS + b"\xff") == name_in(goodbye(NAME)) == NAME
-    assert name_in(b"") == name_in(b"\x03a=b") == ""
+    assert peek_name(OURS + b"\xff") == peek_name(goodbye(NAME)) == NAME
+    assert peek_name(b"") == peek_name(b"\x03a=b") == ""
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ def test_what_people_see_is_one_part_of_a_dns_name(subject: str, host: str, numb
 @pytest.mark.parametrize(("period", "seconds"), [(0.1, 2), (0.4, 2), (0.8, 3), (4.0, 12), (60.0, 180)])
 def test_a_record_lives_for_whole_seconds(period: float, seconds: int) -> None:
     """Three periods, rounded up, and never as short as a goodbye, which lives for one second."""
-    assert seconds_to_live(period) == seconds
+    assert record_ttl_seconds(period) == seconds
 
 
 @pytest.mark.parametrize("period", [0.0, 0.09, 61.0, float("nan"), True, "4", None])

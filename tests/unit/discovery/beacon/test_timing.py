@@ -2,7 +2,17 @@
 
 import pytest
 
-from discovery.beacon.timing import ANSWERED, CROWD, LONGEST, LONGEST_SPREAD, PERIODS, STEP, next_pace, rest, spread
+from discovery.beacon.timing import (
+    ANSWERED,
+    CROWD,
+    LONGEST,
+    LONGEST_SPREAD,
+    PERIODS,
+    STEP,
+    next_heartbeat_seconds,
+    reply_window_seconds,
+    rest,
+)
 from politics.peers.peer import LISTEN
 
 
@@ -10,8 +20,8 @@ def settled(period: float, heard: int, pace: float = 0.0) -> float:
     """The pace at which a beacon stays."""
     pace = pace or period
     for _ in range(100):
-        pace = next_pace(pace, period, heard)
-    assert next_pace(pace, period, heard) == pace
+        pace = next_heartbeat_seconds(pace, period, heard)
+    assert next_heartbeat_seconds(pace, period, heard) == pace
     return pace
 
 
@@ -36,7 +46,7 @@ def test_one_heartbeat_may_be_lost_while_the_period_grows() -> None:
     """The last one that was heard is believed until the one after the lost one comes."""
     pace = 4.0
     for _ in range(20):
-        after = next_pace(pace, 4.0, 10_000)
+        after = next_heartbeat_seconds(pace, 4.0, 10_000)
         assert after <= STEP * pace
         assert pace + after < PERIODS * pace
         pace = after
@@ -45,12 +55,20 @@ def test_one_heartbeat_may_be_lost_while_the_period_grows() -> None:
 def test_it_does_not_change_with_every_member() -> None:
     """A change is parsed by everybody, so there is none until a third more or fewer are heard."""
     pace = settled(4.0, 1000)
-    assert all(next_pace(pace, 4.0, heard) == pace for heard in range(950, 1050))
+    assert all(next_heartbeat_seconds(pace, 4.0, heard) == pace for heard in range(950, 1050))
     down, up = (settled(4.0, heard, pace) for heard in (400, 2500))
     assert down < pace < up
 
 
 def test_answers_are_spread_by_how_many_are_heard() -> None:
     """A listener's buffer holds some two hundred packets. All have answered before a new listener has waited."""
-    assert spread(1) == spread(10) < spread(100) < spread(700) < spread(10_000) == spread(20_000) == LONGEST_SPREAD
-    assert all(max(spread(heard), rest(heard)) < ANSWERED < LISTEN for heard in range(0, 20_000, 100))
+    assert (
+        reply_window_seconds(1)
+        == reply_window_seconds(10)
+        < reply_window_seconds(100)
+        < reply_window_seconds(700)
+        < reply_window_seconds(10_000)
+        == reply_window_seconds(20_000)
+        == LONGEST_SPREAD
+    )
+    assert all(max(reply_window_seconds(heard), rest(heard)) < ANSWERED < LISTEN for heard in range(0, 20_000, 100))

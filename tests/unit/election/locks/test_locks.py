@@ -33,7 +33,7 @@ from election import (
     open_register,
 )
 from election.clock import SystemClock
-from election.locks.waiting import Waiting
+from election.locks.waiting import WaitStrategy
 from election.record import State
 from election.renewer import LeaseRenewer
 from election.testing import FaultyStore
@@ -555,7 +555,7 @@ def test_a_writer_that_lost_its_turn_takes_it_again(store: str) -> None:
         writes.result(DEADLINE).resign()
 
 
-class Steps(Waiting):
+class Steps(WaitStrategy):
     """Pauses at once, and does something in each pause."""
 
     def __init__(self, *steps: Callable[[], object]) -> None:

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from election.locks.parent_lock import VARIABLE, WaitsForItself, refuse_to_wait
+from election.locks.parent_lock import VARIABLE, ParentLockDeadlock, refuse_to_wait
 from election.record import Record, State
 
 
@@ -18,9 +18,9 @@ def test_what_is_held_around_us_is_not_waited_for(monkeypatch: pytest.MonkeyPatc
     """Also if another lock is between, and if all permits are held so."""
     around = [(os.getpid(), "x", 7), (os.getpid(), "y/0", 3), (os.getpid(), "y/1", 4)]
     monkeypatch.setenv(VARIABLE, json.dumps(around))
-    with pytest.raises(WaitsForItself, match="take the lock once"):
+    with pytest.raises(ParentLockDeadlock, match="take the lock once"):
         refuse_to_wait("x", {"x": record()})
-    with pytest.raises(WaitsForItself):
+    with pytest.raises(ParentLockDeadlock):
         refuse_to_wait("y", {"y/0": record(3), "y/1": record(4)})
     refuse_to_wait("y", {"y/0": record(3), "y/1": record(5)})
 

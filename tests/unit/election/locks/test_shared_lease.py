@@ -5,9 +5,9 @@ import functools
 import pytest
 
 from election import BadPolicy, LeaseTerm, StoreUnavailable, ask_to_resign, look
-from election.cell import order
+from election.cell import write_orders
 from election.clock import wall_ms
-from election.locks.rules import MOST, OTHERS, RAN, shared_metadata, sharers, with_me
+from election.locks.rules import LAST_SUCCESS_KEY, MOST, OTHERS, shared_metadata, sharers, with_me
 from election.locks.shared_lease import SharedCandidate
 from election.record import MAX_NUMBER, Record, State
 from election.testing import Fault, FaultyRegister
@@ -122,7 +122,7 @@ def test_a_request_to_hand_over_reaches_all_and_nobody_joins_then(world: World) 
 def test_orders_of_an_operator_stay_in_the_record(world: World) -> None:
     """All of them carry these on, whoever has seen them first."""
     terms = [share(world) for _ in range(3)]
-    order(world.store.link(), NAME, lambda _record: {"stop": True})
+    write_orders(world.store.link(), NAME, lambda _record: {"stop": True})
     world.live(2 * world.policy.ttl)
     assert [term.orders for term in terms] == [{"stop": True}] * 3
     assert record(world).orders == {"stop": True}
@@ -186,7 +186,7 @@ def test_more_than_the_record_names_can_share(world: World) -> None:
 def test_there_is_room_for_the_names_whatever_else_is_in_the_record() -> None:
     """A record that is as long as its fields allow can be written."""
     names = functools.reduce(with_me, (f"{number:012x}" for number in range(MOST + 1)), frozenset[str]())
-    note = shared_metadata("f" * 32, names, {RAN: MAX_NUMBER}, True)
+    note = shared_metadata("f" * 32, names, {LAST_SUCCESS_KEY: MAX_NUMBER}, True)
     Record(
         fence=MAX_NUMBER,
         holder="f" * 32,

@@ -16,7 +16,7 @@ import typer
 
 from discovery.signals import SignalQueue
 from election import Lock, StoreUnavailable
-from election.locks.rules import RAN, SHARED, carried, seems_held
+from election.locks.rules import LAST_SUCCESS_KEY, SHARERS_KEY, inherited_metadata, seems_held
 from election.record import Record, State
 from election.rules import View
 from election.testing import FakeClock
@@ -75,7 +75,7 @@ def test_a_run_is_skipped_after_one_that_ended_well(
     hours: float, once_per: float | None, skipped: bool, why: str
 ) -> None:
     """If that began within the time, less a tenth, by the wall clocks of the two machines."""
-    record = Record(7, "holder", 1, 10_000, State.OPEN, note={RAN: TODAY - int(hours * HOUR_MS)})
+    record = Record(7, "holder", 1, 10_000, State.OPEN, note={LAST_SUCCESS_KEY: TODAY - int(hours * HOUR_MS)})
     assert bool(ran_within(record, once_per, TODAY)) is skipped, why
 
 
@@ -83,7 +83,7 @@ def test_a_run_is_skipped_after_one_that_ended_well(
 def test_a_run_that_takes_as_long_as_its_interval_is_not_repeated(asked: float, skipped: bool) -> None:
     """By those who have waited for it; the next one, which was asked for a day after it began, is not the same."""
     ended = TODAY + 25 * HOUR_MS
-    record = Record(7, "holder", 1, 10_000, State.OPEN, note={RAN: TODAY})
+    record = Record(7, "holder", 1, 10_000, State.OPEN, note={LAST_SUCCESS_KEY: TODAY})
     assert bool(ran_within(record, DAY, ended, waited=(25 - asked) * 3600)) is skipped
 
 
@@ -169,11 +169,21 @@ def test_a_late_run_that_still_runs_at_the_next_time_is_noticed() -> None:
     assert held_since(held, TODAY + 71 * HOUR_MS, 0.0, DAY, None) == 0.0
 
 
-@pytest.mark.parametrize("note", [{}, {RAN: "yesterday"}, {RAN: True}, {RAN: -1}, {RAN: 2**60}, {"slot": 7}])
+@pytest.mark.parametrize(
+    "note",
+    [
+        {},
+        {LAST_SUCCESS_KEY: "yesterday"},
+        {LAST_SUCCESS_KEY: True},
+        {LAST_SUCCESS_KEY: -1},
+        {LAST_SUCCESS_KEY: 2**60},
+        {"slot": 7},
+    ],
+)
 def test_a_note_of_somebody_else_skips_nothing(note: dict[str, object]) -> None:
     """Whatever is in a record, only a sensible moment counts, and only that is written again."""
     record = Record(7, "holder", 1, 10_000, State.OPEN, note=note)
-    assert carried(record) == carried(None) == {}
+    assert inherited_metadata(record) == inherited_metadata(None) == {}
     assert ran_within(record, DAY, TODAY) == ran_within(None, DAY, TODAY) == ""
 
 
@@ -187,9 +197,9 @@ def test_a_note_of_somebody_else_skips_nothing(note: dict[str, object]) -> None:
         ({"note": {"slot": 7}}, False, "it says which slot was done"),
         ({"orders": {"paused": True}}, False, "somebody has paused it"),
         ({"unknown": {"newer": 1}}, False, "a newer version keeps something in it"),
-        ({"note": {RAN: TODAY - 2 * 24 * HOUR_MS}}, False, "--once-per 28d may still ask for the run"),
+        ({"note": {LAST_SUCCESS_KEY: TODAY - 2 * 24 * HOUR_MS}}, False, "--once-per 28d may still ask for the run"),
         (
-            {"note": {RAN: TODAY - 29 * 24 * HOUR_MS, ON_TIME: 1, SHARED: {"holder": []}}},
+            {"note": {LAST_SUCCESS_KEY: TODAY - 29 * 24 * HOUR_MS, ON_TIME: 1, SHARERS_KEY: {"holder": []}}},
             True,
             "nobody asks for it any more",
         ),

@@ -22,7 +22,7 @@ from celery.signals import before_task_publish
 from celery.utils.imports import load_extension_class_names
 
 from election import BadPolicy, Candidate, look
-from election.record import MAX_BYTES, MAX_HOST, MAX_NAME_BYTES, MAX_NUMBER, Record, State
+from election.record import MAX_HOST_LENGTH, MAX_NAME_BYTES, MAX_NUMBER, MAX_RECORD_BYTES, Record, State
 from election.stores.memory import MemoryRegister
 from politics.integrations.beat_agenda import BeatAgenda, microseconds, moment
 from politics.integrations.beat_record import Position, digest_of, last_of_interval
@@ -97,10 +97,12 @@ def test_nonsense_in_a_record(change: dict[str, Any]) -> None:
 def test_it_fits() -> None:
     """The longest note that there can be fits into the fullest record, however many entries there are."""
     position = Position(MAX_NUMBER, MAX_NUMBER, MAX_NUMBER, digest_of("x" * 1000))
-    record = Record(MAX_NUMBER, "h" * 32, MAX_NUMBER, 3_600_000, State.HELD, "h" * MAX_HOST, 4_194_304, MAX_NUMBER)
+    record = Record(
+        MAX_NUMBER, "h" * 32, MAX_NUMBER, 3_600_000, State.HELD, "h" * MAX_HOST_LENGTH, 4_194_304, MAX_NUMBER
+    )
     note = position.note()
     size = len(record.rewriter()(MAX_NUMBER, MAX_NUMBER, note))
-    assert size + MAX_NAME_BYTES < MAX_BYTES / 2
+    assert size + MAX_NAME_BYTES < MAX_RECORD_BYTES / 2
 
 
 def test_who_knows_more() -> None:

@@ -12,9 +12,9 @@ from politics.ops.doctor.findings import (
     Finding,
     Level,
     MemcachedServer,
+    check_memcached_server,
     of_choice,
     of_file,
-    of_server,
     rate,
     to_reach,
 )
@@ -55,10 +55,10 @@ def test_nothing_is_found_where_all_is_well() -> None:
     """A sound machine with a sound store gets no advice, and the reasons why it is fine."""
     assert not worse(of_machine(MACHINE))
     assert not worse(of_network(NETWORK))
-    assert not worse(of_server(SERVER, 10))
+    assert not worse(check_memcached_server(SERVER, 10))
     assert not worse(of_file(FILE, 10))
     assert not worse(of_choice("memcached", named=True))
-    texts = " / ".join(finding.text for finding in of_server(SERVER, 10))
+    texts = " / ".join(finding.text for finding in check_memcached_server(SERVER, 10))
     for text in ("0.20 ms (median of 3)", "version 1.6.18, up for 17 min", "items of ours: 3", "within 0."):
         assert text in texts
 
@@ -169,7 +169,7 @@ def test_what_to_do_about_a_server_that_is_not_reached(where: str, error: str, t
 )
 def test_a_server_that_is_not_sound(change: dict[str, Any], level: Level, text: str) -> None:
     """Each trouble of a memcached server is one line."""
-    [(found, said)] = worse(of_server(replace(SERVER, **change), 10))
+    [(found, said)] = worse(check_memcached_server(replace(SERVER, **change), 10))
     assert found is level
     assert text in said
 
@@ -189,24 +189,24 @@ def test_a_server_that_is_not_sound(change: dict[str, Any], level: Level, text: 
 def test_what_a_server_counts(stats: dict[str, str], settings: str, level: Level, text: str) -> None:
     """Its counters say what has been lost, and what may be."""
     server = replace(SERVER, stats=STATS | stats, settings={"evictions": settings})
-    [(found, said)] = worse(of_server(server, 10))
+    [(found, said)] = worse(check_memcached_server(server, 10))
     assert found is level
     assert text in said
 
 
 def test_items_that_cannot_be_counted_are_not_guessed() -> None:
     """Too many to look through, or a server that does not list them."""
-    texts = [finding.text for finding in of_server(replace(SERVER, ours=None), 10)]
+    texts = [finding.text for finding in check_memcached_server(replace(SERVER, ours=None), 10)]
     assert any("items of ours: unknown" in text for text in texts)
 
 
 def test_one_server_of_a_quorum() -> None:
     """Of several servers one that is frozen is advice, and nobody relies on their clocks."""
     frozen, slow = replace(SERVER, error="timed out"), replace(SERVER, ticks=(TEN,))
-    assert [each.level for each in of_server(frozen, 10)] == [Level.DANGER]
-    assert [each.level for each in of_server(frozen, 10, alone=False)] == [Level.ADVICE]
-    assert any("its clock" in each.text for each in of_server(slow, 10))
-    assert not any("its clock" in each.text for each in of_server(slow, 10, alone=False))
+    assert [each.level for each in check_memcached_server(frozen, 10)] == [Level.DANGER]
+    assert [each.level for each in check_memcached_server(frozen, 10, alone=False)] == [Level.ADVICE]
+    assert any("its clock" in each.text for each in check_memcached_server(slow, 10))
+    assert not any("its clock" in each.text for each in check_memcached_server(slow, 10, alone=False))
 
 
 def test_clock_rates_are_bounds_and_not_guesses() -> None:

@@ -21,7 +21,7 @@ from politics.ops.overview.control import NoOrder, give_orders
 from politics.ops.overview.groups import FEW, MOST, Rows
 from politics.ops.overview.row import DAY, WEEK, describe, is_old_lock, weight
 from politics.peers.peer import Peer
-from politics.worker.agenda import PAUSED, text_of
+from politics.worker.agenda import PAUSED, format_instant
 from tests.support.overview import NOON, leave_locks, row
 
 _stores = (f"memory://overview{number}" for number in itertools.count(1))
@@ -276,8 +276,8 @@ SERVICE = LOCK | {"since": NOON - 2 * WEEK}
         (row(state="silent", renewed=WEEK), 2),
         (row(state="silent", members=[], renewed=DAY), 1),
         (row(state="silent", members=[], renewed=WEEK), 0),
-        (row(state="open", members=[], renewed=3 * WEEK, next=text_of(round(1000 * (NOON + 4 * WEEK)))), 2),
-        (row(state="open", members=[], renewed=3 * WEEK, next=text_of(round(1000 * (NOON + 2 * WEEK)))), 0),
+        (row(state="open", members=[], renewed=3 * WEEK, next=format_instant(round(1000 * (NOON + 4 * WEEK)))), 2),
+        (row(state="open", members=[], renewed=3 * WEEK, next=format_instant(round(1000 * (NOON + 2 * WEEK)))), 0),
         (row(**LOCK, state="open", renewed=61.0, feed={"items": None, "done": 2, "hands": {}}), 2),
         (row(**LOCK, state="open", renewed=61.0, feed={"items": 3, "done": 3, "hands": {}}), 0),
         (row(pid=None), 1),

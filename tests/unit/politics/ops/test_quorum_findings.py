@@ -2,7 +2,7 @@
 
 from election.stores.quorum.cells import SILENT, Acceptor, Answer, Ballot, Sight
 from politics.ops.doctor.findings import Level
-from politics.ops.doctor.quorums import Participation, Quorum, of_quorum, standings
+from politics.ops.doctor.quorums import Participation, Quorum, check_quorum, standings
 
 SERVERS = ("a:1", "b:1", "c:1")
 SEEN = ("ia", "ib", "ic")
@@ -16,7 +16,7 @@ BEHIND = Sight((7, b"7"), CELLS[2]._replace(accepted=Ballot(3, "me")))
 
 def told(*sights: Answer, hosts: tuple[frozenset[str], ...] = ()) -> list[tuple[Level, str, str]]:
     """What is said of a quorum in which one cell was seen so."""
-    found = of_quorum(Quorum(SERVERS, "conf", hosts, {"pork": sights}))
+    found = check_quorum(Quorum(SERVERS, "conf", hosts, {"pork": sights}))
     return [(each.level, each.subject, each.text) for each in found]
 
 
@@ -51,7 +51,7 @@ def test_one_is_missing() -> None:
 def test_one_is_refused() -> None:
     """The reason is told, which says what to do."""
     quorum = Quorum(SERVERS, "conf", (), {"pork": [*SYNCED[:2], SILENT]}, ["", "", "it is a proxy"])
-    assert [each.text for each in of_quorum(quorum) if each.subject == "quorum server c:1"] == [
+    assert [each.text for each in check_quorum(quorum) if each.subject == "quorum server c:1"] == [
         "is not used: it is a proxy"
     ]
 

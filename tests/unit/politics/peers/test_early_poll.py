@@ -13,7 +13,7 @@ from politics import Peer
 from politics.peers import membership
 from politics.peers.directory import PeerDirectory
 from politics.peers.membership import NUDGE_EVERY, Membership
-from politics.peers.peer import LISTEN, Heard
+from politics.peers.peer import LISTEN, DiscoveredPeers
 
 LEADER = Peer("pork", "a1", "alice", 17, "memory:1", fence=5)
 STANDBY = Peer("pork", "a1", "alice", 17, "memory:1")
@@ -29,7 +29,7 @@ class Standby:
         self.directory = PeerDirectory()
         self.directory.members = (self.membership,)
         self.directory._serving = True  # no thread of its own is begun
-        self.heard = Heard()
+        self.heard = DiscoveredPeers()
         announcement = SimpleNamespace(update=self.announced.append)
         self.beacon = cast(Beacon, SimpleNamespace(announce=lambda *_, **__: announcement, pace=4.0))
 

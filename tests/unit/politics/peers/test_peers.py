@@ -10,19 +10,19 @@ from discovery.beacon import Beacon, Sighting
 from election import BadPolicy, Candidate, Register, StoreUnavailable
 from election.stores.memory import MemoryRegister
 from politics import Peer, TokenWorker
-from politics.ops.doctor.findings import Level, of_peers
+from politics.ops.doctor.findings import Level, check_peers
 from politics.peers.directory import _directories, listening, record
 from politics.peers.membership import CONFIRM, Membership
 from politics.peers.peer import (
-    KIND,
+    ANNOUNCEMENT_KIND,
     LOOKERS,
     MAX_PEERS,
     MAX_REPORTED,
-    Heard,
+    DiscoveredPeers,
     SplitDetector,
     heard_all_at,
-    known_as,
     looks,
+    normalize_hostname,
     parse,
 )
 from politics.settings import heartbeat
@@ -63,7 +63,7 @@ def test_nonsense_is_nobody(change: dict[str, str]) -> None:
 )
 def test_every_host_may_announce_itself(host: str, name: str) -> None:
     """Under a name that the others believe."""
-    assert known_as(host) == name
+    assert normalize_hostname(host) == name
     assert parse(ALICE.properties() | {"host": name}) is not None
 
 
@@ -135,7 +135,7 @@ def test_a_flood_of_strangers_does_not_fill_the_log() -> None:
 
 def test_the_newest_news_of_each_announcement_count() -> None:
     """A change replaces what was heard before, a removal and what cannot be parsed remove it."""
-    heard = Heard()
+    heard = DiscoveredPeers()
 
     def hear(change: Any, properties: dict[str, str]) -> tuple[Peer | None, Peer | None]:
         return record(heard, change, Sighting("peer", "peer-1", properties, ()))
@@ -150,7 +150,7 @@ def test_the_newest_news_of_each_announcement_count() -> None:
 
 def test_the_peers_of_a_group_are_bounded() -> None:
     """Past the limit new ones are nobody, until one of those that are known ends; other groups have their own room."""
-    heard = Heard()
+    heard = DiscoveredPeers()
     crowd = [Peer("pork", str(number), "h", number) for number in range(MAX_PEERS + 1)]
     for peer in crowd:
         heard.take(f"peer-{peer.id}", peer)
@@ -317,7 +317,7 @@ def test_the_doctor_on_peers() -> None:
     apart = Peer("pork", "c1", "carol", 19, "memcached:2")
 
     def worst(peers: list[Peer], ours: dict[str, str], error: str = "") -> tuple[Level, str]:
-        found = list(of_peers(peers, ours, error))
+        found = list(check_peers(peers, ours, error))
         return found[-1].level, found[-1].text
 
     assert worst([], {}) == (Level.FINE, "no worker is heard")
@@ -326,7 +326,7 @@ def test_the_doctor_on_peers() -> None:
     level, text = worst([ALICE, BOB], {"pork": "memcached:2"})
     assert (level, "another store" in text, "alice:17, bob:18" in text) == (Level.ADVICE, True, True)
     others = [replace(ALICE, group=f"pork {number:02}") for number in range(12)]
-    (_, advice) = of_peers(others, dict.fromkeys((peer.group for peer in others), "memcached:2"))
+    (_, advice) = check_peers(others, dict.fromkeys((peer.group for peer in others), "memcached:2"))
     assert advice.subject.endswith("pork 09 and 2 more groups")  # one finding: they all have the same reason
     level, text = worst([ALICE, BOB, apart], {})
     assert (level, "memcached:2: carol:19" in text) == (Level.DANGER, True)
@@ -356,16 +356,16 @@ def test_who_listens_ends_when_all_have_answered(
 def test_all_that_answer_are_heard(monkeypatch: pytest.MonkeyPatch) -> None:
     """Twenty members of other processes' beacons, by the first call; later calls wait for nothing."""
 
-    class Patient(Heard):
+    class Patient(DiscoveredPeers):
         """Is empty until all have answered: a busy machine may hold up one for longer than the others are silent."""
 
         def __bool__(self) -> bool:
             return len({peer.pid for peer in self.all() if peer.id.startswith("id")}) >= 20
 
-    monkeypatch.setattr("politics.peers.directory.Heard", Patient)
+    monkeypatch.setattr("politics.peers.directory.DiscoveredPeers", Patient)
     monkeypatch.setattr("politics.peers.peer.LISTEN", DEADLINE)
     with Beacon(["127.0.0.1"]) as beacon:
         for number in range(20):
-            beacon.announce(KIND, Peer("pork", f"id{number}", "alice", number + 1).properties())
+            beacon.announce(ANNOUNCEMENT_KIND, Peer("pork", f"id{number}", "alice", number + 1).properties())
         with listening() as peers:
             assert {peer.pid for peer in peers() if peer.id.startswith("id")} == set(range(1, 21))

@@ -19,7 +19,15 @@ from election.testing import FakeClock
 from politics import Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker, lead
 from politics.leading import leader_loop
 from politics.leading.while_leading import WhileLeading
-from politics.runtime.time_limits import TIME_OVER, GivenUp, Overseer, Step, WorkWatch, steps, whereabouts
+from politics.runtime.time_limits import (
+    TIME_LIMIT_EXCEEDED,
+    Step,
+    WatchdogThread,
+    WorkAbandoned,
+    WorkDeadline,
+    describe_stack,
+    steps,
+)
 from politics.sharding.shard_worker import ShardOptions
 from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.token_worker import WorkerOptions
@@ -45,16 +53,16 @@ def test_a_machine_that_has_slept_warns_once_and_leaves_the_work_its_grace() -> 
     def tell(what: str) -> Callable[[float, str], None]:
         return lambda seconds, _where: told.append(f"{what} after {seconds:.0f} s")
 
-    overseer = Overseer(clock, lambda _work: None)
-    watch = WorkWatch(overseer, term, due=10, limit=1000, grace=5, warn=tell("warned"), give_up=tell("given up"))
+    overseer = WatchdogThread(clock, lambda _work: None)
+    watch = WorkDeadline(overseer, term, due=10, limit=1000, grace=5, warn=tell("warned"), give_up=tell("given up"))
 
     def work() -> None:
         for seconds in (900, 5000, 5004, 5006):
             watch.attend(clock.now() + seconds)
 
-    with pytest.raises(GivenUp), watch:
+    with pytest.raises(WorkAbandoned), watch:
         work()
-    assert term.reason == TIME_OVER
+    assert term.reason == TIME_LIMIT_EXCEEDED
     assert told == ["warned after 900 s", "given up after 5006 s", "warned after 5006 s"]
 
 
@@ -173,7 +181,7 @@ def test_a_library_that_traces_threads_is_not_taken_for_the_work(monkeypatch: py
     exec(compile("def traced(thread): run(thread)", "/lib/tracing.py", "exec"), library)
     monkeypatch.setattr(threading.Thread, "run", library["traced"])
     worker = TokenWorker(group="traced", store="memory://traced", announce=False)
-    worker.start(lambda _term: places.put(whereabouts(threading.get_ident())))
+    worker.start(lambda _term: places.put(describe_stack(threading.get_ident())))
     try:
         assert "It is at test_overtime.py:" in places.get(timeout=DEADLINE)
     finally:

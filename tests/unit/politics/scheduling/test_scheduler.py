@@ -18,7 +18,7 @@ from unittest.mock import patch
 import pytest
 
 from election import BadPolicy, BadStoreURL, Event, LeadershipLost, StoreUnavailable, look, open_register
-from election.cell import order
+from election.cell import write_orders
 from election.clock import SystemClock, wall_ms
 from election.errors import StoreUnusable
 from election.retries import LogThrottle
@@ -250,7 +250,7 @@ def test_a_store_that_is_silent_at_a_takeover_runs_nothing_twice() -> None:
         until(lambda: json.loads(register.read("shop/bill").data)["state"] == "open", "its end")  # type: ignore[union-attr]
         register.fail(Fault.UNANSWERED)
         # The order itself is written through another link, which does not fail.
-        order(store.link(), "shop/bill", lambda _record: {"trigger": "now"})
+        write_orders(store.link(), "shop/bill", lambda _record: {"trigger": "now"})
         until(lambda: ran, "the run")
         until(lambda: json.loads(register.read("shop/bill").data)["note"]["work"] == "ran", "its end")  # type: ignore[union-attr]
     assert [takeover for _, takeover in ran] == [False]
@@ -470,7 +470,7 @@ from concurrent.futures import ProcessPoolExecutor
 from politics import TokenWorker
 from politics.worker import work as calls
 
-calls.REACHES_ALL = 60.0  # a busy machine may need more than a second
+calls.SIGNAL_SPREAD_SECONDS = 60.0  # a busy machine may need more than a second
 
 def run(term):
     with subprocess.Popen(["sleep", "600"]) as child:

@@ -152,7 +152,7 @@ def test_a_shard_is_not_waited_for_longer_than_its_record_says() -> None:
     (kept,) = member._stores
 
     def look() -> tuple[int, ...]:
-        kept.glance()
+        kept.poll_versions()
         member._look_around(kept)
         return member.owned
 

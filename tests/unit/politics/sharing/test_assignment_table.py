@@ -4,15 +4,23 @@ import math
 
 import pytest
 
-from politics.sharing.assignment_table import FENCES, FIRST_PAUSE, Ending, ItemAssignment, Return, Table, first_fence
+from politics.sharing.assignment_table import (
+    FENCES,
+    FIRST_PAUSE,
+    AssignmentTable,
+    ItemAssignment,
+    ItemOutcome,
+    Return,
+    first_fence,
+)
 from politics.sharing.progress import WINDOW, Progress
 
 TIMEOUT, FENCE = 10.0, first_fence(7)
 
 
-def table(progress: Progress | None = None, size: int = 4, now: float = 0.0, again: bool = True) -> Table:
+def table(progress: Progress | None = None, size: int = 4, now: float = 0.0, again: bool = True) -> AssignmentTable:
     """A table with two consumers, a and b, who have just come."""
-    made = Table(progress or Progress(), size=size, fence=FENCE, timeout=TIMEOUT, now=now, again=again)
+    made = AssignmentTable(progress or Progress(), size=size, fence=FENCE, timeout=TIMEOUT, now=now, again=again)
     for consumer in "ab":
         made.join(consumer, f"host:{consumer}", {}, now)
     return made
@@ -39,7 +47,7 @@ def test_it_is_over_when_all_items_are_done() -> None:
     for left, (number, fence, *_) in reversed([*enumerate(shared.assign("a", 4, 0))]):
         assert not shared.over
         for _ in range(2):
-            shared.end("a", number, fence, Ending.DONE, 0)
+            shared.end("a", number, fence, ItemOutcome.DONE, 0)
             assert shared.progress().unfinished() == list(range(left))
     assert shared.over
     assert shared.progress() == Progress(4, 4)
@@ -69,7 +77,7 @@ def test_work_that_is_done_counts_unless_somebody_else_has_it_now() -> None:
     shared.renew("b", 5)
     assert numbers(shared.assign("b", 1, TIMEOUT)) == [0]
     for number, fence, *_ in mine:
-        shared.end("a", number, fence, Ending.DONE, TIMEOUT)
+        shared.end("a", number, fence, ItemOutcome.DONE, TIMEOUT)
     assert shared.progress().unfinished() == [0]
 
 
@@ -77,12 +85,12 @@ def test_an_item_that_failed_is_assigned_to_others_first_after_pauses_that_grow(
     """So no process spins on an item that always fails, and another one may be able to do it."""
     shared = table(size=1)
     (assignment,) = shared.assign("a", 1, 0)
-    shared.end("a", 0, assignment.fence, Ending.FAILED, 0)
+    shared.end("a", 0, assignment.fence, ItemOutcome.FAILED, 0)
     assert (shared.assign("b", 1, 0), shared.due(0)) == ([], FIRST_PAUSE)
     assert shared.assign("a", 1, FIRST_PAUSE) == []
     (assignment,) = shared.assign("b", 1, FIRST_PAUSE)
     assert assignment.takeover
-    shared.end("b", 0, assignment.fence, Ending.FAILED, FIRST_PAUSE)
+    shared.end("b", 0, assignment.fence, ItemOutcome.FAILED, FIRST_PAUSE)
     assert shared.assign("a", 1, 2.9 * FIRST_PAUSE) == []
     assert shared.assign("a", 1, 3 * FIRST_PAUSE)
 
@@ -113,7 +121,7 @@ def test_work_on_an_item_in_doubt_counts_when_nobody_has_claimed_the_item() -> N
     """The consumer was silent for so long that another one may have got its item."""
     shared = table(Progress(assigned=2), size=2)
     for number in (0, 1):
-        shared.end("a", number, 55, Ending.DONE, 1.0)
+        shared.end("a", number, 55, ItemOutcome.DONE, 1.0)
     assert shared.join("b", "host:b", {1: 56}, 2.0) == [1]
     assert shared.progress().unfinished() == [0, 1]
     shared.renew("b", 9.0)
@@ -126,7 +134,7 @@ def test_a_consumer_keeps_the_items_that_it_claims_in_time() -> None:
     shared = table(OLD, size=7)
     assert shared.join("c", "host:c", {1: 55, 3: 56, 4: 57}, 1.0) == [1]
     assert shared.join("d", "host:d", {1: 55, 2: 58}, 1.0) == [2]
-    shared.end("c", 1, 55, Ending.DONE, 2.0)
+    shared.end("c", 1, 55, ItemOutcome.DONE, 2.0)
     assert shared.progress().mark == 2
     shared.renew("b", 9.0)
     assert numbers(shared.assign("b", 9, TIMEOUT)) == [4, 5, 6]
@@ -165,7 +173,7 @@ def test_items_stay_within_a_window_above_the_first_that_is_not_done() -> None:
     shared = table(size=3 * WINDOW)
     first, *_ = shared.assign("a", 3 * WINDOW, 0)
     assert shared.progress().assigned == WINDOW
-    shared.end("a", 0, first.fence, Ending.DONE, 0)
+    shared.end("a", 0, first.fence, ItemOutcome.DONE, 0)
     assert numbers(shared.assign("a", 9, 0)) == [WINDOW]
 
 

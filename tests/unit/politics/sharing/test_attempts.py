@@ -10,11 +10,11 @@ from dataclasses import replace
 import pytest
 
 from election import open_register
-from election.record import MAX_BYTES
-from politics.sharing.assignment_table import FIRST_PAUSE, Ending, first_fence
-from politics.sharing.feeds.attempts import LONGEST_ERROR, Trial, TrialState, read, shortened, told
+from election.record import MAX_RECORD_BYTES
+from politics.sharing.assignment_table import FIRST_PAUSE, ItemOutcome, first_fence
+from politics.sharing.feeds.attempts import LONGEST_ERROR, AttemptState, ItemAttempts, read, shortened, told
 from politics.sharing.feeds.coordinator import MAX_POSITION
-from politics.sharing.feeds.failure_store import Shelf, place_of
+from politics.sharing.feeds.failure_store import FailureStore, place_of
 from politics.sharing.feeds.loop_exit import error_in, unowned
 from politics.sharing.feeds.streaming_table import GrowingTable
 from politics.sharing.progress import Progress
@@ -32,7 +32,7 @@ def table(loops: str, items: int = 1, attempts: int = 3) -> GrowingTable:
     return made
 
 
-def fail(found: GrowingTable, loop: str, now: float, *, ends: bool) -> Trial:
+def fail(found: GrowingTable, loop: str, now: float, *, ends: bool) -> ItemAttempts:
     """Let a loop take the one item that is ready, and fail; `ends`: the error ends the loop."""
     (assignment,) = found.assign(loop, 1, now)
     assert found.accept(loop, assignment.number, assignment.fence)
@@ -51,23 +51,23 @@ def test_an_item_that_always_fails_is_set_aside() -> None:
     fail(found, "b", FIRST_PAUSE, ends=False)
     assert found.assign("a", 1, 2.9 * FIRST_PAUSE) == []
     trial = fail(found, "a", 3 * FIRST_PAUSE, ends=False)
-    assert (trial.state, trial.attempts, found.aside, found.all_done) == (TrialState.ASIDE, 3, 1, True)
+    assert (trial.state, trial.attempts, found.aside, found.all_done) == (AttemptState.ASIDE, 3, 1, True)
 
 
 def test_nothing_is_set_aside_while_nothing_is_done() -> None:
     """Unless all that are left have failed. A database may be restarted, and then every item fails."""
     found = table("ab", items=3)
     for now in (0.0, 10.0, 20.0, 30.0):
-        assert fail(found, "a", now, ends=False).state is TrialState.TRIED
+        assert fail(found, "a", now, ends=False).state is AttemptState.TRIED
     first, second = found.assign("b", 2, 30.0)
     for each in (first, second):
-        found.end("b", each.number, each.fence, Ending.DONE, 30.0)
+        found.end("b", each.number, each.fence, ItemOutcome.DONE, 30.0)
     trial = fail(found, "a", 50.0, ends=False)
-    assert (trial.state, trial.attempts) == (TrialState.ASIDE, 5)
-    trials = [Trial(0, attempts=2, consumer="a")]  # and the feeder has died of it, too
+    assert (trial.state, trial.attempts) == (AttemptState.ASIDE, 5)
+    trials = [ItemAttempts(0, attempts=2, consumer="a")]  # and the feeder has died of it, too
     after = GrowingTable(Progress(), size=2, fence=first_fence(2), timeout=TIMEOUT, now=0.0, trials=trials, attempts=3)
     after.join("new", "new:1", {}, 0.0)
-    assert fail(after, "new", 0.0, ends=False).state is TrialState.TRIED
+    assert fail(after, "new", 0.0, ends=False).state is AttemptState.TRIED
 
 
 def test_a_bad_item_does_not_end_all_loops() -> None:
@@ -84,7 +84,7 @@ def test_a_bad_item_does_not_end_all_loops() -> None:
     assert found.hopeless(20.0 + 0.9 * TIMEOUT) == []
     assert found.due(50.0) == 20.0 + TIMEOUT
     (trial,) = found.hopeless(20.0 + TIMEOUT)
-    assert trial.state is TrialState.ASIDE
+    assert trial.state is AttemptState.ASIDE
 
 
 def test_the_last_loop_is_spared() -> None:
@@ -111,11 +111,11 @@ def test_the_items_of_a_dead_worker_are_dealt_one_by_one() -> None:
 
 def test_the_longest_trial_fits_into_a_record() -> None:
     """And what nobody of us has written is ignored."""
-    trial = Trial(2**53, "p" * (MAX_POSITION - 2), 99, "ä" * 999, "h" * 64 + ":4194304", "c" * 16, order="f" * 8)
-    shelf = Shelf(open_register("memory://shelf"), "f" * 80)
+    trial = ItemAttempts(2**53, "p" * (MAX_POSITION - 2), 99, "ä" * 999, "h" * 64 + ":4194304", "c" * 16, order="f" * 8)
+    shelf = FailureStore(open_register("memory://shelf"), "f" * 80)
     shelf.keep(trial)
     assert shelf.read() == [replace(trial, error=shortened(trial.error))]
-    assert len(json.dumps(trial.note())) < MAX_BYTES - 400
+    assert len(json.dumps(trial.note())) < MAX_RECORD_BYTES - 400
     assert len(shortened(trial.error)) > LONGEST_ERROR / 7
     shelf.clear(trial.number)
     assert shelf.read() == []

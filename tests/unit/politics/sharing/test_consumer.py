@@ -7,10 +7,10 @@ from typing import Any
 from election import LeasePolicy
 from election.clock import SystemClock
 from election.testing import FakeClock
-from politics.sharing.assignment_table import Ending, ItemAssignment
+from politics.sharing.assignment_table import ItemAssignment, ItemOutcome
 from politics.sharing.consumer import Consumer, CoordinatorLost, Notice
-from politics.sharing.coordinator import Ended
-from politics.sharing.item_term import ItemTerm, Proof, SessionProof
+from politics.sharing.coordinator import FinishedItems
+from politics.sharing.item_term import ItemTerm, Proof, SessionLease
 from tests.support.waiting import SOON
 
 TIMEOUT = 20.0
@@ -22,7 +22,7 @@ class FakeConnection:
     own = False
 
     def __init__(self, clock: FakeClock, notice: Notice, assignments: list[ItemAssignment]) -> None:
-        self.session_proof = SessionProof(clock, TIMEOUT)
+        self.session_proof = SessionLease(clock, TIMEOUT)
         self.proof: Proof = self.session_proof
         self.clock, self.notice, self.assignments = clock, notice, assignments
         self.reported: list[Any] = []
@@ -128,7 +128,7 @@ def test_the_results_of_one_round_are_not_reported_in_the_next() -> None:
     """There the same numbers stand for other work."""
     scene = Scene()
     scene.join(Notice("one", 5, 7), ItemAssignment(3, 55, False))
-    scene.consumer.end(scene.take(), Ending.DONE)
+    scene.consumer.end(scene.take(), ItemOutcome.DONE)
     connection = scene.join(Notice("two", 6, 8), ItemAssignment(0, 66, False))
     scene.take()
     assert connection.reported == []
@@ -140,7 +140,7 @@ class Silent:
     own = False
 
     def __init__(self) -> None:
-        self.proof = SessionProof(SystemClock(), 1.0)
+        self.proof = SessionLease(SystemClock(), 1.0)
         self.waited_for, self.cancelled = threading.Event(), threading.Event()
 
     def join(
@@ -154,7 +154,7 @@ class Silent:
         self.waited_for.wait()
         raise CoordinatorLost("silent")
 
-    def exchange(self, _ended: Ended, _wanted: int) -> list[ItemAssignment]:
+    def exchange(self, _ended: FinishedItems, _wanted: int) -> list[ItemAssignment]:
         """Wait for an answer that does not come."""
         self.waited_for.set()
         self.cancelled.wait()

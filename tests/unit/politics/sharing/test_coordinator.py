@@ -3,7 +3,7 @@
 import pytest
 
 from election import LeaseTerm
-from politics.sharing.assignment_table import Table, first_fence
+from politics.sharing.assignment_table import AssignmentTable, first_fence
 from politics.sharing.coordinator import Coordinator, SessionStream
 from politics.sharing.progress import Progress
 from tests.support.fakes import World
@@ -20,7 +20,7 @@ def lead() -> LeaseTerm:
 @pytest.fixture
 def coordinator(lead: LeaseTerm) -> Coordinator:
     """A coordinator with four items, and no consumer yet."""
-    table = Table(Progress(), size=4, fence=first_fence(lead.fence), timeout=TIMEOUT, now=lead._clock.now())
+    table = AssignmentTable(Progress(), size=4, fence=first_fence(lead.fence), timeout=TIMEOUT, now=lead._clock.now())
     return Coordinator(
         lead, table, 7, "own", works=True, record=lambda: lead.valid, clock=lead._clock, returned=lambda _returns: None
     )

@@ -16,14 +16,14 @@ from hypothesis import strategies as st
 
 from election import Candidate, open_register
 from election.clock import SystemClock
-from election.record import MAX_HOST, MAX_NUMBER, MAX_STORE, Record, State
+from election.record import MAX_GENERATION_LENGTH, MAX_HOST_LENGTH, MAX_NUMBER, Record, State
 from election.rules import View
 from politics import feed
-from politics.sharing.assignment_table import FIRST_PAUSE, Ending, batch, first_fence
+from politics.sharing.assignment_table import FIRST_PAUSE, ItemOutcome, batch, first_fence
 from politics.sharing.coordinator import Endpoint
-from politics.sharing.feeds.attempts import Trial
+from politics.sharing.feeds.attempts import ItemAttempts
 from politics.sharing.feeds.coordinator import MAX_POSITION, MAX_REASON, FeedCoordinator
-from politics.sharing.feeds.failure_store import Shelf
+from politics.sharing.feeds.failure_store import FailureStore
 from politics.sharing.feeds.iterables import as_source
 from politics.sharing.feeds.position import SignedPosition
 from politics.sharing.feeds.state import FeedState
@@ -36,7 +36,7 @@ TIMEOUT = 2.0
 
 def record(note: dict[str, Any], state: State = State.HELD) -> Record:
     """A record with the longest of everything else."""
-    text = {"holder": "h" * 16, "host": "x" * MAX_HOST, "store": "s" * MAX_STORE}
+    text = {"holder": "h" * 16, "host": "x" * MAX_HOST_LENGTH, "store": "s" * MAX_GENERATION_LENGTH}
     return Record(
         MAX_NUMBER - 1, seq=MAX_NUMBER, ttl_ms=3_600_000, state=state, pid=4**11, at_ms=2**41, note=note, **text
     )
@@ -104,7 +104,7 @@ def test_a_table_is_not_over_while_there_may_be_more() -> None:
     """Only the source knows where the end is."""
     table = grown(1)
     (assignment,) = table.assign("a", 1, 0)
-    table.end("a", 0, assignment.fence, Ending.DONE, 0)
+    table.end("a", 0, assignment.fence, ItemOutcome.DONE, 0)
     assert (table.all_done, table.over) == (True, False)
     table.more = False
     assert table.over
@@ -140,7 +140,7 @@ def test_a_result_counts_once() -> None:
     assert table.accept("a", 0, assignment.fence)
     assert not table.accept("a", 0, assignment.fence)
     assert table.assign("b", 1, 0.9 * TIMEOUT) == []
-    table.end("a", 0, assignment.fence, Ending.DONE, 0)
+    table.end("a", 0, assignment.fence, ItemOutcome.DONE, 0)
     assert table.all_done
     assert not table.accept("a", 0, assignment.fence)
 
@@ -159,7 +159,7 @@ def test_an_item_that_was_not_begun_is_assigned_again_silently() -> None:
     """There is no reason to report it."""
     table = grown(1)
     (assignment,) = table.assign("a", 1, 0)
-    table.end("a", 0, assignment.fence, Ending.UNTOUCHED, 0)
+    table.end("a", 0, assignment.fence, ItemOutcome.UNTOUCHED, 0)
     assert table.returns == [(0, "", True)]
     assert [again.number for again in table.assign("b", 1, 0)] == [0]
 
@@ -186,7 +186,7 @@ def coordinator(
     """A feeder of numbers, with the consumers a and b."""
     with Candidate(open_register(store), "numbers").campaign() as lead:
         source, clock = as_source(numbers), SystemClock()
-        shelf = Shelf(open_register(store), "numbers")
+        shelf = FailureStore(open_register(store), "numbers")
         feeding = FeedCoordinator(
             lead,
             state or FeedState(),
@@ -279,7 +279,7 @@ def test_what_has_failed_is_known_again_where_others_are_left_out() -> None:
     source = as_source(range(6))
     first = source.start
     newest = [each[1] for each in source.begin(first) if each][-1]
-    Shelf(open_register("memory://bad"), "numbers").keep(Trial(0, first, attempts=2, consumer="gone"))
+    FailureStore(open_register("memory://bad"), "numbers").keep(ItemAttempts(0, first, attempts=2, consumer="gone"))
     state = FeedState(Progress(0, 5, 0b01110, free=(0, 4)), first, newest=newest)
     given = list[Any]()
     with coordinator(lambda: [0, 4, 5], state=state, store="memory://bad") as feeding:
@@ -308,7 +308,7 @@ def test_a_stranger_cannot_make_an_item_disappear(number: Any) -> None:
     """A value that is equal to the number of an item, but of another type, is refused. Then the item is still there."""
     with Candidate(open_register("memory://strangers"), "numbers").campaign() as lead:
         source, clock = as_source(range(1)), SystemClock()
-        shelf = Shelf(open_register("memory://strangers"), "numbers")
+        shelf = FailureStore(open_register("memory://strangers"), "numbers")
         feeding = FeedCoordinator(
             lead,
             FeedState(),
@@ -356,7 +356,7 @@ def test_last_result_is_acknowledged_when_the_coordinator_exits_first(paused_aft
             clock=SystemClock(),
             timeout=60.0,
             near_timeout=30.0,
-            shelf=Shelf(open_register("memory://last"), "numbers"),
+            shelf=FailureStore(open_register("memory://last"), "numbers"),
         )
         thread = threading.Thread(target=feeding.run)
         thread.start()

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from election.record import MAX_BYTES, Record, State
-from politics.sharing.agenda import COORDINATOR, PROGRESS, ItemNote
+from election.record import MAX_RECORD_BYTES, Record, State
+from politics.sharing.agenda import COORDINATOR_KEY, PROGRESS, ItemNote
 from politics.sharing.progress import WINDOW, Progress, read
 from politics.worker.attempts import Attempts
-from politics.worker.cron.ticks import LONGEST_TRIGGER, MOST_SKIPS, Skip, Tick
-from politics.worker.slots import LONGEST_ERROR, Failures
+from politics.worker.cron.ticks import MAX_SKIP_ENTRIES, MAX_TRIGGER_LENGTH, Skip, Tick
+from politics.worker.slots import MAX_ERROR_BYTES, Failures
 
 
 @st.composite
@@ -50,7 +50,7 @@ HALF = Progress(0, WINDOW, int("10" * (WINDOW // 2), 2), (0, 2, 4, 6))
 """The longest progress: every second item is done."""
 
 
-@pytest.mark.parametrize("skips", [0, MOST_SKIPS])
+@pytest.mark.parametrize("skips", [0, MAX_SKIP_ENTRIES])
 def test_the_progress_of_2048_items_fits_into_any_record(skips: int) -> None:
     """With the longest host, trigger, orders and address, on a schedule, also while skipped ticks are reported."""
     at = 1764036000000
@@ -59,11 +59,11 @@ def test_the_progress_of_2048_items_fits_into_any_record(skips: int) -> None:
         at,
         through=at + 1,
         doubt=at + 2,
-        trigger="t" * LONGEST_TRIGGER,
+        trigger="t" * MAX_TRIGGER_LENGTH,
         skipped=skipped,
         following=at,
         due=at + 3,
-        failures=Failures(999).after("☃" * LONGEST_ERROR),
+        failures=Failures(999).after("☃" * MAX_ERROR_BYTES),
         attempts=Attempts(4),
         succeeded=at,
     )
@@ -71,15 +71,15 @@ def test_the_progress_of_2048_items_fits_into_any_record(skips: int) -> None:
     written: dict[str, Any] = dict(note(0.0))
     record = Record(
         fence=at, holder="h" * 32, seq=10**9, ttl_ms=3_600_000, state=State.HELD, host="h" * 64, pid=4_194_304,
-        at_ms=at, note=written, orders={"paused": True, "trigger": "t" * LONGEST_TRIGGER}, store="s" * 64,
+        at_ms=at, note=written, orders={"paused": True, "trigger": "t" * MAX_TRIGGER_LENGTH}, store="s" * 64,
     )  # fmt: skip
     data = record.encode()
-    assert len(data) <= MAX_BYTES
+    assert len(data) <= MAX_RECORD_BYTES
     assert json.loads(data)["orders"] == record.orders, "they were left out, for want of room"
     found = read(written[PROGRESS])
     assert found
     assert (found.mark, found.assigned, found.done) == (HALF.mark, HALF.assigned, HALF.done)
-    assert written[COORDINATOR].startswith("remote://")
+    assert written[COORDINATOR_KEY].startswith("remote://")
 
 
 def test_a_usual_note_leaves_nothing_out() -> None:

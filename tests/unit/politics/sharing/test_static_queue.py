@@ -10,7 +10,7 @@ from election.record import Record, State
 from election.rules import View
 from election.testing import FakeClock
 from politics import StaticQueueWorker, Term
-from politics.sharing.agenda import COORDINATOR, ITEMS, PROGRESS, ItemAgenda, ItemNote
+from politics.sharing.agenda import COORDINATOR_KEY, ITEMS, PROGRESS, ItemAgenda, ItemNote
 from politics.sharing.consumer import Notice
 from politics.sharing.progress import Progress
 from politics.testing import TwoWorkers, WorkerClock
@@ -89,7 +89,7 @@ class Scene:
 HALF = Progress(mark=2, assigned=6, done=0b10, free=(4,))
 LEFT = Record(
     fence=7, holder="other", seq=1, ttl_ms=1000, state=State.HELD,
-    note={**Slot(3, 50.0).note(0.0), COORDINATOR: "remote://10.0.0.6:1/x", PROGRESS: HALF.note()},
+    note={**Slot(3, 50.0).note(0.0), COORDINATOR_KEY: "remote://10.0.0.6:1/x", PROGRESS: HALF.note()},
 )  # fmt: skip
 
 

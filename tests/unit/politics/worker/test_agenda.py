@@ -14,12 +14,12 @@ from election.testing import FakeClock
 from politics.worker import agenda
 from politics.worker.agenda import SlotAgenda, TickAgenda
 from politics.worker.cron.schedule import Cron, Every
-from politics.worker.cron.ticks import Rules
+from politics.worker.cron.ticks import TickPolicy
 
 MINUTE = 60_000
 T = 30_000_000 * MINUTE
 HELD = Record(fence=7, holder="other", seq=3, ttl_ms=10_000, state=State.HELD)
-RULES = Rules("job", Every(60))
+RULES = TickPolicy("job", Every(60))
 
 
 class Wall:
@@ -45,7 +45,7 @@ def view(state: State = State.HELD, orders: dict[str, Any] | None = None, **note
     return View().see(record, "version", 100.0)
 
 
-def ticks_of(store_remembers: bool = True, rules: Rules = RULES) -> tuple[TickAgenda, list[float]]:
+def ticks_of(store_remembers: bool = True, rules: TickPolicy = RULES) -> tuple[TickAgenda, list[float]]:
     """An agenda, and for how many seconds the store was asked whether it remembers."""
     asked: list[float] = []
 
@@ -64,7 +64,7 @@ def test_a_leader_goes_on_from_the_recorded_tick(wall: Wall) -> None:
     assert not mine.take(seen).run
     wall.minutes = 1
     assignment = mine.take(seen)
-    assert (assignment.run, assignment.takeover, assignment.tick) == (True, False, agenda.as_time(T + MINUTE))
+    assert (assignment.run, assignment.takeover, assignment.tick) == (True, False, agenda.to_datetime(T + MINUTE))
     assert callable(assignment.note)
     assert assignment.note(0.0) == {"tick": T + MINUTE, "work": "running", "next": T + 2 * MINUTE}
     assert asked == []
@@ -121,7 +121,7 @@ def test_an_end_counts_before_it_is_written_and_what_it_skips_does_not(wall: Wal
 
 def test_a_changed_schedule_is_news_once_for_each_process(wall: Wall) -> None:
     """Otherwise old and new processes would write in turns. Each goes on by its own schedule all the same."""
-    hourly, _ = ticks_of(rules=Rules("job", Every(3600)))
+    hourly, _ = ticks_of(rules=TickPolicy("job", Every(3600)))
     mine, _ = ticks_of()
     mine.learn(seen := view(tick=T, work="ran", next=T + 60 * MINUTE), "me")
     wall.minutes = 20.5
@@ -155,7 +155,7 @@ def test_a_tick_far_ahead_is_an_error_once_a_minute(wall: Wall, caplog: pytest.L
 
 def test_the_first_thing_in_the_log_is_what_may_surprise(caplog: pytest.LogCaptureFixture) -> None:
     """With the name of the group, since one process may have many."""
-    ticks_of(rules=Rules("job", Cron("* 3 * * *")))
+    ticks_of(rules=TickPolicy("job", Cron("* 3 * * *")))
     [line] = caplog.messages
     assert line.startswith("job: the schedule may surprise you: the * for the minute means each minute of that hour")
 
@@ -197,7 +197,7 @@ def test_an_order_to_forget_is_ignored_once_its_tick_has_come(wall: Wall) -> Non
 
 def test_a_clock_that_was_not_set_yet_owes_nothing_when_it_is(wall: Wall) -> None:
     """A machine without a battery begins in 1970, and fifty years of ticks are not missed."""
-    mine, _ = ticks_of(rules=Rules("job", Every(60), catch_up="all"))
+    mine, _ = ticks_of(rules=TickPolicy("job", Every(60), catch_up="all"))
     empty, wall.minutes = View().see(None, None, 100.0), 2.5 - T / MINUTE
     mine.begin(mine.take(empty))
     wall.minutes = 0.5

@@ -17,7 +17,7 @@ from politics.leading.async_lead import AsyncTerm, work_while_leading
 from politics.leading.leader_loop import Standing
 from politics.runtime.run import end
 from politics.testing import TwoWorkers, WorkerClock
-from politics.worker.slots import lets_others_try, stands_back
+from politics.worker.slots import failure_backoff, should_yield
 from tests.support.waiting import until
 
 
@@ -189,8 +189,8 @@ def test_a_job_that_fails_here_again_and_again_is_run_elsewhere(
 
 def test_the_longer_work_fails_the_longer_others_come_first() -> None:
     """Without rivals that are known of, there is a turn for others less and less often."""
-    assert [n for n in range(40) if lets_others_try(n, rivals=False)] == [4, 8, 16, 32]
-    assert [n for n in range(6) if lets_others_try(n, rivals=True)] == [3, 4, 5]
-    back = [stands_back(n, poll=0.25, longest=5.0) for n in range(8)]
+    assert [n for n in range(40) if should_yield(n, rivals=False)] == [4, 8, 16, 32]
+    assert [n for n in range(6) if should_yield(n, rivals=True)] == [3, 4, 5]
+    back = [failure_backoff(n, poll=0.25, longest=5.0) for n in range(8)]
     assert back == [0.0, 0.0, 0.0, 1.0, 2.0, 4.0, 5.0, 5.0]
-    assert stands_back(10**9, poll=0.25, longest=5.0) == 5.0
+    assert failure_backoff(10**9, poll=0.25, longest=5.0) == 5.0

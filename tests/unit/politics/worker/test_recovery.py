@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from election import Candidate, LeasePolicy, look
-from election.cell import LeaseCell, order
+from election.cell import LeaseCell, write_orders
 from election.record import Record, State
 from election.rules import View
 from election.testing import FakeClock
@@ -16,7 +16,7 @@ from politics.ops.overview.row import describe
 from politics.ops.overview.timeline import History
 from politics.worker.agenda import SlotAgenda, TickAgenda, tick_ms
 from politics.worker.cron.schedule import Every
-from politics.worker.cron.ticks import Rules
+from politics.worker.cron.ticks import TickPolicy
 from tests.support.overview import NOON
 
 NOON_MS = round(NOON * 1000)
@@ -40,7 +40,7 @@ def take_over(note, state=State.HELD, holder="other"):
     if "slot" in note:
         agenda = SlotAgenda(60.0, policy, clock, rerun=True, sticky=False)
     else:
-        agenda = TickAgenda(Rules("job", Every(3600)), policy, clock)
+        agenda = TickAgenda(TickPolicy("job", Every(3600)), policy, clock)
     view = View().see(Record(7, holder, 3, 10_000, state, note=note), "version", 100.0)
     agenda.learn(view, "me")
     return agenda.take(view)
@@ -156,7 +156,7 @@ def test_pause_is_restored_if_a_new_process_fills_the_empty_key_first(fake_clock
     register = fake_store.link()
     survivor, newcomer = (Candidate(register, "job", clock=fake_clock) for _ in range(2))
     LeaseCell(register, "job").post_vacancy(0, ttl=10.0, note={}, before=None)
-    order(register, "job", lambda _record: {"paused": 7, "trigger": "once"})
+    write_orders(register, "job", lambda _record: {"paused": 7, "trigger": "once"})
     survivor.attempt(lambda _view: None)
     fake_store.restart()
     newcomer.attempt()

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from election.errors import BadPolicy
-from politics.worker.cron.schedule import NICKNAMES, YEAR_9999, Cron, Every, as_time, find_zone
+from politics.worker.cron.schedule import NICKNAMES, YEAR_9999_MS, Cron, Every, find_zone, to_datetime
 
 
 def ms(text: str) -> int:
@@ -23,7 +23,7 @@ def ms(text: str) -> int:
 def ticks(expression: str, timezone: str, after: str, count: int) -> list[str]:
     """The first ticks after an instant, as times of day in that zone."""
     found = itertools.islice(Cron(expression, timezone).after(ms(after)), count)
-    return [as_time(tick).astimezone(find_zone(timezone)).isoformat() for tick in found]
+    return [to_datetime(tick).astimezone(find_zone(timezone)).isoformat() for tick in found]
 
 
 @pytest.mark.parametrize(
@@ -300,7 +300,7 @@ def test_the_ticks_are_those_of_cronsim(zone: str, expression: str, begin: int) 
     assert list(itertools.islice(Cron(expression, zone).after(instant), 20))[: len(theirs)] == theirs
 
 
-@given(st.sampled_from([0.1, 0.25, 1, 2.5, 60, 86400]), st.integers(-(10**12), YEAR_9999))
+@given(st.sampled_from([0.1, 0.25, 1, 2.5, 60, 86400]), st.integers(-(10**12), YEAR_9999_MS))
 def test_an_interval_counts_from_1970(seconds: float, instant: int) -> None:
     """Its ticks are the multiples, so all members agree on them."""
     step = round(seconds * 1000)

@@ -10,39 +10,39 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from election.errors import BadPolicy
-from election.record import MAX_BYTES, Record, State
+from election.record import MAX_RECORD_BYTES, Record, State
 from politics.worker.attempts import Attempts
 from politics.worker.cron import ticks
-from politics.worker.cron.schedule import YEAR_9999, Cron, Every
+from politics.worker.cron.schedule import YEAR_9999_MS, Cron, Every
 from politics.worker.cron.ticks import (
     CATCH_UP,
     DOUBT_MS,
     FAILED,
-    LONGEST_TRIGGER,
+    MAX_SKIP_ENTRIES,
+    MAX_TRIGGER_LENGTH,
     MOST,
-    MOST_SKIPS,
     NONE,
     RAN,
-    REASONS,
     RUNNING,
+    SKIP_REASONS,
     SKIPPED,
     STATES,
-    Rules,
     Skip,
     Tick,
+    TickPolicy,
     TickTurn,
-    ahead,
     ended,
     make_rules,
     merge,
     next_turn,
     read_note,
+    tick_lead_ms,
     wait,
 )
-from politics.worker.slots import FAR_MS, LONGEST_ERROR, Failures
+from politics.worker.slots import FAR_MS, MAX_ERROR_BYTES, Failures
 
 MINUTE = 60_000
-RULES = Rules("job", Every(60))
+RULES = TickPolicy("job", Every(60))
 T = 30_000_000 * MINUTE
 """Some tick."""
 
@@ -182,14 +182,14 @@ def test_a_run_that_was_ordered_takes_no_tick_away() -> None:
     turn = next_turn(Tick(T, RAN), rules, wall, trigger="a")
     assert (turn.tick.at, turn.tick.following) == (at(1) - 1, at(1))
     assert not next_turn(replace(turn.tick, work=RAN), rules, wall, trigger="b").run
-    assert next_turn(Tick(T, RAN), Rules("job", Every(2.5)), T + 2499, trigger="a").tick.at == T + 2499
+    assert next_turn(Tick(T, RAN), TickPolicy("job", Every(2.5)), T + 2499, trigger="a").tick.at == T + 2499
 
 
 def test_the_name_of_a_run_that_was_ordered_is_no_whole_second() -> None:
     """So it is that of no tick of a cron expression."""
     turn = next_turn(Tick(T, RAN), RULES, at(0.5) - 1, trigger="a")
     assert turn.tick.at == at(0.5) + 1
-    turn = next_turn(Tick(1_000_000 * 501, RAN), Rules("job", Every(0.501)), 1_000_000 * 501 + 498, trigger="a")
+    turn = next_turn(Tick(1_000_000 * 501, RAN), TickPolicy("job", Every(0.501)), 1_000_000 * 501 + 498, trigger="a")
     assert turn.tick.at % 1000
     assert turn.tick.at < 1_000_001 * 501
 
@@ -222,10 +222,10 @@ def test_what_is_skipped_is_in_the_note_until_it_is_reported() -> None:
 def test_of_too_many_skips_the_first_are_made_one() -> None:
     """However many leaders are lost one after the other, the note stays small and counts all of them."""
     tick = Tick(T, RAN)
-    for _ in range(3 * MOST_SKIPS):
+    for _ in range(3 * MAX_SKIP_ENTRIES):
         tick = replace(next_turn(tick, RULES, tick.at + 2 * MINUTE).tick, work=RAN)
-    assert len(tick.skipped) == MOST_SKIPS
-    assert sum(skip.count or 0 for skip in tick.skipped) == 3 * MOST_SKIPS
+    assert len(tick.skipped) == MAX_SKIP_ENTRIES
+    assert sum(skip.count or 0 for skip in tick.skipped) == 3 * MAX_SKIP_ENTRIES
     tick = replace(next_turn(tick, RULES, tick.at + 10_000 * MINUTE).tick, work=RAN)
     assert next_turn(tick, RULES, tick.at + 20 * MINUTE).tick.skipped[0].count is not None
 
@@ -234,8 +234,8 @@ def test_of_too_many_skips_the_first_are_made_one() -> None:
 def test_a_tick_that_is_too_far_ahead_is_noticed(minutes: float, found: int) -> None:
     """Two clocks of a group may be a minute apart, and no more. Whichever is wrong, nothing is run twice."""
     known = Tick(at(minutes), RAN)
-    assert ahead(known, T) == found
-    assert ahead(None, T) == 0
+    assert tick_lead_ms(known, T) == found
+    assert tick_lead_ms(None, T) == 0
     assert next_turn(known, RULES, T).run is (minutes < 0)
 
 
@@ -257,15 +257,15 @@ def test_how_long_a_leader_may_rest() -> None:
     assert wait(Tick(T, RAN), RULES, at(5)) == 0
     jitter = replace(RULES, jitter=9000)
     assert wait(Tick(T, RAN), jitter, at(0)) == jitter.due(at(1)) - T
-    assert wait(Tick(YEAR_9999 - 1, RAN), RULES, T) is None
+    assert wait(Tick(YEAR_9999_MS - 1, RAN), RULES, T) is None
 
 
-DAILY = Rules("job", Cron("0 3 * * *"))
+DAILY = TickPolicy("job", Cron("0 3 * * *"))
 NIGHT = 20_000 * 24 * 60 * MINUTE + 3 * 60 * MINUTE
 """Three o'clock in some night, in UTC."""
 
 
-def by(rules: Rules, tick: Tick) -> Tick:
+def by(rules: TickPolicy, tick: Tick) -> Tick:
     """What others read of a tick that a worker with these rules has written."""
     found = read_note(rules.follow(tick).note())
     assert found
@@ -279,7 +279,7 @@ def hours(instant: int | None) -> float:
 
 def test_a_changed_schedule_owes_nothing_that_the_old_one_did_not() -> None:
     """Its first tick is the next one, by a record that older versions read in the same way."""
-    monthly, zoned = (Rules("job", Cron("0 5 1 * *", zone)) for zone in ("UTC", "America/New_York"))
+    monthly, zoned = (TickPolicy("job", Cron("0 5 1 * *", zone)) for zone in ("UTC", "America/New_York"))
     ran, wall = by(monthly, Tick(NIGHT, RAN)), NIGHT + 20 * 24 * 60 * MINUTE
     turn = next_turn(ran, zoned, wall)
     assert (turn.run, turn.tick.skipped, turn.tick.following) == (False, (), zoned.following(wall))
@@ -345,7 +345,7 @@ def test_while_two_schedules_are_in_use_no_tick_of_both_is_lost_or_run_twice(
     catch_up: str, minutes: tuple[int, int], leaders: list[tuple[bool, int, int]]
 ) -> None:
     """Leaders with one and the other follow each other. Each stays for a while, after a while in which nobody led."""
-    every = [Rules("job", Every(60 * each), catch_up) for each in minutes]
+    every = [TickPolicy("job", Every(60 * each), catch_up) for each in minutes]
     step = math.lcm(*minutes) * MINUTE
     known, wall, run, skipped = by(every[0], Tick(T, RAN)), T, [T], set[int]()
     for new, pause, stay in leaders:
@@ -374,7 +374,8 @@ NOTES = st.fixed_dictionaries(
         "through": st.integers() | st.text(),
         "doubt": st.integers() | st.none(),
         "trigger": st.text() | st.integers(),
-        "skipped": st.none() | st.lists(st.lists(st.integers() | st.none() | st.sampled_from([*REASONS]) | st.text())),
+        "skipped": st.none()
+        | st.lists(st.lists(st.integers() | st.none() | st.sampled_from([*SKIP_REASONS]) | st.text())),
     },
 )
 
@@ -387,11 +388,11 @@ def test_a_forged_note_is_none_or_one_of_ours(note: dict[str, Any]) -> None:
     if tick is not None:
         assert read_note(tick.note()) == tick
         for schedule in (Every(0.1), Cron("0 0 29 2 *", "Europe/Berlin")):
-            turn = next_turn(tick, Rules("job", schedule), T, lost=True, trigger="a")
+            turn = next_turn(tick, TickPolicy("job", schedule), T, lost=True, trigger="a")
             assert read_note(turn.note(reported=False)) is not None
 
 
-@pytest.mark.parametrize("tick", [True, "7", 7.0, -1, YEAR_9999, None])
+@pytest.mark.parametrize("tick", [True, "7", 7.0, -1, YEAR_9999_MS, None])
 def test_what_is_no_tick_is_ignored(tick: object) -> None:
     """A note without a tick of ours says nothing."""
     assert read_note({"tick": tick, "work": RAN}) is None
@@ -418,10 +419,10 @@ def test_what_is_no_skip_is_ignored(entries: object) -> None:
 
 def test_the_longest_note_fits_into_a_record_with_the_longest_orders() -> None:
     """No order and no number of skipped ticks stops the election."""
-    trigger = '"' * LONGEST_TRIGGER
-    longest = YEAR_9999 - 1
-    skipped = tuple(Skip(longest, longest, "interrupted") for _ in range(MOST_SKIPS))
-    failures = Failures(10**9).after("☃" * LONGEST_ERROR)
+    trigger = '"' * MAX_TRIGGER_LENGTH
+    longest = YEAR_9999_MS - 1
+    skipped = tuple(Skip(longest, longest, "interrupted") for _ in range(MAX_SKIP_ENTRIES))
+    failures = Failures(10**9).after("☃" * MAX_ERROR_BYTES)
     tick = Tick(longest - 2, ticks.INTERRUPTED, longest - 1, longest, trigger, skipped, longest - 1, longest, failures)
     tick = replace(tick, attempts=Attempts(4), succeeded=FAR_MS - 1)
     note = tick.note()
@@ -429,7 +430,7 @@ def test_the_longest_note_fits_into_a_record_with_the_longest_orders() -> None:
     orders = {"paused": True, "trigger": trigger, "void": longest}
     record = Record(2**53, "f" * 32, 2**53, 10**10, State.VACANT, "h" * 64, 2**31, 2**53, note=note, orders=orders)
     assert b'"paused":true' in record.encode()
-    assert len(record.encode()) < MAX_BYTES
+    assert len(record.encode()) < MAX_RECORD_BYTES
     assert b'"paused":true' in replace(record, note=replace(tick, skipped=()).note()).encode()
     assert read_note({"tick": 1, "work": RAN, "trigger": trigger + "x"}) == Tick(1, RAN)
     assert ticks.read_trigger("é") == ticks.read_trigger("\n") == ticks.read_trigger(7) == ""
@@ -483,7 +484,7 @@ def test_each_due_tick_is_run_or_skipped_or_left(
     wall: int,
 ) -> None:
     """Whatever the settings: those before the one that is run are skipped and counted, and those after it are left."""
-    rules = Rules("job", Every(60), catch_up, deadline, jitter, rerun=rerun)
+    rules = TickPolicy("job", Every(60), catch_up, deadline, jitter, rerun=rerun)
     turn = next_turn(known, rules, wall, lost=lost, paused=paused, trigger=trigger)
     assert turn.tick.passed >= known.passed
     assert turn.news or turn.tick == known
@@ -574,4 +575,4 @@ def test_settings_that_cannot_work_are_named(settings: dict[str, Any], message: 
 def test_settings_are_kept_in_milliseconds() -> None:
     """A tick is on time within the lease and two seconds."""
     rules = make_rules("job", Every(60), catch_up="all", deadline=1.5, jitter=2, lease_ttl=10, rerun=False)
-    assert rules == Rules("job", rules.schedule, "all", 1500, 2000, 12_000, rerun=False)
+    assert rules == TickPolicy("job", rules.schedule, "all", 1500, 2000, 12_000, rerun=False)
