@@ -21,7 +21,8 @@ docs/leases.md says how to choose the times, and docs/proof.md why the promise h
 
 from typing import TYPE_CHECKING
 
-from election.runtime.lazy_imports import lazy_getattr as _late_names
+from election import _compat
+from election.runtime.lazy_imports import lazy_getattr as _lazy_getattr
 
 if TYPE_CHECKING:
     from election.candidate import Candidate
@@ -89,42 +90,10 @@ _HOMES = {
     "open_register": "election.stores",
 }
 
-if TYPE_CHECKING:  # old names
-    from election.candidate import Leader as Leader
-    from election.candidate import Plan as Plan
-    from election.clock import Clock as Clock
-    from election.clock import SystemClock as SystemClock
-    from election.errors import BadRecord as BadRecord
-    from election.events import EventKind as _EventKind
-    from election.events import OnEvent as OnEvent
-    from election.record import Record as Record
-    from election.record import State as State
-    from election.register import Cell as Cell
-    from election.rules import View as View
-    from election.term import Note as Note
-
-    BadAddress = BadStoreURL
-    Kind = _EventKind
-    Term = LeaseTerm
+if TYPE_CHECKING:
+    from election._compat.names import *  # noqa: F403
 else:
-    __getattr__ = _late_names(
-        __name__,
-        _HOMES,
-        BadAddress="election.BadStoreURL",
-        BadRecord="election.errors.BadRecord",
-        Cell="election.register.Cell",
-        Clock="election.clock.Clock",
-        Kind="election.events.EventKind",
-        Leader="election.candidate.Leader",
-        Note="election.term.Note",
-        OnEvent="election.events.OnEvent",
-        Plan="election.candidate.Plan",
-        Record="election.record.Record",
-        State="election.record.State",
-        SystemClock="election.clock.SystemClock",
-        Term="election.LeaseTerm",
-        View="election.rules.View",
-    )
+    __getattr__ = _lazy_getattr(__name__, _HOMES, renamed=_compat.RENAMED[__name__])
 
 
 def __dir__() -> list[str]:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from election._compat import RENAMED
 from election.cell import LeaseCell
 from election.clock import Clock, SystemClock, wall_ms
 from election.durations import Duration, total_seconds
@@ -381,4 +382,4 @@ if TYPE_CHECKING:
     from election.cell import ask_to_resign as ask_to_resign
     from election.cell import look as look
 else:
-    __getattr__ = lazy_getattr(__name__, ask_to_resign="election.ask_to_resign", look="election.look")
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from election._compat import RENAMED
 from election.runtime.lazy_imports import lazy_getattr
 
 
@@ -63,4 +64,4 @@ class StaleFence(ElectionError):
 if TYPE_CHECKING:
     BadAddress = BadStoreURL
 else:
-    __getattr__ = lazy_getattr(__name__, BadAddress="election.errors.BadStoreURL")
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

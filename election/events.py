@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from election._compat import RENAMED
 from election.runtime.lazy_imports import lazy_getattr
 
 log = logging.getLogger("election")
@@ -108,4 +109,4 @@ def tell(hook: OnEvent | None, event: Event) -> dict[str, Any]:
 if TYPE_CHECKING:
     Kind = EventKind
 else:
-    __getattr__ = lazy_getattr(__name__, Kind="election.events.EventKind")
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
+from election._compat import RENAMED
 from election.errors import BadPolicy, StoreUnavailable
 from election.record import check_name
 from election.runtime.lazy_imports import lazy_getattr
@@ -184,7 +185,8 @@ class Register(Protocol):
 
 
 class FullRegister(Register, Protocol):
-    """A register with the methods that came later. Our adapters subclass this, and `with_default_methods` adds them to others."""
+    """A register with the methods that came later. Our adapters subclass this, and `with_default_methods` adds them
+    to others."""
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
         """Return for each name what `read` returns. Raises if the store does not answer for one of them."""
@@ -293,4 +295,4 @@ if TYPE_CHECKING:
 
     def open_register(url: str) -> Register: ...
 else:
-    __getattr__ = lazy_getattr(__name__, open_register="election.open_register")
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from election._compat import RENAMED
 from election.cell import LeaseCell, read_record
 from election.clock import Clock, LostEvent
 from election.errors import BadPolicy, BadRecord, ElectionError, LeadershipLost, StoreUnavailable
@@ -415,4 +416,4 @@ if TYPE_CHECKING:
 
     Term = LeaseTerm
 else:
-    __getattr__ = lazy_getattr(__name__, Term="election.LeaseTerm", wall_ms="election.clock.wall_ms")
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

@@ -14,6 +14,8 @@ The package `election` says what is promised of the leader, and what is not.
 
 from typing import TYPE_CHECKING, Any
 
+from politics import _compat
+
 if TYPE_CHECKING:
     from election import BadPolicy, BadStoreURL, ElectionError, Event, LeadershipLost, StoreUnavailable
     from politics.leading import lead, run_while_leading
@@ -76,8 +78,6 @@ _HOMES = {
     "rows": "politics.sharing.feeds.rows",
     "run_while_leading": "politics.leading",
 }
-_MOVED = {"BadAddress": "politics.BadStoreURL"}
-"""Old names, each with the full name of today."""
 
 
 def __getattr__(name: str) -> Any:
@@ -86,7 +86,7 @@ def __getattr__(name: str) -> Any:
     Raises:
         ImportError: something else is imported in the place of one of our packages; the message says what.
     """
-    if name not in _HOMES and name not in _MOVED:
+    if name not in _HOMES and name not in _compat.RENAMED[__name__]:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from politics.name_clash import check_name_clash
 
@@ -95,7 +95,7 @@ def __getattr__(name: str) -> Any:
         lazy_getattr,  # here, since `import politics` has to work beside another `election`
     )
 
-    return lazy_getattr(__name__, _HOMES, stacklevel=3, **_MOVED)(name)
+    return lazy_getattr(__name__, _HOMES, renamed=_compat.RENAMED[__name__], stacklevel=3)(name)
 
 
 def __dir__() -> list[str]:

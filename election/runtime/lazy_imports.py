@@ -1,4 +1,4 @@
-"""Names that a module finds when they are first used (PEP 562): imported late, or moved elsewhere."""
+"""Module attributes that are imported on first use (PEP 562)."""
 
 import contextlib
 import importlib
@@ -8,24 +8,27 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any
 
+from election._compat.finder import resolve
+
+_EMPTY: Mapping[str, str] = MappingProxyType({})
+
 
 def lazy_getattr(
-    module: str, homes: Mapping[str, str] = MappingProxyType({}), /, stacklevel: int = 2, **moved: str
+    module: str, homes: Mapping[str, str] = _EMPTY, *, renamed: Mapping[str, str] = _EMPTY, stacklevel: int = 2
 ) -> Callable[[str], Any]:
-    """Return the `__getattr__` of a module. It also finds the modules of a package that nobody has imported yet.
+    """Return a module-level `__getattr__` that imports lazy names, deprecated names and submodules.
 
     Args:
-        module: its name.
-        homes: for each name that is imported late, the module that defines it.
-        stacklevel: which caller a warning points to; 2 is the caller of the returned function.
-        moved: for each old name the full new name. Using an old name gives a `DeprecationWarning` with the new one.
+        module: the module's `__name__`.
+        homes: lazy name -> the module that defines it.
+        renamed: deprecated name -> current dotted name. Each use emits a `DeprecationWarning`.
+        stacklevel: the frame that the warning points to; 2 is the caller of the returned function.
     """
 
     def find(name: str) -> Any:
-        if name in moved:
-            warnings.warn(f"{module}.{name} is now {moved[name]}", DeprecationWarning, stacklevel)
-            home, _, new = moved[name].rpartition(".")
-            return getattr(importlib.import_module(home), new)
+        if name in renamed:
+            warnings.warn(f"{module}.{name} is now {renamed[name]}", DeprecationWarning, stacklevel)
+            return resolve(renamed[name])
         if name in homes:
             value = getattr(importlib.import_module(homes[name]), name)
             setattr(sys.modules[module], name, value)

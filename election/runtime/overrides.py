@@ -49,7 +49,8 @@ class FakeMachine(Protocol):
 
 
 handed_in = list[tuple[FakeMachine, Callable[[], bool]]]()
-"""Empty outside of such tests. The clock, which is read very often, looks here before it calls `current_fake_machine`."""
+"""Empty outside of such tests. The clock, which is read very often, looks here before it calls
+`current_fake_machine`."""
 
 
 @contextlib.contextmanager

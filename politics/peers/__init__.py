@@ -6,3 +6,7 @@ is a hint. It only decides when a standby looks at the store, and what is logged
 Workers do this by default. It finds a common mistake: several machines that each use a store on their own `localhost`.
 Nobody who makes this mistake would have turned on a check for it.
 """
+
+from politics.peers.peer import Peer
+
+__all__ = ["Peer"]

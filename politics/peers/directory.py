@@ -155,7 +155,8 @@ class PeerDirectory:
             self.noted.take(name, None if properties is None else parse(properties))
 
     def _run(self, heard: DiscoveredPeers) -> None:
-        """Serve while there are members. After any error, even a bug of ours, begin again in `MULTICAST_RETRY_SECONDS` seconds."""
+        """Serve while there are members. After any error, even a bug of ours, begin again in
+        `MULTICAST_RETRY_SECONDS` seconds."""
         while True:
             try:
                 with Beacon(interfaces(), period=heartbeat()) as beacon:

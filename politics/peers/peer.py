@@ -240,3 +240,6 @@ class SplitDetector:
         ][: MAX_REPORTED - len(self.reported)]
         self.reported |= {peer.id for peer in confirmed}
         return confirmed
+
+
+Peer.__module__ = "politics"  # the path that pickles use, which every release can import

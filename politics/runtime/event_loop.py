@@ -297,7 +297,8 @@ async def _in_parent(work: Coroutine[Any, Any, T], label: str) -> T:
 
 
 async def close_stale_django_connections_async() -> Callable[[], object]:
-    """Call `close_stale_django_connections` in the one thread that makes all async queries of Django, before those that follow.
+    """Call `close_stale_django_connections` in the one thread that makes all async queries of Django, before those
+    that follow.
 
     Return a function to call when the work has ended.
     """

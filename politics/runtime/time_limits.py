@@ -83,7 +83,8 @@ class Stoppable(Protocol):
 class WorkDeadline:
     """Watches one piece of work, which runs within its `with` block.
 
-    The block raises `TimeOver` if the work has raised something because its time limit was over, and `WorkAbandoned` if it
+    The block raises `TimeOver` if the work has raised something because its time limit was over, and `WorkAbandoned`
+    if it
     has ended after `give_up`.
 
     Args:

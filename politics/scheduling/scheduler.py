@@ -352,3 +352,6 @@ def _run_job(work: Callable[[Term], object], term: Term) -> None:
 def _needs_an_argument(method: str, work: Any, example: str) -> str:
     name = getattr(work, "__name__", "the function")
     return f"@{method} above {name} needs a schedule: write @jobs.{method}({example})"
+
+
+Scheduler.__module__ = "politics"  # the path that pickles use, which every release can import

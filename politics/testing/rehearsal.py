@@ -1,6 +1,7 @@
 """`Rehearsal`: within its block, the workers of this process have a clock and a store that a test controls.
 
-The clock, the threads and the store are handed in by way of `election.runtime.overrides`. Arguments would not do: the class of a
+The clock, the threads and the store are handed in by way of `election.runtime.overrides`. Arguments would not do:
+the class of a
 user may have a constructor of its own, and a `Scheduler` is often made when its module is imported.
 """
 

@@ -14,7 +14,8 @@ from tests.support.processes import ROOT
 TOLD = """
 import json
 from discovery.addresses import advertised_hosts
-print(json.dumps([advertised_hosts(), advertised_hosts(toward=["192.168.56.10"]), advertised_hosts(toward=["172.17.0.2"])]))
+print(json.dumps([advertised_hosts(), advertised_hosts(toward=["192.168.56.10"]),
+advertised_hosts(toward=["172.17.0.2"])]))
 """
 
 

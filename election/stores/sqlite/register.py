@@ -114,7 +114,8 @@ class SQLiteRegister(FullRegister):
     @contextlib.contextmanager
     def _open(self) -> Iterator[sqlite3.Connection]:
         if self._forked():
-            # The parent had the file open if `close_before_fork` did not hear of the fork, or did not get the lock. SQLite
+            # The parent had the file open if `close_before_fork` did not hear of the fork, or did not get the lock.
+            # SQLite
             # forbids a child even to close what it has inherited. So keep that, and begin anew with a new lock, since
             # another thread of the parent may have held the old one.
             self._left_behind.append(self._db)

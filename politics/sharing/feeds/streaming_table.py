@@ -144,7 +144,8 @@ class GrowingTable(AssignmentTable):
         return True
 
     def leave(self, consumer: str, now: float, why: str = "has ended") -> None:
-        """See `AssignmentTable.leave`. If the consumer had one item, it may have died of it. If it had several, they go alone."""
+        """See `AssignmentTable.leave`. If the consumer had one item, it may have died of it. If it had several, they
+        go alone."""
         session = self.sessions.get(consumer)
         super().leave(consumer, now, why)
         self._began.pop(consumer, None)
@@ -158,7 +159,8 @@ class GrowingTable(AssignmentTable):
             self._near = set()
 
     def _end_doubt(self, numbers: Iterable[int], now: float) -> None:
-        """See `AssignmentTable._end_doubt`. Items are dealt in their order, so a worker may have died of the first one."""
+        """See `AssignmentTable._end_doubt`. Items are dealt in their order, so a worker may have died of the first
+        one."""
         numbers = [*numbers]
         super()._end_doubt(numbers, now)
         self._suspect([number for number in numbers if number in self._free], "", first=True)

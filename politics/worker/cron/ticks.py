@@ -6,7 +6,8 @@ known of the last one: `{"tick": 1764036000000, "work": "ran", "next": 176412240
 - Wall clocks decide when a tick is run. They never decide who runs it, nor whether it is run again. docs/proof.md shows
   that no tick is run twice without `takeover`.
 - If the schedule is changed, `next` in that metadata says what the old one would have run: see `after_change`.
-- Every tick is accounted for. If it is run, one event says how that ended. If not, it is skipped for one of `SKIP_REASONS`,
+- Every tick is accounted for. If it is run, one event says how that ended. If not, it is skipped for one of
+`SKIP_REASONS`,
   and an event says so. It gets a second event only if it was interrupted, or with `takeover`.
 """
 

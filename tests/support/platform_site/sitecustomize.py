@@ -1,4 +1,5 @@
-"""Python imports this as it starts, where `tests/support/other_platforms.py` says so: it shows our packages another system."""
+"""Python imports this as it starts, where `tests/support/other_platforms.py` says so: it shows our packages another
+system."""
 
 import builtins
 import json

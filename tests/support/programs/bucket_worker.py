@@ -1,6 +1,7 @@
 """A worker that shares buckets, with a diary.
 
-    python -m tests.support.programs.bucket_worker DIARY NAME '{"store": "memcached://…", "group": "pork", "buckets": 16}'
+    python -m tests.support.programs.bucket_worker DIARY NAME '{"store": "memcached://…", "group": "pork", "buckets":
+    16}'
 
 In the diary each bucket is a group of its own. So whoever verifies that no two lead one group at the same time verifies
 that no two have one bucket.

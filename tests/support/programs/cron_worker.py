@@ -1,6 +1,7 @@
 """A worker with a schedule and a diary, whose wall clock may be wrong.
 
-    python -m tests.support.programs.cron_worker DIARY NAME '{"store": "memcached://…", "group": "pork", "schedule": "@hourly"}'
+    python -m tests.support.programs.cron_worker DIARY NAME '{"store": "memcached://…", "group": "pork", "schedule":
+    "@hourly"}'
 
 It writes a line `tick` for each event of a tick. `clock` names a file with the milliseconds that its wall clock is
 ahead, which may be changed at any moment.

@@ -1,6 +1,7 @@
 """A scheduler whose jobs keep a diary, one JSON line for each begin and end, and for each event.
 
-    python -m tests.support.programs.scheduler DIARY '{"store": "memcached://…", "jobs": {"bill": {"every": 1, "work": "rest"}}}'
+    python -m tests.support.programs.scheduler DIARY '{"store": "memcached://…", "jobs": {"bill": {"every": 1,
+    "work": "rest"}}}'
 
 `group` is its name. `jobs` names jobs with their options. Of these `every` or `cron` is the schedule, and `work` one of
 the works below. What is left goes to `Scheduler`.

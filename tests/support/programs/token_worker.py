@@ -1,6 +1,7 @@
 """A worker that keeps a diary: what it claims, what it does and what it logs, one JSON line each.
 
-    python -m tests.support.programs.token_worker DIARY NAME '{"store": "memcached://…", "group": "pork", "work": "steps"}'
+    python -m tests.support.programs.token_worker DIARY NAME '{"store": "memcached://…", "group": "pork", "work":
+    "steps"}'
 
 The tests' own process uses the same class. Times are seconds on CLOCK_BOOTTIME, which all processes of a machine share.
 """

@@ -1,4 +1,5 @@
-"""`python -m tests.support.programs.warm_parent PROGRAM …`: run a program that starts Python programs, which start warm, too."""
+"""`python -m tests.support.programs.warm_parent PROGRAM …`: run a program that starts Python programs, which start
+warm, too."""
 
 import atexit
 import runpy

@@ -1,6 +1,8 @@
-"""Answers as memcached 1.4.39 to 1.6.45 does, as far as leases and `politics doctor` ask. `tests.support.servers.memcached` starts it.
+"""Answers as memcached 1.4.39 to 1.6.45 does, as far as leases and `politics doctor` ask.
+`tests.support.servers.memcached` starts it.
 
-    python tests/support/servers/fake_memcached.py 1.4.39 -p 11211 [-l ADDRESS] [-C] [-I BYTES] [-Y FILE] [-o idle_timeout=SECONDS]
+    python tests/support/servers/fake_memcached.py 1.4.39 -p 11211 [-l ADDRESS] [-C] [-I BYTES] [-Y FILE] [-o
+    idle_timeout=SECONDS]
 
 The real program is held to the same words by `tests/contract/test_fake_memcached.py`. It never runs out of memory:
 take the real one for evictions.

@@ -1,0 +1,5 @@
+"""The memcached store, through pymemcache. Start at `register.py`."""
+
+from election.stores.memcached.register import MemcachedRegister, ShardedRegister, connect
+
+__all__ = ["MemcachedRegister", "ShardedRegister", "connect"]

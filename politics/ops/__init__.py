@@ -1,0 +1,1 @@
+"""What the command line uses to observe and operate a fleet. Start at `overview`."""

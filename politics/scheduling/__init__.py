@@ -1,0 +1,1 @@
+"""Add-on: `Scheduler` runs many scheduled jobs, each tick on one host. Start at `scheduler.py`."""
