@@ -43,6 +43,8 @@ check: .venv/types  ## ruff, mypy strict, and what a user's strict pyright says 
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin politics election discovery
+	@rm -rf .venv/wheel && $(BIN)/python -m hatchling build -t wheel -d .venv/wheel >/dev/null
+	@$(BIN)/python -m zipfile -e .venv/wheel/*.whl .venv/wheel
 	@$(BIN)/basedpyright --pythonpath $(BIN)/python
 
 bench: tools .venv/bench  ## every figure as a ratio against a peer or a limit of the same run

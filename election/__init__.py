@@ -91,7 +91,10 @@ _HOMES = {
 }
 
 if TYPE_CHECKING:
+    from election._compat import names as _deprecated
     from election._compat.names import *  # noqa: F403
+
+    __all__.extend(_deprecated.__all__)
 else:
     __getattr__ = _lazy_getattr(__name__, _HOMES, renamed=_compat.RENAMED[__name__])
 

@@ -79,3 +79,13 @@ def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> 
     if math.isnan(seconds) or not number.isascii() or number[-1].isspace():
         raise error(f"{setting} must be a duration such as 90, 90s, 5m, 12h or 1d, not {text!r}")
     return seconds
+
+
+def check_seconds(what: str, seconds: object) -> None:
+    """Refuse what is no positive number of seconds, a year at most. Raises `BadPolicy`, which names it."""
+    if (
+        isinstance(seconds, bool)
+        or not isinstance(seconds, int | float)
+        or not 0 < seconds <= 366 * SECONDS_PER_UNIT["d"]
+    ):
+        raise BadPolicy(f"{what} must be a positive number of seconds, a year at most, not {seconds!r}")

@@ -66,7 +66,8 @@ class Sheet(NamedTuple):
         data = zlib.compress(text, 1)
         if len(data) > MAX_CELL_BYTES or len(text) > MAX_TEXT:
             raise BadAnnouncement(
-                f"a process can announce {MAX_CELL_BYTES} bytes in a store, and these {len(self.notices)} announcements need "
+                f"a process can announce {MAX_CELL_BYTES} bytes in a store, "
+                f"and these {len(self.notices)} announcements need "
                 f"{len(data)}: shorten the descriptions, or use a process more"
             )
         return data

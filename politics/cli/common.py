@@ -184,7 +184,8 @@ def register_of(store: str | None, servers: list[str] | None) -> Iterator[Regist
     if store is None and not servers and not os.environ.get("POLITICS_STORE"):
         store = default_store()
         complain(
-            f"{explain_default_store()}, so this counts for this user on this machine alone: add --servers, or set $POLITICS_STORE"
+            f"{explain_default_store()}, so this counts for this user on this machine alone: "
+            "add --servers, or set $POLITICS_STORE"
         )
     with contextlib.closing(find_store(store, as_typed(servers))) as register:
         yield register

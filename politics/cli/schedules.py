@@ -37,8 +37,8 @@ from politics.cli.durations import DURATION, duration
 from politics.cli.run import load, saying_whose_error
 from politics.ops.overview.control import give_orders
 from politics.ops.overview.row import lease_left
+from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
-from politics.worker import Scheduler
 from politics.worker.agenda import PAUSED, TRIGGER, format_instant
 from politics.worker.cron.schedule import YEAR_9999_MS, Cron, to_datetime
 from politics.worker.cron.ticks import FAILED, INTERRUPTED, RAN, RUNNING, TickPolicy, read_note

@@ -4,8 +4,8 @@ import importlib
 import inspect
 from collections.abc import Awaitable, Callable
 
+from politics.runtime.protocols import TermT, WorkTerm
 from politics.runtime.validation import is_async
-from politics.worker.term import Term
 
 
 def preload_asyncio(work: object) -> None:
@@ -14,7 +14,7 @@ def preload_asyncio(work: object) -> None:
         importlib.import_module("politics.runtime.event_loop")
 
 
-def awaiting_result(call: Callable[[Term], object], *, stays: bool = False) -> Callable[[Term], object]:
+def awaiting_result(call: Callable[[TermT], object], *, stays: bool = False) -> Callable[[TermT], object]:
     """Wrap `call` so that an awaitable it returns runs to completion in the shared event loop.
 
     The result decides, because a lambda or a plain decorator hides that a function is async. A future is not awaited:
@@ -26,7 +26,7 @@ def awaiting_result(call: Callable[[Term], object], *, stays: bool = False) -> C
     """
     preload_asyncio(call)
 
-    def run(term: Term) -> object:
+    def run(term: TermT) -> object:
         result = call(term)
         if not inspect.isawaitable(result) or hasattr(result, "add_done_callback"):
             return result
@@ -38,7 +38,7 @@ def awaiting_result(call: Callable[[Term], object], *, stays: bool = False) -> C
     return run
 
 
-def _await(result: Awaitable[object], term: Term, stays: bool) -> object:
+def _await(result: Awaitable[object], term: WorkTerm, stays: bool) -> object:
     from politics.runtime.event_loop import as_blocking  # only async jobs need asyncio
 
     async def adapt() -> object:

@@ -30,11 +30,11 @@ from typing import Any, TypeVar
 from election.clock import SystemClock
 from election.runtime.greenlets import join_thread
 from election.runtime.overrides import FakeMachine, current_fake_machine
+from politics.runtime.protocols import TermT, WorkTerm
 from politics.runtime.run import Run, current_run
 from politics.runtime.stack import frame_of, package_of
 from politics.runtime.time_limits import awaits
 from politics.runtime.user_code import child_ends_here, close_stale_django_connections, main_thread_ended
-from politics.worker.term import Term
 
 log = logging.getLogger("politics")
 
@@ -53,7 +53,7 @@ _PASSED_ON = {"asyncio", "concurrent"}
 """Modules that make tasks for their callers."""
 
 
-def as_blocking(work: Callable[[Term], Any], *, stays: bool = False) -> Callable[[Term], object]:
+def as_blocking(work: Callable[[TermT], Any], *, stays: bool = False) -> Callable[[TermT], object]:
     """Return a function that runs the async `work` to its end. Call it on a thread of a `Run`, whose loop it uses.
 
     As soon as `term.lost` is set, the task of the work is cancelled. It may clean up. Other tasks that the work leaves
@@ -69,7 +69,7 @@ def as_blocking(work: Callable[[Term], Any], *, stays: bool = False) -> Callable
     return functools.partial(_run, work, stays)
 
 
-def _run(work: Callable[[Term], Any], stays: bool, term: Term) -> object:
+def _run(work: Callable[[TermT], Any], stays: bool, term: TermT) -> object:
     coroutine = work(term)
     begun = Begun(coroutine)
     whole = _cancelled_when_lost([coroutine, begun.stay_with(coroutine)] if stays else [coroutine], term)
@@ -320,7 +320,7 @@ async def _tended(work: Coroutine[Any, Any, T]) -> T:
         end()
 
 
-async def _cancelled_when_lost(works: Sequence[Coroutine[Any, Any, object]], term: Term) -> object:
+async def _cancelled_when_lost(works: Sequence[Coroutine[Any, Any, object]], term: WorkTerm) -> object:
     """Await the last of these, which awaits the one before."""
     loop, task = asyncio.get_running_loop(), asyncio.ensure_future(_in_parent(works[-1], term.label))
     timer = loop.call_soon(lambda: None)

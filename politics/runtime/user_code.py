@@ -12,8 +12,8 @@ from typing import TypeVar
 from election.errors import BadPolicy, ElectionError
 from election.runtime.forks import fork_detector
 from election.runtime.loggers import enable_loggers
+from politics.runtime.protocols import WorkTerm
 from politics.runtime.validation import describe_unrun_result
-from politics.worker.term import Term
 
 log = logging.getLogger("politics")
 
@@ -152,6 +152,6 @@ def child_was_killed(error: BaseException) -> bool:
     return killed or isinstance(error, BrokenExecutor | KeyboardInterrupt)  # both from a process pool
 
 
-def was_to_stop(term: Term, error: BaseException) -> bool:
+def was_to_stop(term: WorkTerm, error: BaseException) -> bool:
     """Return whether work has failed, with any error, because it was asked to stop. Then another process must do it."""
     return term.lost.wait(SIGNAL_SPREAD_SECONDS if child_was_killed(error) else SIGNAL_SPREAD_SECONDS / 20)

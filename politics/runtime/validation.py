@@ -12,11 +12,10 @@ from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from election import BadPolicy
-from election.durations import to_seconds
+from election.durations import check_seconds, to_seconds
 from election.runtime.greenlets import in_event_loop
 from politics._compat.subclasses import is_application_attribute
 from politics.runtime.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
-from politics.worker.cron.ticks import check_seconds
 
 log = logging.getLogger("politics")
 

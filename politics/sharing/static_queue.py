@@ -61,7 +61,11 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
     def _make_run(self, work: BucketWork, aloud: bool) -> TokenRun:
         check_arguments(type(self).__name__, work, "bucket", "term")
         preload_asyncio(work)
-        call = awaiting_result(lambda term: work(term.about["bucket"], term))
+
+        @awaiting_result
+        def call(term: Term) -> object:
+            return work(term.about["bucket"], term)
+
         remembers = self._register.shard(self.group).remembers
         agenda, means = self._make_agenda(rerun=True), self._means()
         store = address_of(self._register)

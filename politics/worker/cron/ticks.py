@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeGuard
 
+from election.durations import check_seconds
 from election.errors import BadPolicy
 from politics.worker.attempts import MAX_CRASHES, Attempts, read_attempts
 from politics.worker.cron.schedule import YEAR_9999_MS, OneMore, Schedule
@@ -206,12 +207,6 @@ def make_rules(
         round(lease_ttl * 1000) + LATENESS_MS,
         rerun,
     )
-
-
-def check_seconds(what: str, seconds: object) -> None:
-    """Refuse what is no positive number of seconds, a year at most. Raises `BadPolicy`, which names it."""
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 < seconds <= YEAR:
-        raise BadPolicy(f"{what} must be a positive number of seconds, a year at most, not {seconds!r}")
 
 
 def read_note(note: Mapping[str, Any]) -> Tick | None:

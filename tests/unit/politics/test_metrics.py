@@ -4,7 +4,6 @@ import re
 import shutil
 import socket
 import subprocess
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -173,7 +172,5 @@ def test_alerts_name_metrics_that_exist(file: str) -> None:
 def test_alerts_fire_when_they_should() -> None:
     """Prometheus itself evaluates them, over the metrics that tests/alerts.yaml makes up."""
     assert shutil.which("promtool"), "the tests need promtool, which is in Debian's package prometheus"
-    done = subprocess.run(
-        ["promtool", "test", "rules", Path(__file__).parents[1] / "alerts.yaml"], capture_output=True, text=True
-    )
+    done = subprocess.run(["promtool", "test", "rules", ROOT / "tests/alerts.yaml"], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,4 +1,4 @@
-"""Every module has its room, imports run one way, pure modules stay pure, and each foreign library has one door."""
+"""Imports run one way, the core imports no add-on, pure modules stay pure, and each library has one adapter."""
 
 import ast
 import re
@@ -15,89 +15,129 @@ from election.stores import ADAPTERS
 from tests.support.processes import ROOT
 
 PACKAGES = ("politics", "election", "discovery")
-MODULES = sorted(path.relative_to(ROOT) for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
+MODULES = sorted(
+    path.relative_to(ROOT)
+    for package in PACKAGES
+    for path in (ROOT / package).rglob("*.py")
+    if not path.match("_compat/names.py")  # only type checkers import it
+)
 NAMES = {".".join(module.with_suffix("").parts).removesuffix(".__init__"): module for module in MODULES}
-ROOMS = {  # each room, a folder or a file, and the rooms of its own package that it may import, itself aside
-    "election/__init__": "election election/stores election/locks",
-    "election": "",
-    "election/stores": "election",
-    "election/locks": "election election/stores",
-    "election/testing": "election",
-    "discovery/__init__": "discovery/beacon discovery/errors discovery/tuples discovery/remote discovery/rings "
-    "discovery/registry",
-    "discovery/errors": "",
-    "discovery/interfaces": "",
-    "discovery/addresses": "discovery/interfaces",
-    "discovery/signals": "",
-    "discovery/beacon": "discovery/errors discovery/addresses discovery/interfaces",
-    "discovery/board": "discovery/errors discovery/beacon",
-    "discovery/tuples": "discovery/errors",
-    "discovery/patterns": "discovery/errors",
-    "discovery/remote": "discovery/errors discovery/addresses discovery/patterns",
-    "discovery/rings": "discovery/errors discovery/addresses discovery/patterns discovery/beacon discovery/tuples "
-    "discovery/remote",
-    "discovery/registry": "discovery/errors discovery/addresses discovery/signals discovery/beacon discovery/board "
-    "discovery/tuples discovery/remote discovery/rings",
-    "politics/__init__": "politics/neighbours politics/worker politics/peers politics/leading politics/sharing "
-    "politics/sharding",
-    "politics/__main__": "politics/cli",
-    "politics/neighbours": "",
-    "politics/settings": "",
-    "politics/metrics": "",
-    "politics/ops/command": "politics/settings",
-    "politics/peers": "politics/settings",
-    "politics/worker": "politics/settings politics/peers",
-    "politics/leading": "politics/settings politics/worker",
-    "politics/sharding": "politics/settings politics/peers politics/worker",
-    "politics/sharing": "politics/settings politics/peers politics/worker politics/leading",
-    "politics/integrations": "politics/settings politics/worker politics/leading",
-    "politics/jobs": "politics/settings politics/worker",
-    "politics/ops/doctor": "politics/settings politics/peers politics/worker",
-    "politics/ops/overview": "politics/settings politics/peers politics/worker politics/sharding politics/sharing",
-    "politics/ops/dashboard": "politics/settings politics/peers politics/worker politics/jobs politics/ops/overview",
-    "politics/testing": "politics/worker politics/sharding politics/sharing",
-    "politics/pytest_plugin": "politics/testing",
-    "politics/cli": "politics/__init__ politics/settings politics/metrics politics/ops/command "
-    "politics/peers politics/worker politics/leading politics/sharing politics/sharding politics/ops/doctor politics/jobs "
-    "politics/ops/overview politics/ops/dashboard",
+
+CORE = "_compat settings peers runtime worker"
+ADD_ONS = "scheduling leading sharding sharing jobs integrations"
+# Package -> component (a directory or a module) -> the other components of that package that it may import.
+# The modules in the root of `election` form one component, "core".
+LAYERS = {
+    "election": {
+        "__init__": "_compat runtime core stores locks",
+        "_compat": "",
+        "runtime": "_compat",
+        "core": "_compat runtime",
+        "stores": "_compat runtime core",
+        "locks": "runtime core stores",
+        "testing": "runtime core",
+    },
+    "discovery": {
+        "__init__": "_compat beacon errors tuples remote rings registry",
+        "_compat": "",
+        "errors": "",
+        "interfaces": "",
+        "signals": "",
+        "addresses": "interfaces",
+        "safe_regex": "errors",
+        "beacon": "errors addresses interfaces",
+        "board": "errors beacon",
+        "tuples": "errors",
+        "remote": "errors addresses safe_regex",
+        "rings": "errors addresses safe_regex beacon tuples remote",
+        "registry": "errors addresses signals beacon board tuples remote rings",
+    },
+    "politics": {
+        "__init__": f"name_clash {CORE} {ADD_ONS}",
+        "__main__": "cli",
+        "_compat": "name_clash",
+        "name_clash": "",
+        "settings": "",
+        "metrics": "",
+        "peers": "_compat settings",
+        "runtime": "_compat settings",
+        "worker": "_compat settings peers runtime",
+        "scheduling": CORE,
+        "leading": CORE,
+        "sharding": CORE,
+        "sharing": f"{CORE} leading",
+        "jobs": CORE,
+        "integrations": f"{CORE} leading",
+        "testing": f"{CORE} scheduling sharding sharing",
+        "pytest_plugin": "testing",
+        "ops": f"{CORE} {ADD_ONS}",
+        "cli": f"__init__ metrics ops {CORE} {ADD_ONS}",
+    },
 }
-MOVED = {  # modules of the first release, and the room that has their names today
-    Path(folder, f"{name}.py"): home
-    for folder, home, names in (
-        ("discovery", "discovery/remote", "client encoding security server shelf wire"),
-        ("discovery", "discovery/registry", "distributed finder loan offer url view"),
-        ("discovery", "discovery/rings", "registration remotespace ring"),
-        ("discovery", "discovery/tuples", "entry template tuplespace waiting"),
-        ("election", "election", "keeper"),
-        ("politics", "politics/__init__", "peers term token_worker"),
-    )
-    for name in names.split()
+# What a package may import from the other two. `politics` may import anything.
+CROSS_PACKAGE = {
+    "election": (),
+    "discovery": (
+        "election/_compat/",
+        "election/runtime/",
+        "election/clock.py",
+        "election/durations.py",
+        "election/errors.py",
+        "election/record.py",
+        "election/register.py",
+        "election/retries.py",
+        "election/stores/__init__.py",
+    ),
 }
-ROOMS |= {module.with_suffix("").as_posix(): home for module, home in MOVED.items()}
 PURE = {
     Path(name)
-    for name in ("election/lease.py", "election/record.py", "election/rules.py", "election/locks/rules.py",
-                 "election/durations.py",
-                 "election/stores/etcd/generation.py",
-                 "election/stores/etcd/operations.py",
-                 "election/stores/quorum/rules.py", "election/stores/quorum/cells.py", "politics/worker/slots.py",
-                 "politics/worker/cron/schedule.py", "politics/worker/cron/pitfalls.py", "politics/worker/cron/ticks.py",
-                 "politics/ops/doctor/findings.py", "politics/ops/doctor/clocks.py", "politics/ops/doctor/servers.py",
-                 "politics/ops/doctor/quorums.py", "politics/ops/doctor/host.py", "politics/ops/doctor/network.py",
-                 "politics/peers/peer.py",
-                 "politics/ops/overview/summaries.py", "politics/ops/overview/timeline.py", "politics/ops/overview/incidents.py",
-                 "politics/worker/attempts.py",
-                 "politics/ops/command/leases.py", "politics/sharing/progress.py", "politics/sharing/assignment_table.py",
-                 "politics/sharding/balance.py", "politics/sharing/feeds/streaming_table.py",
-                 "politics/sharing/feeds/position.py", "politics/sharing/feeds/attempts.py",
-                 "politics/integrations/beat_record.py",
-                 "discovery/tuples/template.py", "discovery/tuples/index.py", "discovery/tuples/deadlines.py",
-                 "discovery/tuples/state.py", "discovery/registry/url.py", "discovery/beacon/format.py",
-                 "discovery/beacon/timing.py", "discovery/board/cells.py",
-                 "discovery/remote/address.py", "discovery/remote/protocol.py")
-}  # fmt: skip
+    for name in (
+        "discovery/beacon/format.py",
+        "discovery/beacon/timing.py",
+        "discovery/board/cells.py",
+        "discovery/registry/url.py",
+        "discovery/remote/address.py",
+        "discovery/remote/protocol.py",
+        "discovery/tuples/deadlines.py",
+        "discovery/tuples/index.py",
+        "discovery/tuples/state.py",
+        "discovery/tuples/template.py",
+        "election/durations.py",
+        "election/lease.py",
+        "election/locks/rules.py",
+        "election/record.py",
+        "election/rules.py",
+        "election/stores/etcd/generation.py",
+        "election/stores/etcd/operations.py",
+        "election/stores/quorum/cells.py",
+        "election/stores/quorum/rules.py",
+        "politics/integrations/beat_record.py",
+        "politics/ops/command/leases.py",
+        "politics/ops/doctor/clocks.py",
+        "politics/ops/doctor/findings.py",
+        "politics/ops/doctor/host.py",
+        "politics/ops/doctor/network.py",
+        "politics/ops/doctor/quorums.py",
+        "politics/ops/doctor/servers.py",
+        "politics/ops/overview/incidents.py",
+        "politics/ops/overview/summaries.py",
+        "politics/ops/overview/timeline.py",
+        "politics/peers/peer.py",
+        "politics/sharding/balance.py",
+        "politics/sharing/assignment_table.py",
+        "politics/sharing/feeds/attempts.py",
+        "politics/sharing/feeds/position.py",
+        "politics/sharing/feeds/streaming_table.py",
+        "politics/sharing/progress.py",
+        "politics/worker/attempts.py",
+        "politics/worker/cron/pitfalls.py",
+        "politics/worker/cron/schedule.py",
+        "politics/worker/cron/ticks.py",
+        "politics/worker/slots.py",
+    )
+}
 ERRORS = {Path(f"{package}/errors.py") for package in PACKAGES}
-DOORS = {
+ADAPTER_OF = {
     "zeroconf": "discovery/beacon/responder.py",
     "prometheus_client": "politics/metrics.py",
     "pytest": "politics/pytest_plugin.py",
@@ -114,127 +154,130 @@ DOORS = {
     "starlette": "politics/ops/dashboard/app.py",
     "uvicorn": "politics/ops/dashboard/server.py",
 }
-SHARED = {  # what a package may import of the other two; `politics` may import everything
-    "election": set[str](),
-    "discovery": {"election/clock.py", "election/runtime/forks.py", "election/runtime/greenlets.py", "election/runtime/lazy_imports.py",
-                  "election/durations.py", "election/retries.py",
-                  # A board is kept in the store of the leases.
-                  "election/errors.py", "election/record.py", "election/register.py", "election/stores/__init__.py",
-                  "politics/name_clash.py"},
-}  # fmt: skip
 
-pytestmark = pytest.mark.one_process("architecture")  # one process reads all modules, once
+pytestmark = pytest.mark.one_process("architecture")  # parse the modules only once
 
 
 @cache
-def tree(module: Path) -> ast.Module:
-    """The module, parsed."""
+def tree(module):
     return ast.parse((ROOT / module).read_text())
 
 
 @cache
-def imports(module: Path) -> set[str]:
-    """The full names of what a module imports, wherever in it: in a function and under `TYPE_CHECKING` too."""
+def imports(module):
+    """Return the dotted names that a module imports, also inside functions and under `TYPE_CHECKING`."""
     names = set()
-    statements = list[ast.AST]([tree(module)])
-    for node in statements:  # an import is a statement: to walk through all expressions too takes five times as long
+    statements = [tree(module)]
+    for node in statements:  # statements only: `ast.walk` takes five times as long
         for block in ("body", "orelse", "handlers", "finalbody", "cases"):
             statements += getattr(node, block, ())
         if isinstance(node, ast.Import):
             names |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, f"{module}: imports are absolute"
+            assert node.level == 0, f"{module}: use absolute imports"
             names |= {f"{node.module}.{alias.name}" for alias in node.names}
     return names
 
 
-def tops(module: Path) -> set[str]:
-    """The same, without what comes after the first dot."""
+def top_level_imports(module):
     return {name.partition(".")[0] for name in imports(module)}
 
 
 @cache
-def ours(module: Path) -> set[Path]:
-    """Which of our modules it imports by name: for a package its `__init__`, or the module that is imported from it."""
+def project_imports(module):
+    """Return the paths of the project's modules that a module imports."""
     found = (NAMES.get(name) or NAMES.get(name.rpartition(".")[0]) for name in imports(module))
     return {path for path in found if path is not None}
 
 
-def room(module: Path) -> str:
-    """The room that a module is in."""
-    inner = Path(*module.parts[:2]).with_suffix("").as_posix()
-    return inner if inner in ROOMS or len(module.parts) > 2 else module.parts[0]
+def component(module):
+    package, name = module.parts[0], module.parts[1].removesuffix(".py")
+    return "core" if package == "election" and len(module.parts) == 2 and name != "__init__" else name
 
 
-def test_room() -> None:
-    """Every module is in a room that has a name."""
-    assert {str(module): room(module) for module in MODULES if room(module) not in ROOMS} == {}
+def test_every_module_belongs_to_a_component():
+    assert [str(module) for module in MODULES if component(module) not in LAYERS[module.parts[0]]] == []
 
 
-def test_direction() -> None:
-    """Packages import of each other what `SHARED` says, and rooms what `ROOMS` says."""
-    wrong = dict[str, set[str]]()
-    for module in MODULES:
-        others = {other.as_posix() for other in ours(module) if other.parts[0] != module.parts[0]}
-        if not others <= (shared := SHARED.get(module.parts[0], others)):
-            wrong[str(module)] = others - shared
-        imported = {room(other) for other in ours(module) if other.parts[0] == module.parts[0]}
-        if not imported <= (allowed := {room(module), *ROOMS.get(room(module), "").split()}):
-            wrong[str(module)] = imported - allowed
-    assert wrong == {}
+def test_components_import_only_lower_layers():
+    violations = [
+        f"{module} imports {other}"
+        for module in MODULES
+        for other in project_imports(module)
+        if other.parts[0] == module.parts[0]
+        and component(other) not in (component(module), *LAYERS[module.parts[0]][component(module)].split())
+    ]
+    assert violations == []
 
 
-def test_the_rooms_are_ranked() -> None:
-    """No two rooms may import each other, not even by way of a third."""
-    TopologicalSorter({name: allowed.split() for name, allowed in ROOMS.items()}).prepare()
+def test_core_may_import_no_add_on():
+    for name in CORE.split():
+        assert set(LAYERS["politics"][name].split()) <= {"name_clash", *CORE.split()}
 
 
-def test_no_circle() -> None:
-    """No module imports itself by way of others, not even for types or within a function."""
-    TopologicalSorter({module: ours(module) for module in MODULES}).prepare()
+@pytest.mark.parametrize("package", CROSS_PACKAGE)
+def test_lower_packages_do_not_import_politics(package):
+    violations = [
+        f"{module} imports {other}"
+        for module in MODULES
+        for other in project_imports(module)
+        if module.parts[0] == package and not other.as_posix().startswith((f"{package}/", *CROSS_PACKAGE[package]))
+    ]
+    assert violations == []
 
 
-def test_moved_modules() -> None:
-    """They lead to the names of today, have no code of their own, and are imported by none of ours."""
-    allowed = (ast.Import, ast.ImportFrom, ast.Assign, ast.Expr)
-    assert [str(module) for module in MOVED if not all(isinstance(node, allowed) for node in tree(module).body)] == []
-    assert [str(module) for module in MODULES if ours(module) & MOVED.keys()] == []
+@pytest.mark.parametrize("package", PACKAGES)
+def test_layers_have_no_cycle(package):
+    order = TopologicalSorter({name: allowed.split() for name, allowed in LAYERS[package].items()}).static_order()
+    assert set(order) == LAYERS[package].keys()
+
+
+def test_modules_have_no_import_cycle():
+    assert set(TopologicalSorter({module: project_imports(module) for module in MODULES}).static_order()) == {*MODULES}
+
+
+def test_project_does_not_import_deprecated_paths():
+    moved = {old for package in (politics, election, discovery) for old in package._compat.MOVED_MODULES}
+    used = [
+        f"{module}: {name}" for module in MODULES for name in imports(module) if {name, name.rpartition(".")[0]} & moved
+    ]
+    assert used == []
 
 
 @pytest.mark.parametrize("module", sorted(PURE), ids=str)
-def test_purity(module: Path) -> None:
-    """A pure module is there, gets its time as an argument, and imports nothing of ours but pure modules and errors."""
+def test_pure_module_uses_no_clock_socket_thread_or_randomness(module):
     assert module in MODULES
-    assert not re.search(r"\b(now|utcnow|today)\(", (ROOT / module).read_text())  # what is wrong with datetime
-    assert not tops(module) & {"time", "socket", "threading", "random", "os", "secrets", "uuid", "asyncio"}
-    assert ours(module) <= PURE | ERRORS
+    assert not re.search(r"\b(now|utcnow|today)\(", (ROOT / module).read_text())  # `datetime` itself is allowed
+    assert not top_level_imports(module) & {"time", "socket", "threading", "random", "os", "secrets", "uuid", "asyncio"}
+    assert project_imports(module) <= PURE | ERRORS
 
 
-def test_what_is_imported_by_a_name_in_a_text_is_imported_by_a_statement_too() -> None:
-    """PyInstaller and its like bundle no other modules: a program in one file would miss its store."""
-    named = {f"election.stores.{module}" for module in ADAPTERS.values()} | {*politics._HOMES.values()}
-    named |= {*discovery._HOMES.values(), *election._HOMES.values()}
-    doors = ("politics", "discovery", "election", "election/stores")
+def test_lazily_imported_modules_are_visible_to_bundlers():
+    """PyInstaller bundles only the modules that an import statement names."""
+    lazy = {f"election.stores.{module}" for module in ADAPTERS.values()}
+    lazy |= {*politics._HOMES.values(), *discovery._HOMES.values(), *election._HOMES.values()}
     imported = {
         ".".join(path.with_suffix("").parts).removesuffix(".__init__")
-        for door in doors
-        for path in ours(Path(door, "__init__.py"))
+        for package in (*PACKAGES, "election/stores")
+        for path in project_imports(Path(package, "__init__.py"))
     }
-    assert named - imported == set(), "import these under TYPE_CHECKING, in the `__init__.py` that names them in a text"
+    assert lazy - imported == set(), "import these under TYPE_CHECKING in the `__init__.py` that names them"
 
 
-def test_doors() -> None:
-    """Each foreign library is imported by one adapter only, which translates its errors."""
-    used = {(name, module.as_posix()) for module in MODULES for name in tops(module) & DOORS.keys()}
-    assert used - DOORS.items() == set()
+def test_each_library_is_imported_only_by_its_adapter():
+    violations = [
+        f"{module} imports {library}"
+        for module in MODULES
+        for library in top_level_imports(module) & ADAPTER_OF.keys()
+        if not module.as_posix().startswith(ADAPTER_OF[library])
+    ]
+    assert violations == []
 
 
-def test_nobody_uses_the_fakes() -> None:
-    """The fakes are for tests: no other module imports them, but what offers them to pytest."""
-    others = [module for module in MODULES if "testing" not in module.as_posix() and module.stem != "pytest_plugin"]
-    assert [str(module) for module in others if any("testing" in name for name in imports(module))] == []
+def test_product_does_not_import_test_fakes():
+    product = [module for module in MODULES if "testing" not in module.as_posix() and module.stem != "pytest_plugin"]
+    assert [str(module) for module in product if any("testing" in name for name in imports(module))] == []
 
 
-def test_every_module_says_what_it_is_for() -> None:
-    """It begins with a docstring."""
+def test_every_module_has_a_docstring():
     assert [str(module) for module in MODULES if not ast.get_docstring(tree(module))] == []

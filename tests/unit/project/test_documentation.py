@@ -207,7 +207,7 @@ def test_the_layout_in_the_design_exists() -> None:
 @pytest.mark.parametrize("example", EXAMPLES, ids=name_of)
 def test_every_example_is_run_and_listed(example: Path) -> None:
     """A test runs each example, and the list of examples links it."""
-    assert any(runs(example, path.read_text()) for path in ROOT.glob("tests/integration/test_*examples.py"))
+    assert any(runs(example, path.read_text()) for path in ROOT.glob("tests/integration/examples/test_*examples.py"))
     assert f"]({example.relative_to(ROOT / 'examples')})" in (ROOT / "examples/README.md").read_text()
 
 

@@ -114,15 +114,15 @@ def test_the_address_of_the_default_store_can_be_pasted(tmp_path: Path, monkeypa
 
 DOCTOR = """
 from pathlib import Path
-from politics.ops.doctor import links, probe
+from politics.ops.doctor import network_probe, probe
 from politics.ops.doctor.host import of_machine
 from politics.ops.doctor.network import of_network
 for finding in of_machine(probe.machine()):
     print(finding.text, finding.remedy)
 for path in ("/Users/ada/politics.db", "/Volumes/my data/politics.db", "/Volumes/nas/politics.db"):
     print(probe._filesystem(Path(path)))
-links.MULTICAST[4] = "127.0.0.1"  # of which no socket can become a member, as if the Mac forbade it
-print(*(finding.remedy for finding in of_network(links.network())))
+network_probe.MULTICAST[4] = "127.0.0.1"  # of which no socket can become a member, as if the Mac forbade it
+print(*(finding.remedy for finding in of_network(network_probe.network())))
 """
 MOUNT = """#!/bin/sh
 cat <<END

@@ -18,7 +18,6 @@ import election
 import politics
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
-from tests.unit.project.test_architecture import MOVED
 
 PACKAGES = [
     name
@@ -59,7 +58,7 @@ def test_all_is_complete(package: ModuleType) -> None:
         if isinstance(node, ast.ImportFrom)
         and (node.module or "").split(".")[0] in ("election", "politics", "discovery")
         for alias in node.names
-        if not alias.asname  # which are old names
+        if not alias.asname and "._compat" not in node.module
     }
     ours |= {node.name for node in tree.body if isinstance(node, ast.ClassDef | ast.FunctionDef)}
     assert {name for name in ours if not name.startswith("_")} == set(package.__all__)
@@ -81,7 +80,7 @@ def test_lazy_names_are_those_that_type_checkers_see(lazy: ModuleType) -> None:
         for node in imports(tree)
         if isinstance(node, ast.ImportFrom) and (node.module or "").split(".")[0] in PACKAGES
         for alias in node.names
-        if not alias.asname
+        if not alias.asname and "_compat" not in f"{node.module}.{alias.name}"
     }
     assert seen == lazy._HOMES
     for name, home in seen.items():
@@ -96,49 +95,37 @@ def test_modules_need_no_import_of_their_own() -> None:
     subprocess.run([sys.executable, "-c", "import election; election.errors.BadPolicy"], check=True, timeout=DEADLINE)
 
 
-def old_names(module: str) -> Iterator[str]:
-    """The old names of a module that type checkers see: `from a import b as b`, `old = new`, or a function."""
-    for node in imports(ast.parse(Path(importlib.import_module(module).__file__ or "").read_text())):
-        if isinstance(node, ast.ImportFrom):
-            yield from (alias.name for alias in node.names if alias.asname == alias.name)
-        elif found := re.match(r"(\w+) = \w+$|def (open_register)\(", ast.unparse(node)):
-            yield found[1] or found[2]
-
-
-OLD = [
+MOVED = {old: new for package in (discovery, election, politics) for old, new in package._compat.MOVED_MODULES.items()}
+RENAMED = [
     (module, name)
-    for module in (
-        *("politics", "discovery", "election"),
-        *(f"election.{each}" for each in ("candidate", "errors", "events", "register", "term")),
-    )
-    for name in old_names(module)
+    for package in (discovery, election, politics)
+    for module, names in package._compat.RENAMED.items()
+    if module not in MOVED
+    for name in names
 ]
 
 
-@pytest.mark.parametrize(("module", "name"), OLD, ids=map(".".join, OLD))
-def test_an_old_name_leads_to_the_new_one(module: str, name: str) -> None:
-    """A warning says where it is today, and points to the line that uses it."""
-    with pytest.warns(DeprecationWarning, match=rf"^{module}\.{name} is now [\w.]+$") as told:
+@pytest.mark.parametrize(("module", "name"), RENAMED, ids=map(".".join, RENAMED))
+def test_deprecated_name_warns_and_resolves(module, name):
+    with pytest.warns(DeprecationWarning, match=rf"^{module}\.{name} is now [\w.]+$") as caught:
         found = getattr(importlib.import_module(module), name)
-    assert told[0].filename == __file__
-    home, _, new = str(told[0].message).split()[-1].rpartition(".")
+    assert caught[0].filename == __file__
+    home, _, new = str(caught[0].message).split()[-1].rpartition(".")
     assert found is getattr(importlib.import_module(home), new)
     assert name not in getattr(importlib.import_module(module), "__all__", ())
 
 
-def test_an_old_module_leads_to_the_new_one() -> None:
-    """Whoever imports it first is told where its names are today."""
-    modules = [".".join(path.with_suffix("").parts) for path in MOVED]
-    command = [sys.executable, "-W", "always", "-c", "\n".join(f"import {module}" for module in modules)]
+def test_deprecated_module_warns_at_the_importing_line():
+    command = [sys.executable, "-W", "always", "-c", "\n".join(f"import {module}" for module in MOVED)]
     run = subprocess.run(command, check=True, capture_output=True, text=True, timeout=DEADLINE)
-    for line, module in enumerate(modules, 1):
-        assert re.search(rf"^<string>:{line}: DeprecationWarning: {module}[.\w]* is now ", run.stderr, re.MULTILINE)
+    for line, (old, new) in enumerate(MOVED.items(), 1):
+        assert f"<string>:{line}: DeprecationWarning: {old} is now {new}" in run.stderr
 
 
-def test_type_checkers_see_every_old_name() -> None:
-    """Those of `discovery` and `politics` are in a table, which has to agree with what is imported for them."""
-    for package in (discovery, politics):
-        assert set(old_names(package.__name__)) == package._MOVED.keys()
+@pytest.mark.parametrize("lazy", [discovery, election], ids=lambda package: package.__name__)
+def test_type_checkers_see_every_deprecated_name(lazy):
+    names = importlib.import_module(f"{lazy.__name__}._compat.names")
+    assert set(names.__all__) == lazy._compat.RENAMED[lazy.__name__].keys()
 
 
 HEAVY = ["discovery.beacon", "discovery.registry", "zeroconf", "rich", "typer", "platformdirs", "sqlite3"]

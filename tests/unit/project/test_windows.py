@@ -223,7 +223,7 @@ listener.close()
 
 def test_a_command_that_installs_a_library_can_be_pasted(tmp_path: Path) -> None:
     """The shell of Windows knows double quotes, and takes what follows a `>` outside them for a file."""
-    program = "from election.stores.install_hints import installing\nprint(installing('redis'))"
+    program = "from election.stores.install_hints import install_command\nprint(install_command('redis'))"
     assert re.fullmatch(r'.*pip install "redis>=[\d.]+"\n', run_elsewhere("win32", program, tmp_path))
 
 
