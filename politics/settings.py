@@ -1,10 +1,13 @@
 """The settings that come from environment variables."""
 
 import os
+from typing import TYPE_CHECKING
 
 from election import BadPolicy
 from election.durations import parse_duration
+from election.runtime.lazy_imports import lazy_getattr
 from election.stores.default_store import choose_store, default_store, explain_default_store, find_store, open_store
+from politics._compat import RENAMED
 
 __all__ = [
     "HEARTBEAT",
@@ -53,3 +56,9 @@ def service_manager() -> tuple[str, float, int]:
     numbers = [os.environ.get("WATCHDOG_USEC", ""), os.environ.get("WATCHDOG_PID", "")]
     microseconds, pid = (int(text) if text.isdecimal() and len(text) < 20 else 0 for text in numbers)
     return os.environ.get("NOTIFY_SOCKET", ""), microseconds / 1e6, pid
+
+
+if TYPE_CHECKING:
+    unnamed = explain_default_store
+else:
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

@@ -40,7 +40,7 @@ from discovery.remote import TLS, Access, Proxy, by_reference, by_value
 from discovery.rings import Registration, RemoteSpace, find, services
 from discovery.tuples import Entry, EventStream, Expiry, Renewer, Request, SimpleRenewer, Template, TupleEvent
 
-__all__ = [
+__all__: list[str] = [
     "TLS",
     "Access",
     "Announcement",

@@ -9,7 +9,7 @@ from election.register import Cell
 from election.rules import View
 from election.term import LeaseTerm, Note
 
-__all__ = [
+__all__: list[str] = [
     "BadAddress",
     "BadRecord",
     "Cell",

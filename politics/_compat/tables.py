@@ -93,6 +93,7 @@ MOVED_MODULES = {
 
 RENAMED = {
     "politics": {"BadAddress": "politics.BadStoreURL"},
+    "politics.settings": {"unnamed": "election.stores.default_store.explain_default_store"},
     "politics.token_worker": {"Work": "politics.worker.executor.Work"},
     "politics.worker": {"Scheduler": "politics.Scheduler"},
 }
