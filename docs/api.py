@@ -9,10 +9,10 @@ class Reference(Extension):
     """Hide dunder members, and list the names that every user needs first."""
 
     def on_class_members(self, *, cls: Class, **_: object) -> None:
-        """Mark dunder members as private, since the `public` filter would show them."""
-        for member in cls.members.values():
-            if member.is_special:
-                member.public = False
+        """Drop dunder members, which the `public` filter would show. `__init__` supplies the class signature."""
+        for name, member in list(cls.members.items()):
+            if member.is_special and name != "__init__":
+                cls.del_member(name)
 
     def on_module_members(self, *, mod: Module, **_: object) -> None:
         """Move `FIRST` to the front of `politics.__all__`, which the source keeps sorted."""

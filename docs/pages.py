@@ -67,7 +67,9 @@ def _made(name: str, config: MkDocsConfig) -> File:
 
 
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Files) -> str:
-    """Write `|` in the code of a table as Python's Markdown wants it: without a backslash."""
+    """Rank the API reference below the guides in search, and unescape `|` in inline code for Python-Markdown."""
+    if "/reference/" in page.file.src_uri:
+        page.meta["search"] = {"boost": 0.1}
     if isinstance(page.file, Source):
         return markdown
     return re.sub(r"`[^`\n]*`", lambda code: code[0].replace(r"\|", "|"), markdown)
