@@ -30,11 +30,12 @@ from typing import Any, TypeVar
 from election.clock import SystemClock
 from election.runtime.greenlets import join_thread
 from election.runtime.overrides import FakeMachine, current_fake_machine
+from politics.runtime import django
 from politics.runtime.protocols import TermT, WorkTerm
 from politics.runtime.run import Run, current_run
 from politics.runtime.stack import frame_of, package_of
 from politics.runtime.time_limits import awaits
-from politics.runtime.user_code import child_ends_here, close_stale_django_connections, main_thread_ended
+from politics.runtime.user_code import async_user_code, child_ends_here, main_thread_ended
 
 log = logging.getLogger("politics")
 
@@ -277,7 +278,8 @@ class SharedLoop:
         assert task is not None
         self._tasks[task] = run
         try:
-            return await _tended(_in_parent(work, label))
+            async with async_user_code():
+                return await _in_parent(work, label)
         finally:
             del self._tasks[task]
 
@@ -296,28 +298,7 @@ async def _in_parent(work: Coroutine[Any, Any, T], label: str) -> T:
         return await work
 
 
-async def close_stale_django_connections_async() -> Callable[[], object]:
-    """Call `close_stale_django_connections` in the one thread that makes all async queries of Django, before those
-    that follow.
-
-    Return a function to call when the work has ended.
-    """
-    if "django.db" not in sys.modules:
-        return lambda: None
-    from asgiref.sync import sync_to_async  # Django has brought it
-
-    # This is not awaited, since the queries of other work may take long in that thread.
-    tending = asyncio.ensure_future(sync_to_async(close_stale_django_connections)(shared=True))
-    await asyncio.sleep(0)  # now that thread has it in its queue
-    return tending.cancel
-
-
-async def _tended(work: Coroutine[Any, Any, T]) -> T:
-    end = await close_stale_django_connections_async()
-    try:
-        return await work
-    finally:
-        end()
+close_stale_django_connections_async = django.schedule_cleanup
 
 
 async def _cancelled_when_lost(works: Sequence[Coroutine[Any, Any, object]], term: WorkTerm) -> object:

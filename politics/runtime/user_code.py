@@ -1,72 +1,82 @@
-"""Calls the work of a program on a thread of ours, and knows what its errors mean."""
+"""Calls the application's jobs and hooks, and interprets their errors."""
 
 import contextlib
 import logging
 import os
 import signal
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import BrokenExecutor
 from typing import TypeVar
 
 from election.errors import BadPolicy, ElectionError
 from election.runtime.forks import fork_detector
 from election.runtime.loggers import enable_loggers
+from politics.runtime import django
 from politics.runtime.protocols import WorkTerm
 from politics.runtime.validation import describe_unrun_result
 
 log = logging.getLogger("politics")
 
 SIGNAL_SPREAD_SECONDS = 1.0
-"""If a signal has ended a child process of the work and was sent to us too, it reaches us within so many seconds."""
+"""How much later than a job's child process we may receive a signal that was sent to both."""
 
 T = TypeVar("T")
 
+close_stale_django_connections = django.close_stale_connections
+
 
 class WorkNeverRan(BadPolicy):
-    """The work returned something that would have to be awaited or iterated. This ends the worker."""
+    """Raised when a job returns something that would have to be awaited or iterated. It stops the worker."""
 
 
 class MainThreadEnded(ElectionError):
-    """The work needs a new thread, and there is none in this process any more. This ends the worker."""
+    """Raised when a job needs a new thread after the main thread has exited. It stops the worker."""
 
 
-def close_stale_django_connections(*, shared: bool = False, last: bool = False) -> None:
-    """Do for the database connections of this thread what Django does between two requests, if the program uses Django.
-
-    Otherwise Django keeps a connection that broke because its database was restarted, and all later work fails.
+@contextlib.contextmanager
+def user_code(*, shared: bool = False, last: bool = False) -> Iterator[None]:
+    """Wrap a call into application code with the cleanup that frameworks do around a request.
 
     Args:
-        shared: other work may be reading from the same connections, so close only the broken ones.
-        last: this thread ends, and no other one can use them, so close all.
+        shared: the block runs often, or while other code uses the same connections. Clean up only after an error.
+        last: the thread exits after the block, so release everything that it holds.
     """
-    if not (db := sys.modules.get("django.db")):
-        return
+    if not shared:
+        django.close_stale_connections()
     try:
-        for connection in db.connections.all(initialized_only=True):
-            if connection.connection is None or connection.in_atomic_block:  # a transaction of the caller's goes on
-                continue
-            if last or (shared and not connection.is_usable()):
-                connection.close()
-            elif not shared:
-                connection.queries_log.clear()
-                connection.close_if_unusable_or_obsolete()
-                connection.health_check_enabled = True  # what broke while nobody used it is found before the next query
-    except Exception:  # Django has no settings, say. If the work needs it, the work fails and says why
-        log.debug("the connections of Django are left as they are", exc_info=True)
+        yield
+    except BaseException:
+        if shared:
+            user_code_failed()
+        raise
+    finally:
+        if not shared:
+            django.close_stale_connections(last=last)
+
+
+def user_code_failed() -> None:
+    """Clean up as `user_code(shared=True)` does after an error, where the failed code was not inside that block."""
+    django.close_stale_connections(shared=True)
+
+
+@contextlib.asynccontextmanager
+async def async_user_code() -> AsyncIterator[None]:
+    """Like `user_code`, for application code that runs in an event loop."""
+    cancel_cleanup = await django.schedule_cleanup()
+    try:
+        yield
+    finally:
+        cancel_cleanup()
 
 
 def is_success_exit(end: SystemExit) -> bool:
-    """Return whether the exit status is 0. Commands of click, typer and argparse exit with it when all went well."""
+    """Return whether the exit status is 0, which click, typer and argparse commands raise on success."""
     return end.code in (None, 0)
 
 
 @contextlib.contextmanager
 def child_ends_here(group: str, label: str) -> Iterator[None]:
-    """End each child process that the work in this block forks, if it reaches the end of the block, too.
-
-    What follows is for the parent alone.
-    """
+    """Exit any process that is forked inside the block when it leaves the block. Only the parent continues."""
     forked = fork_detector()
     try:
         yield
@@ -75,7 +85,7 @@ def child_ends_here(group: str, label: str) -> Iterator[None]:
             raise
         if isinstance(exc, SystemExit):
             os._exit(exc.code if isinstance(exc.code, int) else int(exc.code is not None))
-        log.exception("%s: a child that the work of %s forked failed", group, label)
+        log.exception("%s: a child process forked by %s failed", group, label)
         os._exit(1)
     finally:
         if forked():
@@ -83,75 +93,74 @@ def child_ends_here(group: str, label: str) -> Iterator[None]:
 
 
 def run_work(work: Callable[[], T], group: str, label: str) -> T:
-    """Call the work, which logs call `label`; return what it returns.
+    """Call a job and return its result. `group` and `label` identify it in logs.
 
     Raises:
-        WorkNeverRan: calling the work has run nothing.
-        MainThreadEnded: the work has failed because this process gets no new threads any more.
+        WorkNeverRan: the call returned a coroutine or generator instead of running the job.
+        MainThreadEnded: the job failed because the process can no longer start threads.
     """
-    close_stale_django_connections()
-    try:
-        with child_ends_here(group, label):
-            result = work()
-    except BaseException as exc:
-        if ended := main_thread_ended(exc):
-            raise ended from exc
-        add_remedy(exc)
-        raise
-    finally:
-        enable_loggers()  # the work may have configured logging
-        close_stale_django_connections()
-    if trouble := describe_unrun_result(result):
-        raise WorkNeverRan(trouble)
+    with user_code():
+        try:
+            with child_ends_here(group, label):
+                result = work()
+        except BaseException as exc:
+            if ended := main_thread_ended(exc):
+                raise ended from exc
+            add_remedy(exc)
+            raise
+        finally:
+            enable_loggers()  # the job may have reconfigured logging
+    if problem := describe_unrun_result(result):
+        raise WorkNeverRan(problem)
     return result
 
 
-_ELSEWHERE = "The work runs in a thread of its own: "
-REMEDIES = {
-    "can't start new thread": "This machine or container allows no more threads: see `ulimit -u`, TasksMax= of systemd "
-    "and --pids-limit of Docker. A Docker before 20.10.10 allows none at all to newer images: update it.",
-    "signal only works in main thread": f"{_ELSEWHERE}handle signals before you start the worker, or do what needs "
-    "them in a process of its own.",
-    "created in a thread can only be used in that same thread": f"{_ELSEWHERE}connect in the work, not before it.",
-    "no current event loop in thread": f"{_ELSEWHERE}write `async def`, or call asyncio.run().",
+_BACKGROUND_THREAD = "Jobs run in a background thread. "
+ERROR_HINTS = {
+    "can't start new thread": "The thread limit has been reached. Check `ulimit -u`, systemd's TasksMax= and Docker's "
+    "--pids-limit. Docker before 20.10.10 blocks all threads in newer images, so upgrade it.",
+    "signal only works in main thread": f"{_BACKGROUND_THREAD}Install signal handlers before starting the worker, or "
+    "run the code that needs them in a separate process.",
+    "created in a thread can only be used in that same thread": f"{_BACKGROUND_THREAD}Open the connection in the job.",
+    "no current event loop in thread": f"{_BACKGROUND_THREAD}Use `async def`, or call asyncio.run().",
 }
-"""What to do about errors of programs that have worked in a main thread, by a part of what these say."""
+"""Fragment of an error message -> how to fix it. These errors are typical of code written for the main thread."""
 
 
 def add_remedy(error: BaseException) -> None:
-    """Add to an error what to do about it, if that is known."""
-    with contextlib.suppress(Exception):  # its own `str` may raise
-        text = str(error)
-        for said, remedy in REMEDIES.items():
-            if said in text and remedy not in getattr(error, "__notes__", ()):
-                error.add_note(remedy)
+    """Attach a note from `ERROR_HINTS` to the error, if one matches."""
+    with contextlib.suppress(Exception):  # the error's `__str__` may raise
+        message = str(error)
+        for fragment, hint in ERROR_HINTS.items():
+            if fragment in message and hint not in getattr(error, "__notes__", ()):
+                error.add_note(hint)
 
 
-REFUSALS = ("after interpreter shutdown", "at interpreter shutdown", "register atexit after shutdown")
-"""What Python says when it refuses work in a thread pool, a new thread (3.12), or the first import of thread pools."""
+SHUTDOWN_MESSAGES = ("after interpreter shutdown", "at interpreter shutdown", "register atexit after shutdown")
+"""How Python rejects a thread pool task, a new thread (3.12) and the first import of thread pools during shutdown."""
 
 
 def main_thread_ended(error: BaseException | None) -> MainThreadEnded | None:
-    """Return an error that says what to do if `error` was raised because the main thread has ended; otherwise None."""
+    """Return a `MainThreadEnded` if `error` was caused by the main thread having exited, otherwise None."""
     while error:
-        if isinstance(error, RuntimeError) and any(refusal in str(error) for refusal in REFUSALS):
+        if isinstance(error, RuntimeError) and any(message in str(error) for message in SHUTDOWN_MESSAGES):
             return MainThreadEnded(
-                "the main thread of this process has ended, and since then Python refuses to do anything in a new "
-                "thread: let that thread wait for the end of the program, with process() for example"
+                "The main thread has exited, so Python no longer starts threads. "
+                "Keep the main thread alive, for example by calling process()"
             )
         error = error.__cause__ or error.__context__
     return None
 
 
 def child_was_killed(error: BaseException) -> bool:
-    """Return whether the work has failed because a signal ended one of its own child processes.
+    """Return whether a job failed because a signal killed one of its child processes.
 
-    systemd and a terminal send the signal that stops us to our child processes too, and those may get it first.
+    systemd and terminals signal the whole process group, and the children may receive the signal before we do.
     """
     killed = getattr(error, "returncode", 0) in (-signal.SIGTERM, -signal.SIGINT)
-    return killed or isinstance(error, BrokenExecutor | KeyboardInterrupt)  # both from a process pool
+    return killed or isinstance(error, BrokenExecutor | KeyboardInterrupt)  # both come from process pools
 
 
 def was_to_stop(term: WorkTerm, error: BaseException) -> bool:
-    """Return whether work has failed, with any error, because it was asked to stop. Then another process must do it."""
+    """Return whether a job failed because it was asked to stop. If so, it was interrupted and must run again."""
     return term.lost.wait(SIGNAL_SPREAD_SECONDS if child_was_killed(error) else SIGNAL_SPREAD_SECONDS / 20)
