@@ -24,7 +24,7 @@ UNICAST_PACKETS_PER_SECOND = 100
 """Limit on unicast replies, so that queries with a spoofed source cannot flood a host."""
 
 _LINUX = sys.platform == "linux"
-_IP_PKTINFO, _IP_MULTICAST_ALL = 8, 49  # Linux options that the socket module does not define
+_IP_PKTINFO, _IP_MULTICAST_ALL, _SO_BINDTODEVICE = 8, 49, 25  # Linux-only socket options
 
 
 class FilteredTransport(asyncio.DatagramTransport):
@@ -135,5 +135,5 @@ def _pin_to_interface(sock: socket.socket, wire: Wire) -> None:
     # Never clear IP_MULTICAST_ALL on a socket that is not bound to a device: Linux would then hand its packets to any
     # socket in the SO_REUSEPORT group.
     with contextlib.suppress(OSError):  # needs CAP_NET_RAW before Linux 5.7
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, wire.name.encode())
+        sock.setsockopt(socket.SOL_SOCKET, _SO_BINDTODEVICE, wire.name.encode())
         sock.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
