@@ -1,4 +1,4 @@
-"""What only a file does: it is deleted, replaced or no database at all."""
+"""SQLite-specific behaviour: deleted, replaced, copied and corrupt files."""
 
 import contextlib
 import os
@@ -18,25 +18,22 @@ from tests.support.waiting import SOON
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    """Where the store lies."""
-    return tmp_path / "folder" / "store.db"
+    return tmp_path / "directory" / "store.db"
 
 
 @pytest.fixture
 def register(path: Path) -> Iterator[Register]:
-    """A client."""
     with contextlib.closing(open_register(f"sqlite:///{path}")) as register:
         yield register
 
 
 def remove(path: Path, *, whole: bool = True) -> None:
-    """Delete the file, and as a rule what lies beside it."""
+    """Delete the database and, if `whole`, its WAL and journal files."""
     for suffix in ("", "-wal", "-shm", "-journal") if whole else ("",):
         Path(f"{path}{suffix}").unlink(missing_ok=True)
 
 
-def test_a_file_that_cannot_grow(path: Path) -> None:
-    """The error says what to do, and waiting may help."""
+def test_full_disk_is_a_transient_error(path: Path) -> None:
     code = """
 import resource, sys
 from election import StoreUnavailable, open_register
@@ -47,14 +44,13 @@ except StoreUnavailable as error:
     sys.stdout.write(f"{error.permanent} {error}")
 """
     with python(code, f"sqlite:///{path}") as process:
-        _, said = process.result()
-    assert said.startswith("False ")
-    assert "free some space" in said
+        _, output = process.result()
+    assert output.startswith("False ")
+    assert "disk space" in output
 
 
 @pytest.mark.parametrize("whole", [True, False])
-def test_a_deleted_file_is_noticed(path: Path, register: Register, whole: bool) -> None:
-    """Everybody who had the file open when it was deleted finds the same new, empty store."""
+def test_all_clients_switch_to_the_new_file_after_deletion(path: Path, register: Register, whole: bool) -> None:
     version = register.swap("a", b"old", None)
     identity = register.identity()
     remove(path, whole=whole)
@@ -65,14 +61,13 @@ def test_a_deleted_file_is_noticed(path: Path, register: Register, whole: bool) 
         assert register.read("b").data == b"new"  # type: ignore[union-attr]
         assert register.identity() == other.identity() != identity
         for _ in range(20):
-            for one in (other, register):
-                cell = one.read("b")
+            for client in (other, register):
+                cell = client.read("b")
                 assert cell is not None
-                assert one.swap("b", b"new", cell.version) is not None
+                assert client.swap("b", b"new", cell.version) is not None
 
 
-def test_a_replaced_file_is_noticed(path: Path, register: Register, tmp_path: Path) -> None:
-    """A file that another was moved over is not used any longer, and its versions are void."""
+def test_replacing_the_file_invalidates_versions(path: Path, register: Register, tmp_path: Path) -> None:
     with contextlib.closing(open_register(f"sqlite:///{tmp_path}/other.db")) as other:
         other.swap("a", b"other", None)
     version = register.swap("a", b"mine", None)
@@ -82,8 +77,7 @@ def test_a_replaced_file_is_noticed(path: Path, register: Register, tmp_path: Pa
     assert register.read("a").data == b"other"  # type: ignore[union-attr]
 
 
-def test_a_file_that_is_replaced_while_it_is_opened(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A client never goes on with a file that was replaced just while it opened it: nobody else would see its cells."""
+def test_file_replaced_during_open_is_reopened(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     connect, register = sqlite3.connect, open_register(f"sqlite:///{path}")
 
     def replaced_meanwhile(*args: object, **options: object) -> sqlite3.Connection:
@@ -101,100 +95,93 @@ def test_a_file_that_is_replaced_while_it_is_opened(path: Path, monkeypatch: pyt
         assert register.read("a").data == b"seen"  # type: ignore[union-attr]
 
 
-def test_a_young_file_remembers_nothing(register: Register) -> None:
-    """A file that has just been made may have taken the place of a deleted one."""
+def test_new_file_remembers_nothing(register: Register) -> None:
     assert not register.remembers(10)
     assert register.remembers(0)
 
 
 def copy(path: Path, to: Path) -> Path:
-    """Copy what a client has written, as a backup does."""
+    """Back up the database to `to`."""
     with contextlib.closing(sqlite3.connect(path)) as source, contextlib.closing(sqlite3.connect(to)) as target:
         source.backup(target)
     return to
 
 
 def generation(register: Register, name: str) -> str:
-    """In which generation a cell is read."""
     cell = register.read(name)
     assert cell is not None
     return register.generation(cell.version)
 
 
 def edit(path: Path, sql: str) -> None:
-    """Change the file by hand."""
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
         db.executescript(sql)
 
 
 @pytest.fixture
-def old(path: Path, register: Register) -> Register:
-    """The client, of a file that has been there for long and has a cell `a`."""
+def aged(path: Path, register: Register) -> Register:
+    """A register whose file is hours old and has the cell `a`."""
     register.swap("a", b"mine", None)
     edit(path, "UPDATE store SET born = born - 10000")
     assert register.remembers(10)
     return register
 
 
-def test_a_file_keeps_its_generation(old: Register, path: Path) -> None:
-    """Whoever opens it, under whatever name, and however often."""
-    first, identity = generation(old, "a"), old.identity()
-    old.close()
-    assert (generation(old, "a"), old.identity()) == (first, identity)
+def test_generation_survives_reopen_and_rename(aged: Register, path: Path) -> None:
+    first, identity = generation(aged, "a"), aged.identity()
+    aged.close()
+    assert (generation(aged, "a"), aged.identity()) == (first, identity)
     os.link(path, path.with_name("link.db"))
     with contextlib.closing(open_register(f"sqlite:///{path}")) as other:
         assert (generation(other, "a"), other.identity()) == (first, identity)
-    old.close()
+    aged.close()
     path.rename(path.with_name("moved.db"))
     with contextlib.closing(open_register(f"sqlite:///{path.with_name('moved.db')}")) as moved:
         assert (generation(moved, "a"), moved.identity()) == (first, identity)
         assert moved.remembers(10)
 
 
-def test_a_copy_is_another_store(old: Register, path: Path) -> None:
-    """In another generation, of another identity, and with nothing that it remembers. The first is as it was."""
-    cell, identity = old.read("a"), old.identity()
+def test_copy_has_a_new_generation_and_identity(aged: Register, path: Path) -> None:
+    cell, identity = aged.read("a"), aged.identity()
     assert cell is not None
     with contextlib.closing(open_register(f"sqlite:///{copy(path, path.with_name('copy.db'))}")) as other:
         assert other.read("a").data == b"mine"  # type: ignore[union-attr]
-        assert generation(other, "a") != generation(old, "a")
+        assert generation(other, "a") != generation(aged, "a")
         assert other.identity() != identity
         assert not other.remembers(10)
         assert other.swap("a", b"late", cell.version) is None
-    assert (old.identity(), old.remembers(10)) == (identity, True)
-    assert old.swap("a", b"still", cell.version) is not None
+    assert (aged.identity(), aged.remembers(10)) == (identity, True)
+    assert aged.swap("a", b"still", cell.version) is not None
 
 
-def test_a_restored_backup_is_another_generation(old: Register, path: Path) -> None:
-    """Also for a client that has the file open: it reads what was restored, and no earlier version counts."""
+def test_restored_backup_starts_a_new_generation(aged: Register, path: Path) -> None:
     backup = copy(path, path.with_name("backup"))
-    before, version = generation(old, "a"), old.version("a")
-    later = old.swap("b", b"later", None)
+    before, version = generation(aged, "a"), aged.version("a")
+    later = aged.swap("b", b"later", None)
     remove(path)
     os.replace(backup, path)
-    assert old.swap("a", b"late", version) is None
-    assert old.swap("b", b"late", later) is None
-    assert (old.version("a") != version, old.version("b")) == (True, None)
-    assert generation(old, "a") != before
-    assert not old.remembers(10)
+    assert aged.swap("a", b"late", version) is None
+    assert aged.swap("b", b"late", later) is None
+    assert (aged.version("a") != version, aged.version("b")) == (True, None)
+    assert generation(aged, "a") != before
+    assert not aged.remembers(10)
 
 
-def test_a_path_may_have_a_number_sign(tmp_path: Path) -> None:
-    """As a folder for C# has. Where an earlier version has cut the path off there, its file is used on."""
-    for folder, used in (("C# projects", "C# projects/leases.db"), ("F# projects", "F")):
-        (tmp_path / folder).mkdir()
+def test_path_may_contain_a_hash(tmp_path: Path) -> None:
+    """Older releases cut the path at `#`. If their file exists, it stays in use."""
+    for directory, used in (("C# projects", "C# projects/leases.db"), ("F# projects", "F")):
+        (tmp_path / directory).mkdir()
         if used == "F":
             (tmp_path / used).touch()
-        with contextlib.closing(open_register(f"sqlite:///{tmp_path}/{folder}/leases.db")) as register:
+        with contextlib.closing(open_register(f"sqlite:///{tmp_path}/{directory}/leases.db")) as register:
             register.swap("a", b"here", None)
         assert (tmp_path / used).stat().st_size
-    (tmp_path / "C").touch()  # somebody else's
+    (tmp_path / "C").touch()  # an unrelated file
     with contextlib.closing(open_register(f"sqlite:///{tmp_path}/C# projects/leases.db")) as register:
         assert register.read("a")
 
 
-def test_an_inode_that_is_used_again_is_another_file(path: Path) -> None:
-    """A backup is not taken for the file that it was made of because the system has used its inode once more."""
+def test_backup_with_a_reused_inode_starts_a_new_generation(path: Path) -> None:
     names = set[str]()
     url, backup = f"sqlite:///{path}", path.with_name("backup")
     for _ in range(5):
@@ -208,84 +195,81 @@ def test_an_inode_that_is_used_again_is_another_file(path: Path) -> None:
     assert len(names) == 5
 
 
-def test_a_process_that_cannot_see_when_a_file_was_born(
-    old: Register, path: Path, monkeypatch: pytest.MonkeyPatch
+def test_client_without_birth_times_agrees_on_the_generation(
+    aged: Register, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It agrees with those that can, whoever was first; and it knows a copy by its inode."""
-    first = generation(old, "a")
-    monkeypatch.setattr("election.stores.sqlite.register._birth_of", lambda _path: "")
+    first = generation(aged, "a")
+    monkeypatch.setattr("election.stores.sqlite.register._birth_time", lambda _path: "")
     with contextlib.closing(open_register(f"sqlite:///{path}")) as blind:
-        assert generation(blind, "a") == generation(old, "a") == first
+        assert generation(blind, "a") == generation(aged, "a") == first
         edit(path, "DELETE FROM generation")
         second = generation(blind, "a")
         assert second not in ("", first)
-        assert generation(old, "a") not in ("", first, second)
-        assert generation(blind, "a") == generation(old, "a")
+        assert generation(aged, "a") not in ("", first, second)
+        assert generation(blind, "a") == generation(aged, "a")
     with contextlib.closing(open_register(f"sqlite:///{copy(path, path.with_name('copy.db'))}")) as other:
-        assert generation(other, "a") not in (first, generation(old, "a"))
+        assert generation(other, "a") not in (first, generation(aged, "a"))
 
 
-def test_the_content_of_another_file_is_noticed(old: Register, path: Path) -> None:
-    """Somebody restores the backup of a copy into the very file that is in use: that content was not described here."""
+def test_backup_of_a_copy_restored_in_place_is_detected(aged: Register, path: Path) -> None:
     other = copy(path, path.with_name("copy.db"))
     with contextlib.closing(open_register(f"sqlite:///{other}")) as client:
         client.swap("b", b"copy", None)
-    before, version = generation(old, "a"), old.version("a")
+    before, version = generation(aged, "a"), aged.version("a")
     copy(other, path)
-    assert old.swap("a", b"late", version) is None
-    assert generation(old, "a") not in ("", before)
-    assert old.read("b").data == b"copy"  # type: ignore[union-attr]
-    assert not old.remembers(10)
-    assert old.swap("c", b"new", None) is not None
+    assert aged.swap("a", b"late", version) is None
+    assert generation(aged, "a") not in ("", before)
+    assert aged.read("b").data == b"copy"  # type: ignore[union-attr]
+    assert not aged.remembers(10)
+    assert aged.swap("c", b"new", None) is not None
 
 
-EARLIER = """
+OLD_RELEASE_SCHEMA = """
 CREATE TABLE cells (name TEXT PRIMARY KEY, data BLOB NOT NULL, version TEXT NOT NULL);
 CREATE TABLE store (one INTEGER PRIMARY KEY CHECK (one = 1), identity TEXT NOT NULL, born REAL NOT NULL);
 INSERT INTO store VALUES (1, 'sqlite:0123456789abcdef0123456789abcdef', 5.0);
 INSERT INTO cells VALUES ('a', 'earlier', 'v1');
 PRAGMA user_version = 7;
 """
-"""What the version before this one has made of a file, and a user who has tables of an application there."""
+"""A file as release 0.1.0 creates it, with a `user_version` set by the application."""
 
 
-def test_a_file_of_an_earlier_version_goes_on(path: Path, register: Register) -> None:
-    """Its cells and its name stay, and what it remembers begins anew; the earlier version may go on using it, too."""
+def test_file_can_be_shared_with_an_older_release(path: Path, register: Register) -> None:
     path.parent.mkdir()
-    edit(path, EARLIER)
-    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as earlier:
+    edit(path, OLD_RELEASE_SCHEMA)
+    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as old_release:
         cell = register.read("a")
         assert cell is not None
         assert (cell.data, register.identity()) == (b"earlier", "sqlite:0123456789abcdef0123456789abcdef")
         assert not register.remembers(10)
-        # Its own statements, as it sends them.
-        earlier.execute("INSERT OR IGNORE INTO store VALUES (1, ?, ?)", ("sqlite:x", 1.0))
-        assert earlier.execute("INSERT OR IGNORE INTO cells VALUES (?, ?, ?) RETURNING 1", ("b", b"", "v2")).fetchone()
+        # The exact statements of the older release.
+        old_release.execute("INSERT OR IGNORE INTO store VALUES (1, ?, ?)", ("sqlite:x", 1.0))
+        assert old_release.execute(
+            "INSERT OR IGNORE INTO cells VALUES (?, ?, ?) RETURNING 1", ("b", b"", "v2")
+        ).fetchone()
         update = "UPDATE cells SET data = ?, version = ? WHERE name = ? AND CAST(version AS BLOB) = ? RETURNING 1"
-        assert earlier.execute(update, (b"theirs", "v3", "a", b"v1")).fetchone()
+        assert old_release.execute(update, (b"theirs", "v3", "a", b"v1")).fetchone()
         assert register.swap("a", b"ours", cell.version) is None
         cell = register.read("a")
         assert cell is not None
         assert register.swap("a", b"ours", cell.version) is not None
-        assert not earlier.execute(update, (b"theirs", "v4", "a", b"v3")).fetchone()
+        assert not old_release.execute(update, (b"theirs", "v4", "a", b"v3")).fetchone()
 
 
-def test_all_who_open_a_copy_at_once_agree_on_its_generation(old: Register, path: Path) -> None:
-    """One of them describes it, and the others find that."""
+def test_concurrent_clients_agree_on_the_generation_of_a_copy(aged: Register, path: Path) -> None:
     url = f"sqlite:///{copy(path, path.with_name('copy.db'))}"
-    begin = threading.Barrier(8)
+    barrier = threading.Barrier(8)
 
-    def look(_number: int) -> tuple[str, str]:
+    def identify(_number: int) -> tuple[str, str]:
         with contextlib.closing(open_register(url)) as register:
-            begin.wait()
+            barrier.wait()
             return generation(register, "a"), register.identity()
 
     with ThreadPoolExecutor(8) as pool:
-        assert len(set(pool.map(look, range(8)))) == 1
+        assert len(set(pool.map(identify, range(8)))) == 1
 
 
-def test_no_database(path: Path, register: Register) -> None:
-    """A file that is something else is left as it is, and reported by its path."""
+def test_non_database_file_is_reported_and_left_intact(path: Path, register: Register) -> None:
     path.parent.mkdir()
     path.write_bytes(b"Dear diary, " * 100)
     with pytest.raises(StoreUnavailable, match=str(path)):
@@ -293,12 +277,11 @@ def test_no_database(path: Path, register: Register) -> None:
     assert path.read_bytes() == b"Dear diary, " * 100
 
 
-def test_a_damaged_file(path: Path, register: Register) -> None:
-    """Whoever reads of it is told what to do, and that helps."""
+def test_corrupt_file_is_a_permanent_error_until_moved_away(path: Path, register: Register) -> None:
     register.read("a")
     register.close()  # type: ignore[attr-defined]
     os.truncate(path, 5000)
-    with pytest.raises(StoreUnavailable, match="malformed: restore it from a backup, or move it away") as caught:
+    with pytest.raises(StoreUnavailable, match=r"malformed.*backup") as caught:
         register.read("a")
     assert caught.value.permanent
     path.rename(path.with_suffix(".old"))
@@ -306,57 +289,53 @@ def test_a_damaged_file(path: Path, register: Register) -> None:
 
 
 @pytest.mark.parametrize(
-    ("theirs", "said"),
+    ("schema", "error"),
     [
         ("CREATE TABLE cells (id INTEGER PRIMARY KEY, owner TEXT)", "no such column: name"),
         ("CREATE TABLE cells (name TEXT, data BLOB, version TEXT)", "ON CONFLICT clause"),
-        ("CREATE TABLE cells (name INTEGER PRIMARY KEY, data BLOB, version TEXT)", "mismatch: its tables are not ours"),
+        ("CREATE TABLE cells (name INTEGER PRIMARY KEY, data BLOB, version TEXT)", "mismatch.*another application"),
         (
             "CREATE TABLE cells (name TEXT PRIMARY KEY, data BLOB CHECK (length(data) < 3), version TEXT)",
-            "CHECK .*: its tables are not ours: name another file",
+            "CHECK .*another application",
         ),
         (
             "CREATE TABLE cells (name TEXT PRIMARY KEY, data BLOB, version TEXT);"
             "CREATE TRIGGER mine BEFORE INSERT ON cells BEGIN SELECT raise(ABORT, 'hands off'); END",
-            "hands off: its tables are not ours",
+            "hands off.*another application",
         ),
     ],
 )
-def test_tables_of_somebody_else(path: Path, theirs: str, said: str) -> None:
-    """No waiting mends them: a lock says at once what is wrong, instead of waiting for the store."""
+def test_conflicting_table_is_a_permanent_error(path: Path, schema: str, error: str) -> None:
     path.parent.mkdir()
-    edit(path, theirs)
-    with pytest.raises(StoreUnavailable, match=f"{path} cannot be used: .*{said}") as caught:
+    edit(path, schema)
+    with pytest.raises(StoreUnavailable, match=f"{path}.*{error}") as caught:
         Lock("nightly", store=f"sqlite:///{path}").acquire()
     assert caught.value.permanent
 
 
-def test_no_place(tmp_path: Path) -> None:
-    """A path that leads through a file is reported."""
+def test_path_through_a_regular_file_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StoreUnavailable, match="file"):
         open_register(f"sqlite:///{tmp_path}/file/store.db").read("a")
 
 
-def test_a_locked_file(path: Path, register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A file that somebody keeps locked is unavailable, and usable again afterwards."""
-    monkeypatch.setattr("election.stores.sqlite.register.BUSY", 0.1)
+def test_locked_file_is_unavailable_until_unlocked(path: Path, register: Register, monkeypatch) -> None:
+    monkeypatch.setattr("election.stores.sqlite.register.BUSY_TIMEOUT_SECONDS", 0.1)
     register.read("a")
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN EXCLUSIVE")
-        with pytest.raises(StoreUnavailable, match=r"locked: a program keeps .* give the leases a file of their own$"):
+        with pytest.raises(StoreUnavailable, match=r"locked.*transaction"):
             register.swap("a", b"", None)
     assert register.swap("a", b"", None) is not None
 
 
-def test_what_is_written_reaches_the_disk(register: Register) -> None:
-    """SQLite waits for the disk itself, on a Mac too, where it would otherwise wait only for the disk's own memory."""
+def test_commits_are_fully_synced(register: Register) -> None:
     with register._open() as db:  # type: ignore[attr-defined]
         for pragma, expected in (("synchronous", 2), ("fullfsync", 1), ("checkpoint_fullfsync", 1)):
             assert db.execute(f"PRAGMA {pragma}").fetchone() == (expected,)
 
 
-LEAD = """
+LEADER_SCRIPT = """
 import sys, time
 from election import Candidate, LeasePolicy, open_register
 
@@ -365,15 +344,14 @@ with Candidate(open_register(sys.argv[1]), "nightly", LeasePolicy(ttl=0.3)).camp
 """
 
 
-@pytest.mark.parametrize("beside", [False, True])
-def test_a_lease_that_an_earlier_version_has_handed_over(path: Path, tmp_path: Path, beside: bool) -> None:
-    """It is free at once, whether the file was made for us or is one that we use already. In a copy it is not."""
-    url, patient = f"sqlite:///{path}", LeasePolicy(ttl=600.0)
+@pytest.mark.parametrize("file_exists", [False, True])
+def test_handover_by_an_older_release_is_honoured_except_in_a_copy(path: Path, tmp_path: Path, file_exists) -> None:
+    url, long_lease = f"sqlite:///{path}", LeasePolicy(ttl=600.0)
     with contextlib.closing(open_register(url)) as register:
-        if beside:
+        if file_exists:
             register.identity()
-        run_released(RELEASED[0], LEAD, url, folder=tmp_path)
+        run_released(RELEASED[0], LEADER_SCRIPT, url, folder=tmp_path)
         with contextlib.closing(open_register(f"sqlite:///{copy(path, tmp_path / 'copy.db')}")) as other:
-            assert Candidate(other, "nightly", patient).attempt() is None
-        with Candidate(register, "nightly", patient).campaign(timeout=SOON) as term:
+            assert Candidate(other, "nightly", long_lease).attempt() is None
+        with Candidate(register, "nightly", long_lease).campaign(timeout=SOON) as term:
             assert term.valid

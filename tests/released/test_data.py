@@ -56,7 +56,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
     """
     folder = tmp_path / "data"
     shutil.copytree(DATA / request.param, folder)
-    monkeypatch.setattr("election.stores.sqlite.register._birth_of", lambda _path: BORN)
+    monkeypatch.setattr("election.stores.sqlite.register._birth_time", lambda _path: BORN)
     stat = (folder / "leases.db").stat()
     with contextlib.closing(sqlite3.connect(folder / "leases.db", isolation_level=None)) as db:
         if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'generation'").fetchone():

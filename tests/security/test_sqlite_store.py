@@ -173,7 +173,7 @@ def test_a_fork_within_an_answer_of_the_file_is_not_held_up_for_ever(
     register: SQLiteRegister, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A signal handler that forks while its own thread waits for the file forks all the same."""
-    monkeypatch.setattr("election.stores.sqlite.forks.LONGEST_WAIT", 0.05)
+    monkeypatch.setattr("election.stores.sqlite.forks.FORK_WAIT_SECONDS", 0.05)
     with register._open():
         assert in_fork(lambda: True)
     assert register.swap("b", b"", None) is not None

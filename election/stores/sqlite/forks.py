@@ -1,9 +1,9 @@
-"""No SQLite file is open while a process forks. Parent and child open it again when they need it.
+"""Closes SQLite files before a fork. Parent and child reopen them on next use.
 
-SQLite counts the locks on a file in the memory of the process. A forked child inherits the count, but not the locks
-of the kernel. So it would believe that it holds the file. Another process that closes the file would then delete the
-log, with all that the child has written and SQLite has confirmed, and two leaders would be possible. Or the child
-would wait for ever for a lock that another thread of its parent had.
+SQLite tracks its file locks in process memory. A forked child inherits that bookkeeping but not the kernel's locks, so
+it would wrongly assume that it holds the file. Another process closing the file would then delete the WAL, including
+the child's committed writes, which could elect two leaders. The child could also block forever on a lock that another
+thread of the parent held.
 """
 
 import contextlib
@@ -15,14 +15,14 @@ from collections.abc import Callable
 from typing import Protocol
 
 _files: weakref.WeakSet["ForkedFile"] = weakref.WeakSet()
-_forks = threading.RLock()
-_waiting: list[threading.Lock] = []
-LONGEST_WAIT = 5.0
-"""Seconds for which a fork waits at most while another thread uses a file."""
+_fork_lock = threading.RLock()
+_held_locks: list[threading.Lock] = []
+FORK_WAIT_SECONDS = 5.0
+"""How long a fork waits for another thread to finish using a file."""
 
 
 class ForkedFile(Protocol):
-    """An object that has an SQLite file open, and uses it only while it holds `_lock`."""
+    """An object that uses its open SQLite file only while holding `_lock`."""
 
     _lock: threading.Lock
     _forked: Callable[[], bool]
@@ -31,26 +31,26 @@ class ForkedFile(Protocol):
 
 
 def close_before_fork(file: ForkedFile) -> None:
-    """Close this file whenever the process forks. Its next use opens it again."""
-    with _forks:
+    """Close `file` whenever the process forks."""
+    with _fork_lock:
         _files.add(file)
 
 
 def _before_fork() -> None:
-    _forks.acquire()
+    _fork_lock.acquire()
     for file in _files:
         lock = file._lock
-        # Not for ever: this very thread may hold the lock, if it forks in a signal handler.
-        if not file._forked() and lock.acquire(timeout=LONGEST_WAIT):
-            _waiting.append(lock)
+        # The timeout avoids a deadlock when a signal handler forks while this thread holds the lock.
+        if not file._forked() and lock.acquire(timeout=FORK_WAIT_SECONDS):
+            _held_locks.append(lock)
             with contextlib.suppress(sqlite3.Error):
                 file._close()
 
 
 def _after_fork() -> None:
-    while _waiting:
-        _waiting.pop().release()
-    _forks.release()
+    while _held_locks:
+        _held_locks.pop().release()
+    _fork_lock.release()
 
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork

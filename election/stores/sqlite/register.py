@@ -1,15 +1,14 @@
-"""Cells in an SQLite file, for the processes of one machine.
+"""A register in an SQLite file, for the processes of one host.
 
-**Versions of this library share the file**, and insert whole rows. So no table ever gets another column: what is new
-gets a table of its own. What an earlier version must not change says so in its cell (`election.record`). The file may
-also have tables of its user, and `PRAGMA user_version` belongs to the user.
+**The schema is frozen.** Older releases share the file and insert whole rows, so new data needs a new table, never a
+new column. A record that older releases must not modify is marked as such (see `election.record`). The file may also
+hold the user's own tables, and `PRAGMA user_version` belongs to the user.
 
-**A copy begins another generation**, and so does a backup that is put in the place of the file. The table `generation`
-has a random name, and says which file got that name: its device, inode and moment of birth. Each read returns the name
-together with the data, and each swap compares it, in the same statement. So we notice it even if somebody replaces the
-content while we have the file open. Two things go unnoticed: a backup that is written back *into* its original file
-(`.restore`, or `cp` over it), and a file that is moved away and back. Version 0.1.0 does not have the table and notices
-none of this.
+**A copy or restored backup starts a new generation.** The `generation` table holds a random name and the file it was
+assigned to: device, inode and birth time. Every read returns that name with the data and every swap compares it in the
+same statement, so replacement is detected even while the file is open. Two cases are not detected: a backup written
+*into* its original file (`.restore`, or `cp` over it), and a file that is moved away and back. Release 0.1.0 has no
+such table and detects none of this.
 """
 
 import contextlib
@@ -43,155 +42,165 @@ CREATE TABLE IF NOT EXISTS cells (name TEXT PRIMARY KEY, data BLOB NOT NULL, ver
 CREATE TABLE IF NOT EXISTS store (one INTEGER PRIMARY KEY CHECK (one = 1), identity TEXT NOT NULL, born REAL NOT NULL);
 CREATE TABLE IF NOT EXISTS generation (one INTEGER PRIMARY KEY CHECK (one = 1), name TEXT NOT NULL, file TEXT NOT NULL);
 """
-# The name, if `file` still fits this file. The `+` changes no value: without it SQLite compiles the statement again at
-# each call, to make use of the pattern.
-_GENERATION = "(SELECT substr(CAST(name AS BLOB), 1, 99) FROM generation WHERE CAST(file AS TEXT) GLOB +?)"
+# The generation's name, if the `file` column still matches this file. The unary `+` stops SQLite from recompiling the
+# statement on every call to optimize for the pattern.
+_GENERATION_SQL = "(SELECT substr(CAST(name AS BLOB), 1, 99) FROM generation WHERE CAST(file AS TEXT) GLOB +?)"
 
 _AT_FDCWD, _STATX_BTIME = -100, 0x800
-_LATE_MS = 100
-"""Milliseconds by which a file may be younger than the system says. The system uses the time of its last tick."""
+_BIRTH_TIME_LAG_MS = 100
+"""How far a file's birth time may lag the real time, because the kernel stamps it with its last tick."""
 
-BUSY = 5.0
-"""Seconds to wait for others who write. A crontab may start a hundred commands at one moment, and the one that has
-locked the file may be waiting for a processor. No term outlasts its lease meanwhile."""
+BUSY_TIMEOUT_SECONDS = 5.0
+"""How long to wait for other writers. cron may start a hundred commands together, and the one holding the file lock may
+be waiting for a CPU. Waiting never extends a term beyond its lease."""
 
-OLDEST = 3, 26
-"""The version of SQLite that RHEL 8 has. It is the oldest one with which this is tested."""
+MIN_SQLITE_VERSION = 3, 26
+"""The oldest tested SQLite, as shipped with RHEL 8."""
 
 Version = tuple[str, bytes]
-"""The generation, and the version of the row. Versions of rows are random, so none is used twice, in no file."""
+"""(generation, row version). Row versions are random, so they never repeat, even across files."""
 
-MANY = 998
-"""The most names in one statement: older versions of SQLite refuse more."""
+BATCH_SIZE = 998
+"""Names per statement, within the parameter limit of older SQLite versions."""
 
-_PERMANENT = {
+_PERMANENT_ERRNOS = {
     errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EISDIR, errno.EEXIST, errno.ENAMETOOLONG, errno.ELOOP,
 }  # fmt: skip
-_PASSING = {
+_TRANSIENT_CODES = {
     sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_PROTOCOL, sqlite3.SQLITE_SCHEMA, sqlite3.SQLITE_NOMEM,
     sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_READONLY_DBMOVED,
 }  # fmt: skip
-"""The errors that may end by themselves. All others come again until somebody acts: this SQLite does not know our SQL,
-say, or the tables are somebody else's, or the file is damaged."""
-_FOREIGN = ": its tables are not ours: name another file"
-_REMEDIES: dict[int | None, str] = {
-    sqlite3.SQLITE_READONLY: ": let this user write to it, and to its folder, or name another store",
-    sqlite3.SQLITE_CORRUPT: ": restore it from a backup, or move it away",
-    sqlite3.SQLITE_NOTADB: ": name another one",
-    sqlite3.SQLITE_BUSY: ": a program keeps a transaction open in it. End that, or give the leases a file of their own",
-    sqlite3.SQLITE_FULL: ": free some space",
-    sqlite3.SQLITE_IOERR: ": free some space if its disk is full, and look at the system's log if not",
-    sqlite3.SQLITE_CONSTRAINT: _FOREIGN,
-    sqlite3.SQLITE_MISMATCH: _FOREIGN,
+"""Errors that may clear up on retry. The rest, such as unsupported SQL or a corrupt file, need an operator."""
+_FOREIGN_TABLES_HINT = ". Its tables belong to another application: use a different file"
+_ERROR_HINTS: dict[int | None, str] = {
+    sqlite3.SQLITE_READONLY: ". Give this user write permission on the file and its directory, or use another store",
+    sqlite3.SQLITE_CORRUPT: ". Restore it from a backup, or move it away",
+    sqlite3.SQLITE_NOTADB: ". Use a different file",
+    sqlite3.SQLITE_BUSY: ". Another process has a transaction open: end it, or use a dedicated file for leases",
+    sqlite3.SQLITE_FULL: ". Free some disk space",
+    sqlite3.SQLITE_IOERR: ". Free some disk space if the disk is full, otherwise check the system log",
+    sqlite3.SQLITE_CONSTRAINT: _FOREIGN_TABLES_HINT,
+    sqlite3.SQLITE_MISMATCH: _FOREIGN_TABLES_HINT,
 }
 
 
 class SQLiteRegister(FullRegister):
-    """Cells in the table `cells` of one file. It must be on a disk of this machine, and not on a network drive."""
+    """Stores cells in the `cells` table of an SQLite file.
+
+    Args:
+        path: The file, created on first use. It must be on a local disk, not a network file system.
+
+    Raises:
+        ValueError: The path is empty, names a directory, or cannot be made absolute.
+    """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         if not os.fspath(path) or os.fspath(path).endswith(os.sep):
-            raise ValueError("the path of a file is missing")
+            raise ValueError("the file path is missing")
         try:
             self.path = Path(path).expanduser().absolute()
         except RuntimeError as exc:
-            raise ValueError(
-                f"{os.fspath(path)!r} needs a home directory, and there is none: write the whole path"
-            ) from exc
+            raise ValueError(f"there is no home directory to expand {os.fspath(path)!r}. Use an absolute path") from exc
         except FileNotFoundError as exc:
-            raise ValueError("the folder in which this was started is gone: write the whole path") from exc
-        self._left_behind: list[sqlite3.Connection | None] = []
-        self._begin()
+            raise ValueError("the working directory no longer exists. Use an absolute path") from exc
+        self._inherited_connections: list[sqlite3.Connection | None] = []
+        self._init_process_state()
         close_before_fork(self)
 
-    def _begin(self) -> None:
+    def _init_process_state(self) -> None:
         self._forked = fork_detector()
         self._lock = threading.Lock()
         self._db: sqlite3.Connection | None = None
-        self._file: tuple[int, int] | None = None
+        self._file_id: tuple[int, int] | None = None
         self._birth = self._generation = ""
 
     @contextlib.contextmanager
     def _open(self) -> Iterator[sqlite3.Connection]:
         if self._forked():
-            # The parent had the file open if `close_before_fork` did not hear of the fork, or did not get the lock.
-            # SQLite
-            # forbids a child even to close what it has inherited. So keep that, and begin anew with a new lock, since
-            # another thread of the parent may have held the old one.
-            self._left_behind.append(self._db)
-            self._begin()
+            # The connection is still open if `close_before_fork` missed the fork or timed out. SQLite forbids a child
+            # even to close an inherited connection, so keep it referenced. The old lock may be held by a lost thread.
+            self._inherited_connections.append(self._db)
+            self._init_process_state()
         try:
             with self._lock:
-                # Otherwise a leader could go on renewing in a file that somebody has deleted, where nobody sees it.
-                # The file may still be replaced between this check and the write. That does no harm: the lease counts
-                # from a moment before the check, so it ends no later than if the write had landed before.
-                if self._db is not None and self._found() != self._file:
+                # Reopen a deleted or replaced file, or a leader would keep renewing where no other process can see it.
+                # Replacement between this check and the write is harmless: the lease is timed from before the check,
+                # so it expires no later than if the write had come first.
+                if self._db is not None and self._current_file_id() != self._file_id:
                     self._close()
                 yield self._db or self._connect()
         except (sqlite3.Error, OSError) as exc:
             denied = isinstance(exc, PermissionError)
             code = sqlite3.SQLITE_READONLY if denied else getattr(exc, "sqlite_errorcode", 0)
-            text = f"{exc}{_REMEDIES.get(_kind(code), '')}"
-            raise StoreUnavailable(f"the store {self.path} cannot be used: {text}", permanent=self._lasts(exc)) from exc
+            raise self._unavailable(
+                f"{exc}{_ERROR_HINTS.get(_primary_code(code), '')}", permanent=self._is_permanent(exc)
+            ) from exc
 
-    def _lasts(self, exc: sqlite3.Error | OSError) -> bool:
-        """Return whether the error will come again until somebody changes the file, its folder or the path."""
+    def _unavailable(self, reason: str, *, permanent: bool = False) -> StoreUnavailable:
+        return StoreUnavailable(f"SQLite store {self.path} cannot be used: {reason}", permanent=permanent)
+
+    def _is_permanent(self, exc: sqlite3.Error | OSError) -> bool:
+        """Return whether the error will recur until the file, its directory or the path is changed."""
         if isinstance(exc, OSError):
-            return exc.errno in _PERMANENT
+            return exc.errno in _PERMANENT_ERRNOS
         code = getattr(exc, "sqlite_errorcode", None)
-        if code is None:  # not SQLite's own, but that of Python's module
+        if code is None:  # raised by Python's sqlite3 module, not by SQLite
             return False
-        if _kind(code) == sqlite3.SQLITE_CANTOPEN:  # also if the log cannot be opened, or too many files are open
+        if _primary_code(code) == sqlite3.SQLITE_CANTOPEN:  # also raised for the WAL, and when file descriptors run out
             return self.path.is_dir() or not os.access(self.path.parent, os.W_OK | os.X_OK)
-        return not {code, _kind(code)} & _PASSING
+        return not {code, _primary_code(code)} & _TRANSIENT_CODES
 
     def _connect(self) -> sqlite3.Connection:
-        # What we make is for this user only: whoever can read the file can lock it, and then nobody leads.
-        for folder in reversed([each for each in self.path.parents if not each.exists()]):
-            folder.mkdir(0o700, exist_ok=True)
+        # Owner-only permissions: any user who can read the file can lock it and block every election.
+        for directory in reversed([parent for parent in self.path.parents if not parent.exists()]):
+            directory.mkdir(0o700, exist_ok=True)
         self.path.touch(0o600)
-        self._file, self._birth = self._found(), _birth_of(self.path)
-        self._db = sqlite3.connect(self.path, timeout=BUSY, isolation_level=None, check_same_thread=False)
+        self._file_id, self._birth = self._current_file_id(), _birth_time(self.path)
+        self._db = sqlite3.connect(
+            self.path, timeout=BUSY_TIMEOUT_SECONDS, isolation_level=None, check_same_thread=False
+        )
         try:
-            # Before anything is written: SQLite finds its log by the path, and would damage that of the new file.
-            if self._found() != self._file:
-                raise OSError("it was replaced while it was opened")
-            if self._db.execute("PRAGMA encoding").fetchone() != ("UTF-8",):  # we compare texts as bytes
-                text = "its texts are in UTF-16: name another file"
-                raise StoreUnavailable(f"the store {self.path} cannot be used: {text}", permanent=True)
-            # SQLite does not wait for the lock that this needs. A process that holds it is just doing the same.
+            # Check before any write: SQLite finds the WAL by path, and would corrupt the new file's WAL.
+            if self._current_file_id() != self._file_id:
+                raise OSError("it was replaced while being opened")
+            if self._db.execute("PRAGMA encoding").fetchone() != ("UTF-8",):  # strings are compared as bytes
+                raise self._unavailable("its encoding is UTF-16. Use a different file", permanent=True)
+            # This pragma ignores the busy timeout. A process that holds the lock is setting the same mode.
             with contextlib.suppress(sqlite3.OperationalError):
                 self._db.execute("PRAGMA journal_mode=WAL")
-            # Sync each commit. Otherwise a power cut could undo a takeover, and its fence would be given out again.
+            # Sync every commit, or a power failure could undo a takeover and its fencing token would be reissued.
             self._db.execute("PRAGMA synchronous=FULL")
             enable_full_sync(self._db)
             self._db.executescript(_SCHEMA)
-            self._describe(self._db)
+            self._load_generation(self._db)
         except BaseException:
             self._close()
             raise
         return self._db
 
-    def _describe(self, db: sqlite3.Connection) -> None:
-        """Find the generation of the file. If its content was copied, or is new, begin another one.
+    def _load_generation(self, db: sqlite3.Connection) -> None:
+        """Load the file's generation, starting a new one if the content is new or was copied.
 
-        It was copied if the table `generation` describes another file: another device, inode or moment of birth. The
-        inode alone is not enough: if the file is deleted and a backup is copied to its path, the backup may get the
-        same inode. If the system does not tell the moment of birth, we have to rely on the inode. No other file gets it
-        while a leader or a candidate has the file open.
+        The content was copied if the `generation` table records a different device, inode or birth time. The inode
+        alone is not enough, because a backup copied to a deleted file's path may reuse it. Without birth times we rely
+        on the inode, which cannot be reused while a leader or candidate has the file open.
         """
-        self._generation = self._described(db)
+        self._generation = self._stored_generation(db)
         if not self._generation:
             with _transaction(db):
-                self._generation = self._described(db) or self._begin_generation(db)
+                self._generation = self._stored_generation(db) or self._start_generation(db)
 
-    def _described(self, db: sqlite3.Connection) -> str:
-        """Return the generation; "" if the table `generation` does not describe this file."""
+    def _stored_generation(self, db: sqlite3.Connection) -> str:
+        """Return the stored generation, or "" if it does not belong to this file."""
         known = db.execute("SELECT 1 FROM store").fetchone()
-        return _name_of(db.execute(f"SELECT {_GENERATION}", (self._mark,)).fetchone()[0]) if known else ""
+        return (
+            _parse_generation(db.execute(f"SELECT {_GENERATION_SQL}", (self._file_pattern,)).fetchone()[0])
+            if known
+            else ""
+        )
 
-    def _begin_generation(self, db: sqlite3.Connection) -> str:
-        """Describe the file, and return its generation. It also gets another identity, and remembers nothing yet."""
+    def _start_generation(self, db: sqlite3.Connection) -> str:
+        """Start a generation and return its name. This resets the store's age, and gives a copy a new identity."""
         name, identity, now = secrets.token_hex(8), f"sqlite:{uuid.uuid4().hex}", SystemClock().now()
         if db.execute("SELECT 1 FROM generation").fetchone():
             db.execute("DELETE FROM store")
@@ -202,19 +211,19 @@ class SQLiteRegister(FullRegister):
         return name
 
     @property
-    def _mark(self) -> str:
-        """A pattern for the column `file` that fits this file. Not every process can see its moment of birth."""
-        # A Mac numbers its devices anew when it starts, and on Windows each Python may have other numbers for them.
-        if sys.platform in ("darwin", "win32") and self._file:
-            return f"*:{self._file[1]}:{self._birth or '*'}"
+    def _file_pattern(self) -> str:
+        """A GLOB pattern for the `file` column that matches this file. Some processes cannot read its birth time."""
+        # Device numbers change at boot on macOS, and differ between Python builds on Windows.
+        if sys.platform in ("darwin", "win32") and self._file_id:
+            return f"*:{self._file_id[1]}:{self._birth or '*'}"
         return f"{self._inode}:{self._birth or '*'}"
 
     @property
     def _inode(self) -> str:
-        return ":".join(map(str, self._file or ()))
+        return ":".join(map(str, self._file_id or ()))
 
-    def _found(self) -> tuple[int, int] | None:
-        """Return which file is at our path now."""
+    def _current_file_id(self) -> tuple[int, int] | None:
+        """Return the device and inode of the file now at the path, or None if it is missing."""
         try:
             stat = os.stat(self.path)
         except FileNotFoundError:
@@ -226,127 +235,126 @@ class SQLiteRegister(FullRegister):
         if db is not None:
             db.close()
 
-    def _rows(self, columns: str, where: str, *values: Any) -> list[Any]:
-        """Return rows of a table. Each begins with the generation in which it was read."""
-        sql = f"SELECT {_GENERATION}, {columns} FROM {where}"
+    def _select(self, columns: str, where: str, *values: Any) -> list[Any]:
+        """Run a SELECT, and prefix each row with the generation in which it was read."""
+        sql = f"SELECT {_GENERATION_SQL}, {columns} FROM {where}"
         with self._open() as db:
             for _ in range(2):
-                rows = db.execute(sql, (self._mark, *values)).fetchall()
-                if all(_name_of(row[0]) == self._generation for row in rows):
+                rows = db.execute(sql, (self._file_pattern, *values)).fetchall()
+                if all(_parse_generation(row[0]) == self._generation for row in rows):
                     return [(self._generation, *row[1:]) for row in rows]
-                self._describe(db)  # somebody has replaced the content of this file
+                self._load_generation(db)  # the file's content was replaced
             raise OSError("its content is being replaced")
 
     def identity(self) -> str:
-        """Return a random name that the file has had since it was made. A copy gets another one at its first use."""
-        raw: bytes = self._about("CAST(identity AS BLOB)")
+        """Return the random ID assigned when the file was created. A copy gets a new one on first use."""
+        raw: bytes = self._store_metadata("CAST(identity AS BLOB)")
         return store_identity("sqlite", raw.removeprefix(b"sqlite:"))
 
     def shard(self, name: str) -> "SQLiteRegister":
-        """Return itself."""
+        """Return self: this store is not sharded."""
         return self
 
     def generation(self, version: Version) -> str:
-        """Return the random name that the file had then. A copy of the file gets another name, and so does a backup."""
+        """Return the generation of `version`. Copies and restored backups have different generations."""
         return version[0]
 
     def read(self, name: str) -> Cell | None:
-        """Return the row, or None."""
+        """Return the cell, or None if it does not exist."""
         return self.read_many([name])[0]
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
-        """Return the rows. One statement reads `MANY` of them."""
-        # Data that are too long for a cell need not be read to their end.
-        rows = self._cells(names, f"substr(CAST(data AS BLOB), 1, {MAX_CELL_BYTES + 1})")
+        """Read the cells in batches, one statement each."""
+        # One byte over the limit is enough to detect an oversized cell.
+        rows = self._select_cells(names, f"substr(CAST(data AS BLOB), 1, {MAX_CELL_BYTES + 1})")
         found = {
-            name: Cell(self._named(name, data or b"", generation), (generation, version))
+            name: Cell(self._with_generation(name, data or b"", generation), (generation, version))
             for generation, name, version, data in rows
         }
         return [found.get(name) for name in names]
 
-    def _cells(self, names: Sequence[str], column: str) -> Iterator[Any]:
-        """Yield the generation, the name, the version and one more column of each row that is there."""
-        for begin in range(0, len(names), MANY):
-            some = names[begin : begin + MANY]
-            where = f"cells WHERE name IN ({','.join('?' * len(some))})"
-            yield from self._rows(f"name, CAST(version AS BLOB), {column}", where, *some)
+    def _select_cells(self, names: Sequence[str], column: str) -> Iterator[Any]:
+        """Yield (generation, name, version, `column`) for each row that exists."""
+        for start in range(0, len(names), BATCH_SIZE):
+            batch = names[start : start + BATCH_SIZE]
+            where = f"cells WHERE name IN ({','.join('?' * len(batch))})"
+            yield from self._select(f"name, CAST(version AS BLOB), {column}", where, *batch)
 
-    def _named(self, name: str, data: bytes, generation: str) -> bytes:
-        """Return the data of a cell. Add the generation to an open record that lacks it, if it belongs to this file.
+    def _with_generation(self, name: str, data: bytes, generation: str) -> bytes:
+        """Return `data`, adding the generation to an open record that release 0.1.0 wrote to this file.
 
-        Version 0.1.0 writes no generation, and may use the file at the same time. An open record without one may be a
-        lease that was just handed over, or one that a backup has brought back. What is in a copy was written before the
-        copy was made. So if a record is younger than the file, it was written into this very file. This fails only if
-        the wall clock was set back between the write and the copy, by more than the time between them.
+        Release 0.1.0 may share the file but writes no generation, so its open record could be a fresh handover or come
+        from a backup. Copied records predate the copy, so a record newer than the file was written to this file. That
+        fails only if the wall clock was set back by more than the time between the write and the copy.
         """
-        if (
-            self._birth and sys.platform == "linux" and b'"open"' in data
-        ):  # elsewhere a copy may keep the moment of birth
+        # On other platforms a copy may keep the original's birth time.
+        if self._birth and sys.platform == "linux" and b'"open"' in data:
             with contextlib.suppress(BadRecord, BadPolicy):
                 record = decode(name, data)
-                born = float(self._birth) * 1000 + _LATE_MS
+                born = float(self._birth) * 1000 + _BIRTH_TIME_LAG_MS
                 if record.state is State.OPEN and not record.store and born < record.at_ms <= wall_ms():
                     return replace(record, store=generation).encode()
         return data
 
     def version(self, name: str) -> Version | None:
-        """Return the version in the row, or None."""
+        """Return the cell's version, or None if it does not exist."""
         return self.versions([name])[0]
 
     def versions(self, names: Sequence[str]) -> list[Version | None]:
-        """Return the versions in the rows. One statement reads `MANY` of them."""
-        found = {name: (generation, version) for generation, name, version, _ in self._cells(names, "NULL")}
+        """Read the versions in batches, one statement each."""
+        found = {name: (generation, version) for generation, name, version, _ in self._select_cells(names, "NULL")}
         return [found.get(name) for name in names]
 
     def swap(self, name: str, data: bytes, expected: Version | None) -> Version | None:
-        """Swap in one statement, which is one transaction."""
+        """Compare and swap in a single atomic statement."""
         version = secrets.token_hex(8)
         with self._open() as db:
             generation, known = expected or (self._generation, b"")
-            here = f"{_GENERATION} = ?"
+            same_generation = f"{_GENERATION_SQL} = ?"
             values: tuple[str | bytes, ...]
             if expected is None:
-                # Not OR IGNORE, which would also ignore what somebody else's table demands.
-                sql = f"INSERT INTO cells SELECT ?, ?, ? WHERE {here} ON CONFLICT (name) DO NOTHING"
-                values = (name, data, version, self._mark, generation.encode())
+                # OR IGNORE would also hide constraint violations from another application's table.
+                sql = f"INSERT INTO cells SELECT ?, ?, ? WHERE {same_generation} ON CONFLICT (name) DO NOTHING"
+                values = (name, data, version, self._file_pattern, generation.encode())
             else:
-                sql = f"UPDATE cells SET data = ?, version = ? WHERE name = ? AND CAST(version AS BLOB) = ? AND {here}"
-                values = (data, version, name, known, self._mark, generation.encode())
-            # Not RETURNING, which SQLite has since 3.35: RHEL 8 has 3.26, RHEL 9 and Debian 11 have 3.34.
-            done = db.execute(sql, values).rowcount == 1
-            if not done:
-                self._describe(db)  # another generation may have begun
-        return (generation, version.encode()) if done else None
+                sql = f"UPDATE cells SET data = ?, version = ? WHERE name = ? AND CAST(version AS BLOB) = ? AND {same_generation}"
+                values = (data, version, name, known, self._file_pattern, generation.encode())
+            # RETURNING needs SQLite 3.35. RHEL 8 has 3.26, and RHEL 9 and Debian 11 have 3.34.
+            swapped = db.execute(sql, values).rowcount == 1
+            if not swapped:
+                self._load_generation(db)  # the generation may have changed
+        return (generation, version.encode()) if swapped else None
 
     def remove(self, cells: Sequence[tuple[str, Version]]) -> int:
-        """Remove the rows, `MANY` in one transaction, so that others need not wait for long."""
-        sql = f"DELETE FROM cells WHERE name = ? AND CAST(version AS BLOB) = ? AND {_GENERATION} = ?"
-        gone = 0
-        for begin in range(0, len(cells), MANY):
+        """Delete the unchanged rows, in batches so that other writers are not blocked for long."""
+        sql = f"DELETE FROM cells WHERE name = ? AND CAST(version AS BLOB) = ? AND {_GENERATION_SQL} = ?"
+        removed = 0
+        for start in range(0, len(cells), BATCH_SIZE):
             with self._open() as db, _transaction(db):
-                some = cells[begin : begin + MANY]
-                rows = [(name, version, self._mark, generation.encode()) for name, (generation, version) in some]
-                gone += db.executemany(sql, rows).rowcount
-        return gone
+                batch = cells[start : start + BATCH_SIZE]
+                rows = [
+                    (name, version, self._file_pattern, generation.encode()) for name, (generation, version) in batch
+                ]
+                removed += db.executemany(sql, rows).rowcount
+        return removed
 
     def remembers(self, seconds: float) -> bool:
-        """Return whether the file is older than that. A younger file may have replaced a deleted one."""
-        # `born` is a time of a clock that begins at zero when the machine starts. If it lies in the future, the machine
-        # was started again since, and no process lives that may have held a lease.
-        born = self._about("born")
-        # Somebody may have edited the file.
+        """Return whether the file is older than `seconds`. A newer file may have replaced a deleted one."""
+        # `born` is measured from boot. If it is in the future, the host has rebooted and no leaseholder survives.
+        born = self._store_metadata("born")
+        # The value may have been edited by hand.
         return isinstance(born, float) and math.isfinite(born) and abs(SystemClock().now() - born) > seconds
 
-    def _about(self, column: str) -> Any:
-        """Return a column of the table `store`, which describes the file."""
-        rows = self._rows(column, "store")
+    def _store_metadata(self, column: str) -> Any:
+        """Return a column of the single row in the `store` table."""
+        rows = self._select(column, "store")
         if not rows:
-            self.close()  # the next call describes the file anew
-            raise StoreUnavailable(f"the store {self.path} cannot be used: somebody has emptied its table `store`")
+            self.close()  # reconnecting recreates the row
+            raise self._unavailable("its `store` table was emptied")
         return rows[0][1]
 
     def names(self) -> Iterable[str]:
-        """Return all names, sorted."""
+        """Return all lease names, sorted."""
         with self._open() as db:
             return lease_names(row[0] for row in db.execute("SELECT CAST(name AS BLOB) FROM cells"))
 
@@ -370,43 +378,43 @@ def _transaction(db: sqlite3.Connection) -> Iterator[None]:
 
 
 def check_sqlite_version() -> None:
-    """Raise ValueError if Python uses an SQLite that does not know our SQL."""
-    if sqlite3.sqlite_version_info < OLDEST:
+    """Raise ValueError if Python's SQLite library is too old."""
+    if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
         raise ValueError(
-            f"this Python uses SQLite {sqlite3.sqlite_version}, and it takes {'.'.join(map(str, OLDEST))} or later. "
-            "Take a Python that brings its own SQLite, as conda and uv install it, or a server in place of the file"
+            f"SQLite {sqlite3.sqlite_version} is too old, {'.'.join(map(str, MIN_SQLITE_VERSION))} or later is required. "
+            "Use a Python that bundles SQLite, such as one from conda or uv, or use a server as the store"
         )
 
 
 def connect(parts: SplitResult, options: dict[str, str]) -> SQLiteRegister:
-    """Return the register for `///path`. The path may have a `#`."""
+    """Return the register for `sqlite:///path`. The path may contain `#`."""
     check_sqlite_version()
     path = parts.netloc + parts.path.removeprefix("/")
     if parts.fragment:
-        # Versions up to 0.2.0 end the path before the `#`. If there is such a file, they may be using it.
-        earlier, whole = path, f"{path}#{parts.fragment}"
-        if os.path.exists(os.path.expanduser(whole)) or not os.path.isfile(os.path.expanduser(earlier)):
-            path = whole
+        # Releases up to 0.2.0 cut the path at `#`. If that file exists, they may still be using it.
+        truncated, full = path, f"{path}#{parts.fragment}"
+        if os.path.exists(os.path.expanduser(full)) or not os.path.isfile(os.path.expanduser(truncated)):
+            path = full
     check_path(path)
     return SQLiteRegister(path)
 
 
 def enable_full_sync(db: sqlite3.Connection) -> None:
-    """Let SQLite wait until its writes are on the disk. On a Mac they may otherwise still be in the disk's cache."""
+    """Make syncs flush the drive's write cache, which macOS does not do by default."""
     db.execute("PRAGMA fullfsync = ON")
     db.execute("PRAGMA checkpoint_fullfsync = ON")
 
 
-def _kind(code: int) -> int:
-    """Return the kind of an error. The other bits of SQLite's code say more about it."""
+def _primary_code(code: int) -> int:
+    """Return the primary result code of an extended SQLite result code."""
     return code & 0xFF
 
 
-def _birth_of(path: Path) -> str:
-    """Return the moment of birth of a file, on Linux in seconds; "" if the system does not tell."""
+def _birth_time(path: Path) -> str:
+    """Return a file's birth time (in seconds on Linux), or "" if it is unavailable."""
     if born := getattr(os.stat(path), "st_birthtime_ns", None) or getattr(os.stat(path), "st_birthtime", None):
         return str(born)
-    # Python does not ask Linux for it. This is `struct statx`: `stx_mask` is its beginning, `stx_btime` is at byte 80.
+    # `os.stat` has no birth time on Linux. In `struct statx`, `stx_mask` is at offset 0 and `stx_btime` at offset 80.
     found = ctypes.create_string_buffer(256)
     try:
         failed = ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, found)
@@ -416,6 +424,6 @@ def _birth_of(path: Path) -> str:
     return "{}.{:09}".format(*struct.unpack_from("=qI", found, 80)) if known else ""
 
 
-def _name_of(raw: bytes | None) -> str:
-    """Return the name of a generation; "" if `raw` is not one that we write."""
+def _parse_generation(raw: bytes | None) -> str:
+    """Return `raw` as a generation name, or "" if it is malformed."""
     return raw.decode() if raw and re.fullmatch(rb"[0-9a-f]{16}", raw) else ""
