@@ -310,14 +310,14 @@ class SQLiteRegister(FullRegister):
         version = secrets.token_hex(8)
         with self._open() as db:
             generation, known = expected or (self._generation, b"")
-            same_generation = f"{_GENERATION_SQL} = ?"
+            guard = f"{_GENERATION_SQL} = ?"
             values: tuple[str | bytes, ...]
             if expected is None:
                 # OR IGNORE would also hide constraint violations from another application's table.
-                sql = f"INSERT INTO cells SELECT ?, ?, ? WHERE {same_generation} ON CONFLICT (name) DO NOTHING"
+                sql = f"INSERT INTO cells SELECT ?, ?, ? WHERE {guard} ON CONFLICT (name) DO NOTHING"
                 values = (name, data, version, self._file_pattern, generation.encode())
             else:
-                sql = f"UPDATE cells SET data = ?, version = ? WHERE name = ? AND CAST(version AS BLOB) = ? AND {same_generation}"
+                sql = f"UPDATE cells SET data = ?, version = ? WHERE name = ? AND CAST(version AS BLOB) = ? AND {guard}"
                 values = (data, version, name, known, self._file_pattern, generation.encode())
             # RETURNING needs SQLite 3.35. RHEL 8 has 3.26, and RHEL 9 and Debian 11 have 3.34.
             swapped = db.execute(sql, values).rowcount == 1
@@ -381,8 +381,8 @@ def check_sqlite_version() -> None:
     """Raise ValueError if Python's SQLite library is too old."""
     if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
         raise ValueError(
-            f"SQLite {sqlite3.sqlite_version} is too old, {'.'.join(map(str, MIN_SQLITE_VERSION))} or later is required. "
-            "Use a Python that bundles SQLite, such as one from conda or uv, or use a server as the store"
+            f"SQLite {sqlite3.sqlite_version} is too old: use {'.'.join(map(str, MIN_SQLITE_VERSION))} or later. "
+            "Python from conda or uv bundles a recent one, or you can use a server as the store"
         )
 
 

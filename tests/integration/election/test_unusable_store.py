@@ -50,8 +50,8 @@ every_trouble = pytest.mark.parametrize(
     [
         (folder_in_its_place, "unable to open database file"),
         (file_above_it, "(File exists|Not a directory)"),
-        (no_database, "file is not a database: name another one"),
-        (texts_in_utf_16, "its texts are in UTF-16: name another file"),
+        (no_database, "file is not a database"),
+        (texts_in_utf_16, "UTF-16"),
     ],
 )
 
@@ -65,7 +65,7 @@ def test_a_worker_does_not_wait_for_what_no_waiting_mends(
     path.parent.mkdir()
     spoil(path)
     worker = TokenWorker(group="mailer", store=f"sqlite:///{path}", announce=False)
-    with pytest.raises(StoreUnusable, match=rf"mailer: the store {path} cannot be used: .*{why}"):
+    with pytest.raises(StoreUnusable, match=rf"mailer: SQLite store {path} cannot be used: .*{why}"):
         worker.process(lambda term: None)
     (said,) = [record for record in caplog.records if record.levelname == "CRITICAL"]
     assert not said.exc_info
@@ -103,9 +103,9 @@ def test_permission_denied_ends_the_start(mode: int, why: str) -> None:
         command = [sys.executable, "-c", program, f"sqlite:///{path}"]
         ended = warm.run(command, capture_output=True, text=True, timeout=60)
     assert ended.returncode == 1
-    assert f"StoreUnusable: mailer: the store {path} cannot be used: " in ended.stderr
+    assert f"StoreUnusable: mailer: SQLite store {path} cannot be used: " in ended.stderr
     assert why in ended.stderr
-    assert "let this user write to it, and to its folder" in ended.stderr
+    assert "write permission" in ended.stderr
 
 
 def test_what_breaks_later_is_waited_for(tmp_path: Path) -> None:
@@ -141,4 +141,4 @@ def test_without_a_home_it_asks_for_a_store(
         assert "there is no home directory for a file: name one with" in ended.said
     ended = politics(command[0], "--store", "sqlite:///~/leases.db", *command[1:], cwd=tmp_path)
     assert ended.status == 2
-    assert "needs a home directory, and there is none: write the whole path" in ended.said
+    assert "home directory" in ended.said

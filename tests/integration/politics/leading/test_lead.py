@@ -528,7 +528,7 @@ def test_a_store_that_cannot_be_used_is_asked_again(caplog: pytest.LogCaptureFix
     async def main() -> None:
         work = functools.partial(asyncio.sleep, 0)
         task = asyncio.create_task(work_while_leading("billing", work, store="sqlite:////dev/null/leases.db"))
-        while "does not campaign for now: billing: the store /dev/null/leases.db" not in caplog.text:
+        while "does not campaign for now: billing: SQLite store /dev/null/leases.db" not in caplog.text:
             await asyncio.sleep(0.01)
         assert not task.done()
         task.cancel()

@@ -295,4 +295,4 @@ async def coroutine() -> None:
 def test_what_fails_in_the_background_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     """A store that cannot be used ends it, and nobody would learn of that otherwise."""
     with leading(Thing(), store="sqlite:////dev/null/leases.db"):
-        until(lambda: "scheduler: does not campaign any more: scheduler: the store /dev/null/leases.db" in caplog.text)
+        until(lambda: "scheduler: does not campaign any more: scheduler: SQLite store /dev/null" in caplog.text)

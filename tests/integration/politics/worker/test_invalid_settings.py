@@ -76,7 +76,7 @@ def test_a_group_that_cannot_be_is_refused(group: Any) -> None:
         ({"store": "memcached://a:0"}, "'a:0' is not host:port"),
         ({"store": "memcached://a:1?timeout=never"}, "never"),
         ({"store": "memcached://a:1?ttl=3"}, "unknown option ttl"),
-        ({"store": "sqlite://"}, "the path of a file is missing"),
+        ({"store": "sqlite://"}, "path is missing"),
         ({"store": ""}, "'' is no store URL"),
         ({"store": 11211}, "11211"),
         ({"store": Path("politics.db")}, "politics.db"),

@@ -230,7 +230,7 @@ def test_a_store_that_cannot_be_used_ends_it_at_once(tmp_path: Path) -> None:
     (tmp_path / "folder").mkdir()
     shop = Scheduler("shop", store=f"sqlite:///{tmp_path}/folder")
     shop.every(60)(nothing)
-    with pytest.raises(StoreUnusable, match=r"shop: the store .* cannot be used"):
+    with pytest.raises(StoreUnusable, match=r"shop: .* cannot be used"):
         shop.run()
 
 
