@@ -1,37 +1,38 @@
 """Durations: seconds or a `timedelta` in Python; `90`, `90s`, `5m`, `12h` or `1d` in options and the environment."""
 
 import math
-from collections.abc import Callable
 from datetime import timedelta
 from numbers import Real
 from typing import TypeAlias, overload
 
 from election.errors import BadPolicy
+from election.validation import ErrorType
 
 Duration: TypeAlias = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
-ErrorType: TypeAlias = Callable[[str], Exception]
-
 SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+YEAR_SECONDS = 366 * SECONDS_PER_UNIT["d"]
 
 
 @overload
 def to_seconds(
-    value: Duration, setting: str, *, positive: bool = ..., infinite: bool = ..., error: ErrorType = ...
+    value: Duration, setting: str, *, minimum: float = ..., maximum: float = ..., positive: bool = ..., infinite: bool = ..., error: ErrorType = ...
 ) -> float: ...
 @overload
 def to_seconds(
-    value: Duration | None, setting: str, *, positive: bool = ..., infinite: bool = ..., error: ErrorType = ...
+    value: Duration | None, setting: str, *, minimum: float = ..., maximum: float = ..., positive: bool = ..., infinite: bool = ..., error: ErrorType = ...
 ) -> float | None: ...
 def to_seconds(
-    value: object, setting: str, *, positive: bool = False, infinite: bool = False, error: ErrorType = BadPolicy
+    value: object, setting: str, *, minimum: float = 0, maximum: float = math.inf, positive: bool = False, infinite: bool = False, error: ErrorType = BadPolicy
 ) -> float | None:
     """Convert a duration argument to seconds. None is passed through, for optional settings.
 
     Args:
         value: a number of seconds or a `timedelta`.
         setting: the name to use in the error message.
+        minimum: the shortest accepted duration, in seconds.
+        maximum: the longest accepted duration, in seconds.
         positive: reject zero.
         infinite: accept `math.inf`.
         error: the exception class to raise.
@@ -44,8 +45,10 @@ def to_seconds(
     number = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(number, bool) or not isinstance(number, Real) or math.isnan(seconds := float(number)):
         raise error(f"{setting} must be a number of seconds or a timedelta, not {value!r}")
-    if seconds < 0 or (positive and seconds == 0):
-        raise error(f"{setting} must be {'more than 0' if positive else '0 or more'} seconds, not {seconds:g}")
+    if not minimum <= seconds <= maximum or (positive and seconds == 0):
+        lower = "more than 0" if positive and not minimum else f"at least {minimum:.10g}"
+        upper = f" and at most {maximum:.10g}" if maximum < math.inf else ""
+        raise error(f"{setting} must be {lower}{upper} seconds, not {seconds:.10g}")
     if seconds == math.inf and not infinite:
         raise error(f"{setting} must be a finite number of seconds, not {value!r}")
     return seconds
@@ -81,11 +84,12 @@ def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> 
     return seconds
 
 
-def check_seconds(what: str, seconds: object) -> None:
-    """Refuse what is no positive number of seconds, a year at most. Raises `BadPolicy`, which names it."""
-    if (
-        isinstance(seconds, bool)
-        or not isinstance(seconds, int | float)
-        or not 0 < seconds <= 366 * SECONDS_PER_UNIT["d"]
-    ):
-        raise BadPolicy(f"{what} must be a positive number of seconds, a year at most, not {seconds!r}")
+def format_duration(seconds: float) -> str:
+    """Format a duration in its two largest units: `3 d 4 h`, `5 min 20 s`, `42 s` or `0.3 s`."""
+    if seconds < 60:
+        return f"{seconds:.0f} s" if seconds >= 10 else f"{seconds:.1f} s"
+    units = (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1))
+    first = next(index for index, (_, size) in enumerate(units) if seconds >= size)
+    (major_unit, major_size), (minor_unit, minor_size) = units[first : first + 2]
+    whole, rest = divmod(seconds, major_size)
+    return f"{whole:.0f} {major_unit} {rest // minor_size:.0f} {minor_unit}"

@@ -9,7 +9,9 @@ import weakref
 from collections.abc import Callable
 from os import getpid
 from types import MethodType
-from typing import Any
+from typing import Any, Generic, TypeVar
+
+T = TypeVar("T")
 
 log = logging.getLogger("election")
 
@@ -25,6 +27,33 @@ _noticing = threading.Lock()
 _calls: set[Callable[[], Callable[[], object] | None]] = set()
 
 
+class ProcessLocal(Generic[T]):
+    """State that each process builds for itself, such as a lock, a connection or a thread.
+
+        self._connection = ProcessLocal(connect)
+        self._connection.get().send(request)
+
+    The factory runs immediately, and again on the first `get()` in a forked child. The child keeps a reference to the
+    inherited value, so that no finalizer closes a connection that the parent is still using.
+    """
+
+    def __init__(self, factory: Callable[[], T]) -> None:
+        self._factory = factory
+        self._values = {_current_generation(): factory()}
+
+    def get(self) -> T:
+        """Return the value for this process, building it if necessary."""
+        generation = _current_generation()
+        try:
+            return self._values[generation]
+        except KeyError:  # setdefault is atomic, so threads that race here get the same value
+            return self._values.setdefault(generation, self._factory())
+
+    def peek(self) -> T | None:
+        """Return the value for this process, or None in a child that has not built one. Meant for `close()`."""
+        return self._values.get(_current_generation())
+
+
 def fork_detector() -> Callable[[], bool]:
     """Return a function that returns True in forked children of this process, and False in the process itself.
 
@@ -36,15 +65,13 @@ def fork_detector() -> Callable[[], bool]:
     uWSGI does not call it, unless `py-call-osafterfork` is set. So there we compare the numbers of the processes, too,
     which takes longer. To `Thread.is_alive`, the threads that have stayed in the parent live in the child.
     """
-    if _tells_nobody():
-        _notice()
-    return _detector(_generation)
+    return _detector(_current_generation())
 
 
 @functools.cache  # so that all objects of a process share one function
 def _detector(made: int) -> Callable[[], bool]:
     if _tells_nobody():
-        return lambda: _notice() != made
+        return lambda: _current_generation() != made
     return lambda: _generation != made
 
 
@@ -52,9 +79,9 @@ def _tells_nobody() -> bool:
     return "uwsgi" in sys.modules  # this module exists in the processes of uWSGI only
 
 
-def _notice() -> int:
+def _current_generation() -> int:
     """Count as Python would have done, if this process has been forked since. Return the generation."""
-    if getpid() != _pid:
+    if _tells_nobody() and getpid() != _pid:
         with _noticing:
             if getpid() != _pid:
                 _forked()

@@ -1,0 +1,40 @@
+"""Range checks for numeric settings. For durations, use `election.durations.to_seconds`."""
+
+import math
+from collections.abc import Callable
+from typing import TypeAlias, TypeGuard
+
+from election.errors import BadPolicy
+
+ErrorType: TypeAlias = Callable[[str], Exception]
+
+
+def is_number(value: object) -> TypeGuard[float]:
+    """Return whether `value` is an int or a float, excluding bool and NaN."""
+    return isinstance(value, int | float) and not isinstance(value, bool) and value == value
+
+
+def check_number(
+    value: object,
+    setting: str,
+    *,
+    minimum: float = 0,
+    maximum: float = math.inf,
+    integer: bool = False,
+    error: ErrorType = BadPolicy,
+) -> None:
+    """Check that `value` is a finite number from `minimum` to `maximum`, inclusive.
+
+    Args:
+        value: the value to check. A bool is not a number here.
+        setting: the name to use in the error message.
+        minimum: the smallest accepted value.
+        maximum: the largest accepted value.
+        integer: reject floats.
+        error: the exception class to raise.
+    """
+    in_range = is_number(value) and minimum <= value <= maximum and abs(value) != math.inf
+    if in_range and (isinstance(value, int) or not integer):
+        return
+    bounds = f"of at least {minimum}" if maximum == math.inf else f"from {minimum} to {maximum}"
+    raise error(f"{setting} must be {'an integer' if integer else 'a number'} {bounds}, not {value!r}")
