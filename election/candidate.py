@@ -15,7 +15,7 @@ from election.cell import LeaseCell
 from election.clock import Clock, SystemClock, wall_ms
 from election.durations import Duration, total_seconds
 from election.errors import BadRecord, NotElected, StoreUnavailable
-from election.events import Event, EventKind, OnEvent, tell
+from election.events import Event, EventKind, OnEvent, emit_event
 from election.lease import Lease, LeasePolicy
 from election.record import MAX_NUMBER, Record, State, check_name, no_room
 from election.register import Register, with_default_methods
@@ -196,7 +196,7 @@ class Candidate:
             if not (self._on_event or log.isEnabledFor(logging.DEBUG)):
                 return
             event = Event(EventKind.LED, self.name, fence) if leader else Event(EventKind.LEADERLESS, self.name)
-            log.debug("%s: %s leads", self.name, leader or "nobody", extra=tell(self._on_event, event))
+            log.debug("%s: %s leads", self.name, leader or "nobody", extra=emit_event(self._on_event, event))
 
     def _post(self, fence: int) -> bool:
         posted = self._cell.post_vacancy(fence, ttl=self.policy.ttl, note={}, before=None)
@@ -230,7 +230,7 @@ class Candidate:
         self._seen_to_lead = term.fence
         if self._on_event or log.isEnabledFor(logging.DEBUG):
             event = Event(EventKind.ELECTED, self.name, term.fence, takeover=takeover, until=lease.deadline)
-            log.debug("%s: elected (fence %d)", self.name, term.fence, extra=tell(self._on_event, event))
+            log.debug("%s: elected (fence %d)", self.name, term.fence, extra=emit_event(self._on_event, event))
         if lease.record.asked:
             term.ask_to_stop(RESIGN_REQUESTED)
         try:

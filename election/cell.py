@@ -29,8 +29,8 @@ from election.record import (
     decode,
     find_fence,
     is_usable,
+    orders_to_restore,
     reject_newer_format,
-    standing_orders,
 )
 from election.register import Cell, Register, with_default_methods
 from election.retries import retrying
@@ -60,7 +60,7 @@ class LeaseCell:
             BadRecord: the cell holds something that is not ours.
         """
         record, version = read_record(self.register, self.name)
-        self._standing = standing_orders(self._standing, record)
+        self._standing = orders_to_restore(self._standing, record)
         return record, version
 
     def restore_orders(self, record: Record, version: Any) -> bool:

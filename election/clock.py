@@ -17,10 +17,10 @@ from election.runtime.overrides import current_fake_machine, handed_in
 # and believe in a lease that others took over long ago. macOS has no CLOCK_BOOTTIME. Its CLOCK_MONOTONIC counts through
 # sleep, but jumps for a moment when the wall clock is set; CLOCK_MONOTONIC_RAW does not. Windows has none of these, and
 # its time.monotonic() counts through sleep.
-CLOCK = next((n for n in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW", "CLOCK_MONOTONIC") if hasattr(time, n)), "")
+CLOCK_NAME = next((n for n in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW", "CLOCK_MONOTONIC") if hasattr(time, n)), "")
 """The name that the clock for leases has in the module `time`; empty where that is `time.monotonic()`, on Windows."""
 
-_NUMBER: int = getattr(time, CLOCK, 0)
+_NUMBER: int = getattr(time, CLOCK_NAME, 0)
 
 _SLICE = 0.1
 """Seconds for which the main thread waits at a time on Windows."""
@@ -45,7 +45,7 @@ class SystemClock:
         """Return the seconds since the machine started, including those in which it slept."""
         if handed_in and (test := current_fake_machine()):
             return test.now()
-        return time.clock_gettime(_NUMBER) if CLOCK else time.monotonic()  # tests of programs may replace these
+        return time.clock_gettime(_NUMBER) if CLOCK_NAME else time.monotonic()  # tests of programs may replace these
 
     def wait(self, event: threading.Event, seconds: float) -> bool:
         """Wait for `event`, at most `seconds`. Signal handlers run meanwhile, so Ctrl-C is prompt."""
@@ -60,7 +60,7 @@ class SystemClock:
         return event.wait(max(0.0, min(seconds, threading.TIMEOUT_MAX)))
 
 
-uptime: Callable[[], float] = partial(time.clock_gettime, _NUMBER) if CLOCK else time.monotonic
+uptime: Callable[[], float] = partial(time.clock_gettime, _NUMBER) if CLOCK_NAME else time.monotonic
 """Return the same as `SystemClock.now`, in less time. Tuple spaces use it. Tests of workers do not replace it."""
 
 

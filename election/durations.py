@@ -17,14 +17,35 @@ YEAR_SECONDS = 366 * SECONDS_PER_UNIT["d"]
 
 @overload
 def to_seconds(
-    value: Duration, setting: str, *, minimum: float = ..., maximum: float = ..., positive: bool = ..., infinite: bool = ..., error: ErrorType = ...
+    value: Duration,
+    setting: str,
+    *,
+    minimum: float = ...,
+    maximum: float = ...,
+    positive: bool = ...,
+    infinite: bool = ...,
+    error: ErrorType = ...,
 ) -> float: ...
 @overload
 def to_seconds(
-    value: Duration | None, setting: str, *, minimum: float = ..., maximum: float = ..., positive: bool = ..., infinite: bool = ..., error: ErrorType = ...
+    value: Duration | None,
+    setting: str,
+    *,
+    minimum: float = ...,
+    maximum: float = ...,
+    positive: bool = ...,
+    infinite: bool = ...,
+    error: ErrorType = ...,
 ) -> float | None: ...
 def to_seconds(
-    value: object, setting: str, *, minimum: float = 0, maximum: float = math.inf, positive: bool = False, infinite: bool = False, error: ErrorType = BadPolicy
+    value: object,
+    setting: str,
+    *,
+    minimum: float = 0,
+    maximum: float = math.inf,
+    positive: bool = False,
+    infinite: bool = False,
+    error: ErrorType = BadPolicy,
 ) -> float | None:
     """Convert a duration argument to seconds. None is passed through, for optional settings.
 

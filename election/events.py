@@ -96,7 +96,7 @@ OnEvent = Callable[[Event], object]
 """A hook for events. It must return at once: the thread that calls it may be the one that renews leases."""
 
 
-def tell(hook: OnEvent | None, event: Event) -> dict[str, Any]:
+def emit_event(hook: OnEvent | None, event: Event) -> dict[str, Any]:
     """Pass `event` to the hook, and return the fields of the event. What the hook raises is only logged."""
     try:
         if hook is not None:

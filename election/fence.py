@@ -176,7 +176,7 @@ class FenceGuard:
         if not found or fence > largest:
             # The number always has the same length, so that one small write replaces all of it.
             os.pwrite(file, b"%0*d\n" % (_DIGITS, fence), 0)
-            sync(file)
+            full_fsync(file)
         if not found:
             _sync_folder(path.parent)
 
@@ -240,7 +240,7 @@ def _open(folder: Path, name: str) -> tuple[int, Path]:
     return file, path
 
 
-def sync(file: int) -> None:
+def full_fsync(file: int) -> None:
     """Wait until what was written is on the disk. (On a Mac `fsync` alone only waits for the disk's own memory.)"""
     if sys.platform == "darwin":
         import fcntl
@@ -255,6 +255,6 @@ def _sync_folder(folder: Path) -> None:
     """Make the name of a new file in this folder survive a power cut."""
     file = os.open(folder, os.O_RDONLY)
     try:
-        sync(file)
+        full_fsync(file)
     finally:
         os.close(file)

@@ -172,7 +172,7 @@ class Record:
         return rewrite
 
 
-def carry_on(record: Record, found: Record) -> Record:
+def merge_orders(record: Record, found: Record) -> Record:
     """Return the holder's `record` with the orders to write over the record that was `found` in the cell.
 
     If the holder wrote the found record, operators may have changed or removed orders in it, so its orders replace the
@@ -182,7 +182,7 @@ def carry_on(record: Record, found: Record) -> Record:
     return replace(record, orders=found.orders if own else {**record.orders, **found.orders})
 
 
-def standing_orders(known: Mapping[str, Any], found: Record | None) -> Mapping[str, Any]:
+def orders_to_restore(known: Mapping[str, Any], found: Record | None) -> Mapping[str, Any]:
     """Return the orders to restore after a loss, given those `known` so far and the record that was just `found`.
 
     Only a pause is restored: a stale trigger could run a job twice. A vacant record may have lost the pause, so it

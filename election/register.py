@@ -213,18 +213,18 @@ def with_default_methods(register: Register) -> FullRegister:
 
 
 class BatchRegister(FullRegister):
-    """The base of an adapter that asks for many cells at once. It writes `versions_of_some` and `swap_some`."""
+    """The base of an adapter that asks for many cells at once. It writes `versions_batch` and `swap_batch`."""
 
-    many = 256
+    batch_size = 256
     """How many cells it asks for at once. Their answers fit into a socket's buffer, so neither side waits to send."""
 
     @abc.abstractmethod
-    def versions_of_some(self, names: Sequence[str]) -> list[Any | None]:
-        """Return for each of at most `many` names what `version` returns."""
+    def versions_batch(self, names: Sequence[str]) -> list[Any | None]:
+        """Return for each of at most `batch_size` names what `version` returns."""
 
     @abc.abstractmethod
-    def swap_some(self, swaps: Sequence[Swap], answers: list[Any | None]) -> None:
-        """Do at most `many` swaps, and append to `answers` what `swap` would have returned for each, in this order.
+    def swap_batch(self, swaps: Sequence[Swap], answers: list[Any | None]) -> None:
+        """Do at most `batch_size` swaps, and append to `answers` what `swap` would have returned for each.
 
         It may do only the first of them, and is then called again for the others. If it is unknown whether a swap has
         landed, its answer is a `StoreUnavailable`.
@@ -237,26 +237,26 @@ class BatchRegister(FullRegister):
         """Return itself."""
         return self
 
-    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
-        """Return for each of at most `many` names what `read` returns."""
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
+        """Return for each of at most `batch_size` names what `read` returns."""
         return [self.read(name) for name in names]
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
         """Return for each name what `read` returns. It raises if the store does not answer for one of them."""
         found: list[Cell | None] = []
-        for begin in range(0, len(names), self.many):
-            found += self.read_some(names[begin : begin + self.many])
+        for begin in range(0, len(names), self.batch_size):
+            found += self.read_batch(names[begin : begin + self.batch_size])
         return found
 
-    def remove_some(self, cells: Sequence[tuple[str, Any]]) -> int | None:
-        """Do what `remove` does, for at most `many` cells, or none."""
+    def remove_batch(self, cells: Sequence[tuple[str, Any]]) -> int | None:
+        """Do what `remove` does, for at most `batch_size` cells, or none."""
         return None
 
     def remove(self, cells: Sequence[tuple[str, Any]]) -> int | None:
         """Remove each cell that is unchanged, and return how many are gone; None if they go by themselves."""
         gone = 0
-        for begin in range(0, max(1, len(cells)), self.many):
-            some = self.remove_some(cells[begin : begin + self.many])
+        for begin in range(0, max(1, len(cells)), self.batch_size):
+            some = self.remove_batch(cells[begin : begin + self.batch_size])
             if some is None:
                 return None
             gone += some
@@ -269,8 +269,8 @@ class BatchRegister(FullRegister):
     def versions(self, names: Sequence[str]) -> list[Any | None]:
         """Return for each name what `version` returns. It raises if the store does not answer for one of them."""
         found: list[Any | None] = []
-        for begin in range(0, len(names), self.many):
-            found += self.versions_of_some(names[begin : begin + self.many])
+        for begin in range(0, len(names), self.batch_size):
+            found += self.versions_batch(names[begin : begin + self.batch_size])
         return found
 
     def swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
@@ -285,7 +285,7 @@ class BatchRegister(FullRegister):
         answers: list[Any | StoreUnavailable | None] = []
         while len(answers) < len(swaps):
             try:
-                self.swap_some(swaps[len(answers) : len(answers) + self.many], answers)
+                self.swap_batch(swaps[len(answers) : len(answers) + self.batch_size], answers)
             except StoreUnavailable as exc:
                 return answers + [exc] * (len(swaps) - len(answers))
         return answers

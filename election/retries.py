@@ -25,7 +25,7 @@ from tenacity import (
 
 from election.clock import Clock, SystemClock
 from election.errors import StoreUnavailable, StoreUnusable
-from election.events import Event, EventKind, OnEvent, tell
+from election.events import Event, EventKind, OnEvent, emit_event
 
 
 def backoff(failures: int, jitter: float, *, first: float, longest: float) -> float:
@@ -147,7 +147,7 @@ class OutageTracker:
 
     def _tell(self, kind: EventKind, reason: str | None = None) -> None:
         for lease in self._leases:
-            tell(self._on_event, Event(kind, lease, reason=reason))
+            emit_event(self._on_event, Event(kind, lease, reason=reason))
 
 
 def retrying(

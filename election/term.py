@@ -19,9 +19,9 @@ from election._compat import RENAMED
 from election.cell import LeaseCell, read_record
 from election.clock import Clock, LostEvent
 from election.errors import BadPolicy, BadRecord, ElectionError, LeadershipLost, StoreUnavailable
-from election.events import Event, EventKind, OnEvent, tell
+from election.events import Event, EventKind, OnEvent, emit_event
 from election.lease import Lease, LeasePolicy
-from election.record import Record, State, carry_on
+from election.record import Record, State, merge_orders
 from election.register import Register, Swap
 from election.rules import Lost, expired, reconcile, renewed
 from election.runtime.forks import fork_detector
@@ -178,7 +178,7 @@ class LeaseTerm:
             with self.asking:  # wait for the renewer: our caller may close the store next, and a request would open it
                 pass
         if not resigned:
-            tell(self._on_event, Event(EventKind.ENDED, self.name, self.fence, reason=self._ended))
+            emit_event(self._on_event, Event(EventKind.ENDED, self.name, self.fence, reason=self._ended))
         return answered
 
     def _open(self, lease: Lease) -> None:
@@ -197,7 +197,7 @@ class LeaseTerm:
             # The record is ours whatever its `seq`: a renewal that the store did not answer may have landed.
             if (found.holder, found.fence) != (record.holder, record.fence) and found.state is not State.VACANT:
                 return
-            record = replace(carry_on(record, found), store=self._cell.generation(expected))
+            record = replace(merge_orders(record, found), store=self._cell.generation(expected))
         self._on_open(record, version)
 
     def renew(self, *, changed: bool = False) -> float:
@@ -338,7 +338,7 @@ class LeaseTerm:
                 self.ask_to_stop(RESIGN_REQUESTED)
             if found is None:
                 expected = self._post(written)
-            elif (record := carry_on(self._record, found)) != self._record:
+            elif (record := merge_orders(self._record, found)) != self._record:
                 self._record, self._rewrite = record, None
         return None
 
@@ -372,10 +372,10 @@ class LeaseTerm:
     def _report(self, begun: float) -> None:
         if self._on_event and self.valid:
             took, until = self._clock.now() - begun, self._lease.deadline
-            tell(self._on_event, Event(EventKind.RENEWED, self.name, self.fence, seconds=took, until=until))
+            emit_event(self._on_event, Event(EventKind.RENEWED, self.name, self.fence, seconds=took, until=until))
 
     def _report_failure(self, exc: ElectionError) -> None:
-        tell(self._on_event, Event(EventKind.RENEWAL_FAILED, self.name, self.fence, reason=str(exc)))
+        emit_event(self._on_event, Event(EventKind.RENEWAL_FAILED, self.name, self.fence, reason=str(exc)))
 
     def _end(self, reason: str) -> None:
         self._ended = self._ended or self._asked or reason

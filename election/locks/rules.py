@@ -17,7 +17,7 @@ MOST = 16
 """The most sharers that a record names. There is room for them, whatever else is in the record."""
 LAST_SUCCESS_KEY = "ran_ms"
 """The key of the metadata that says when the last successful run of `politics lock --once-per` began."""
-CONTINUOUS = "continuous"
+CONTINUOUS_KEY = "continuous"
 """The metadata key that tells a long-lived leader, such as `lead()`, from the holder of a lock."""
 LAST_HOLD_KEY = "held_ms"
 """The same for `politics lock --hold`. It keeps no other command from running that uses the same lock."""

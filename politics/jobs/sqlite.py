@@ -16,7 +16,7 @@ from sqlalchemy.engine import Dialect
 from sqlalchemy.pool import NullPool
 
 from election.errors import StoreUnavailable
-from election.fence import sync
+from election.fence import full_fsync
 from election.runtime.forks import fork_detector
 from election.stores.sqlite.forks import close_before_fork
 from election.stores.sqlite.register import enable_full_sync
@@ -173,7 +173,7 @@ class SQLiteFile:
         except FileNotFoundError:
             return  # the last program that closed the database has moved the log into the file
         try:
-            getattr(os, "fdatasync", sync)(log)
+            getattr(os, "fdatasync", full_fsync)(log)
             size = os.fstat(log).st_size
         finally:
             os.close(log)

@@ -11,7 +11,7 @@ from election.clock import SystemClock
 from election.durations import Duration, total_seconds
 from election.errors import ElectionError
 from election.events import OnEvent
-from election.locks.rules import CONTINUOUS
+from election.locks.rules import CONTINUOUS_KEY
 from election.record import check_name
 from election.retries import backoff
 from election.rules import View
@@ -80,7 +80,7 @@ class Standing(LeaseRun):
         govern: Govern,
         *,
         grace: Duration = GRACE,
-        plan: Plan = lambda _view: {CONTINUOUS: True},
+        plan: Plan = lambda _view: {CONTINUOUS_KEY: True},
         ended: Callable[[], object] | None = None,
         time_limit: Duration | None = None,
         **options: Unpack[Options],

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from election import BadPolicy
-from election.durations import check_seconds, to_seconds
+from election.durations import YEAR_SECONDS, to_seconds
 from election.runtime.greenlets import in_event_loop
 from politics._compat.subclasses import is_application_attribute
 from politics.runtime.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
@@ -158,7 +158,7 @@ def as_seconds(value: T | timedelta, setting: str) -> T | float:
 def check_duration(setting: str, value: object) -> float:
     """Return a duration in seconds. Raises `BadPolicy` unless it is positive and at most a year."""
     seconds = as_seconds(value, setting)
-    check_seconds(setting, seconds)
+    to_seconds(seconds, setting, positive=True, maximum=YEAR_SECONDS)
     assert isinstance(seconds, int | float)
     return seconds
 

@@ -22,7 +22,7 @@ from typing import Protocol
 from election import Event, LeadershipLost, LeasePolicy, LeaseTerm, Register, ask_to_resign
 from election.clock import Clock
 from election.durations import Duration, to_seconds
-from election.events import EventKind, OnEvent, tell
+from election.events import EventKind, OnEvent, emit_event
 from election.record import State
 from election.retries import LogThrottle, backoff
 from election.rules import View, is_own_takeover
@@ -345,7 +345,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         if not error:
             watch.hook_failures, watch.offered = 0, False
             return False
-        tell(self._on_event, Event(EventKind.SLOT_FAILED, watch.name, term.fence, seconds=0.0, reason=error))
+        emit_event(self._on_event, Event(EventKind.SLOT_FAILED, watch.name, term.fence, seconds=0.0, reason=error))
         if watch.offered:
             return False
         watch.hook_failures, watch.offered = watch.hook_failures + 1, True
@@ -385,7 +385,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
                 )
                 then = "its shard is handed over" if term.lost.is_set() else f"is begun again in {pause:.1f} s"
                 text = "%s: the work of shard %d failed, and %s"
-                log.exception(text, self.group, shard, then, extra=tell(self._on_event, event))
+                log.exception(text, self.group, shard, then, extra=emit_event(self._on_event, event))
                 term.lost.wait(pause)
 
     def _call(self, hook: Callable[..., object], *arguments: object) -> str:

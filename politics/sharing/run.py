@@ -14,7 +14,7 @@ from typing import Any, Protocol
 from discovery.addresses import store_hosts
 from election import Event, LeasePolicy
 from election.clock import Clock
-from election.events import EventKind, tell
+from election.events import EventKind, emit_event
 from election.retries import LogThrottle
 from politics.runtime.run import EXIT_TIMED_OUT
 from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, WorkDeadline
@@ -200,7 +200,7 @@ class SharedRun(TokenRun):
             event = Event(EventKind.BUCKETS_RETURNED, self.group, term.fence, **about)
             which = f"bucket {buckets[0]}" if len(buckets) == 1 else f"{len(buckets)} buckets from {buckets[0]} on"
             told = (self.group, which, term.label, "dealt again" if again else "given up", why)
-            log.warning("%s: %s of %s: %s, since %s", *told, extra=tell(self._sharer.on_event, event))
+            log.warning("%s: %s of %s: %s, since %s", *told, extra=emit_event(self._sharer.on_event, event))
 
     # What follows is called on the thread that works, and `_connect` on that of the session.
 

@@ -14,7 +14,7 @@ from tenacity import RetryCallState, retry_if_exception_type
 from election import Event, LeadershipLost, LeaseTerm, StoreUnavailable
 from election.clock import Clock
 from election.errors import BadRecord
-from election.events import EventKind, OnEvent, tell
+from election.events import EventKind, OnEvent, emit_event
 from election.retries import LogThrottle, retrying
 from election.term import Note
 from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, TimeOver, WorkAbandoned
@@ -148,7 +148,7 @@ class WorkExecutor:
 
     def _happened(self, kind: EventKind, fence: int, about: Mapping[str, Any], **more: Any) -> dict[str, Any]:
         """Report an event of a slot or tick; return its fields, for the log."""
-        return tell(self._on_event, Event(self._kinds.get(kind, kind), self._group, fence, **about, **more))
+        return emit_event(self._on_event, Event(self._kinds.get(kind, kind), self._group, fence, **about, **more))
 
 
 class AgendaExecutor(WorkExecutor):

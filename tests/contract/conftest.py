@@ -65,7 +65,7 @@ class Stores:
     kind: Kind = field(default_factory=Kind)
 
     @property
-    def many(self) -> int:
+    def batch_size(self) -> int:
         """More names than one question to the store can have."""
         return 300 if self.server else 1100
 

@@ -144,17 +144,17 @@ def test_versions(stores: Stores, name: str) -> None:
     """Many cells, of which some are not there, and their versions are as if read one by one, in this order."""
     one, two = stores.client(), stores.client()
     assert one.versions([]) == one.read_many([]) == []
-    names = [f"{name} {number}" for number in range(stores.many)]
+    names = [f"{name} {number}" for number in range(stores.batch_size)]
     one.swap_many([Swap(each, b"", None) for each in names[::2]])
     for client in (one, two):
         found = client.versions(names[::-1])[::-1]
-        assert [version is None for version in found] == [False, True] * (stores.many // 2)
+        assert [version is None for version in found] == [False, True] * (stores.batch_size // 2)
         assert found[:50] == [client.version(each) for each in names[:50]]
         cells = client.read_many(names[::-1])[::-1]
         assert [cell and cell.version for cell in cells] == found
         assert cells[:50] == [client.read(each) for each in names[:50]]
         assert None not in client.swap_many(
-            [Swap(*pair) for pair in zip(names, [b"next"] * stores.many, found, strict=True)][:50:2]
+            [Swap(*pair) for pair in zip(names, [b"next"] * stores.batch_size, found, strict=True)][:50:2]
         )
 
 
@@ -263,7 +263,7 @@ def test_names(stores: Stores, name: str) -> None:
 def test_remove(stores: Stores, name: str) -> None:
     """Only what is still as it was seen goes, and may be written anew. memcached removes by itself."""
     one, two = stores.client(), stores.client()
-    names = [f"{name} {number}" for number in range(stores.many)]
+    names = [f"{name} {number}" for number in range(stores.batch_size)]
     versions = one.swap_many([Swap(each, b"old", None) for each in names])
     assert None not in [two.swap(each, b"new", two.version(each)) for each in names[:2]]
     gone = one.remove(list(zip(names, versions, strict=True)))

@@ -191,7 +191,7 @@ CAUGHT = (
     of_ticks(
         "a holder puts older ones over those that a vacancy has",
         50_000,
-        (election.term, "carry_on", old_orders),
+        (election.term, "merge_orders", old_orders),
         rule="orders",
     ),
     of_ticks(

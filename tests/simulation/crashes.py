@@ -107,7 +107,7 @@ CAUGHT = (
     of_ticks(
         "a lost pause is not restored",
         50_000,
-        (election.cell, "standing_orders", lambda _known, _found: {}),
+        (election.cell, "orders_to_restore", lambda _known, _found: {}),
         rule="orders",
         kinds=WIPES,
         seconds=30.0,

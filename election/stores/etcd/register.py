@@ -47,7 +47,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
     before that check.
     """
 
-    many = 100  # operations in one transaction: etcd refuses more than 128
+    batch_size = 100  # operations in one transaction: etcd refuses more than 128
 
     def __init__(self, settings: EnsembleSettings) -> None:
         self._cells, self._kept = f"{settings.prefix}/cells/", f"{settings.prefix}/generation"
@@ -132,14 +132,14 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
     def read(self, name: str) -> Cell | None:
         """Return the value of the key. The read is linearizable."""
-        return self.read_some([name])[0]
+        return self.read_batch([name])[0]
 
-    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Ask for the values of all keys in one transaction."""
         cells, generation = self._ranges(names, keys_only=False)
         return [Cell(each[0], (generation, each[1])) if each else None for each in cells]
 
-    def versions_of_some(self, names: Sequence[str]) -> list[Version | None]:
+    def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
         """Ask for the revisions of all keys in one transaction."""
         cells, generation = self._ranges(names, keys_only=True)
         return [(generation, each[1]) if each else None for each in cells]
@@ -150,7 +150,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
         return self._do(lambda _: [key_range(self._cells + name, keys_only=keys_only) for name in names], parse)
 
-    def swap_some(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
+    def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
         """Do the swaps in one transaction, each as a transaction within it.
 
         Each succeeds or fails by itself. Together they are one entry of the cluster's log, and one wait for the disks.
@@ -172,7 +172,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
         answers += self._do(lambda name: [operation(name, swap) for swap in some.values()], parse, repeat=False)
 
-    def remove_some(self, cells: Sequence[tuple[str, Version]]) -> int:
+    def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
         """Remove the keys in one transaction, each in a transaction within it."""
 
         def operation(generation: str, name: str, version: Version) -> Json:

@@ -145,9 +145,9 @@ class ServerConnection:
 
     def read(self, name: str) -> Cell | None:
         """Return the item and its version, or None."""
-        return self.read_some([name])[0]
+        return self.read_batch([name])[0]
 
-    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Ask for several items at once, and return them with their versions."""
         items = self._look(*map(key, names))
         found = [(name, items.get(key(name))) for name in names]

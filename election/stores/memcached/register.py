@@ -57,7 +57,7 @@ def has_returned(lives: Sequence[str]) -> bool:
 class MemcachedRegister(BatchRegister):
     """Cells in one memcached server."""
 
-    many = MANY
+    batch_size = MANY
 
     def __init__(self, host: str, port: int, timeout: float, access: ServerAccess | None = None) -> None:
         self.host, self.port, self.timeout, self.access = host, port, timeout, access or ServerAccess()
@@ -175,15 +175,15 @@ class MemcachedRegister(BatchRegister):
         """Return the item, or None."""
         return self._use(ServerConnection.read, name)
 
-    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Ask for all of them at once."""
-        return self._use(ServerConnection.read_some, names)
+        return self._use(ServerConnection.read_batch, names)
 
-    def versions_of_some(self, names: Sequence[str]) -> list[LifeVersion | None]:
+    def versions_batch(self, names: Sequence[str]) -> list[LifeVersion | None]:
         """Ask for all of them at once."""
         return self._use(ServerConnection.versions, names)
 
-    def swap_some(self, swaps: Sequence[Swap], answers: list[LifeVersion | None]) -> None:
+    def swap_batch(self, swaps: Sequence[Swap], answers: list[LifeVersion | None]) -> None:
         """Send all commands in one write, and read all answers."""
         begin = len(answers)
         self._use(ServerConnection.swap, swaps, answers)

@@ -128,14 +128,14 @@ class MySQLRegister(SessionRegister[MySQLSession]):
 
     def read(self, name: str) -> Cell | None:
         """Return the row, or None."""
-        return self.read_some([name])[0]
+        return self.read_batch([name])[0]
 
-    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Return the rows, which one statement reads."""
         # Data that are too long for a cell need not be read to their end.
         return self._rows(names, f"SUBSTR(data, 1, {MAX_CELL_BYTES + 1})", lambda version, data: Cell(data, version))
 
-    def versions_of_some(self, names: Sequence[str]) -> list[Version | None]:
+    def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
         """Return the versions of the rows, which one statement reads."""
         return self._rows(names, "NULL", lambda version, _: version)
 
@@ -148,7 +148,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         found = {name: made(self._found(generation, version), data) for name, generation, version, data in rows}
         return [found.get(name.encode()) for name in names]
 
-    def swap_some(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
+    def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
         """Do the swaps in one transaction. Each succeeds or is refused by itself, unless nothing is known of any."""
         # Each transaction locks its rows in the order of their names, so hardly ever do two wait for each other.
         order = sorted(range(len(swaps)), key=lambda number: swaps[number].name.encode())
@@ -165,8 +165,8 @@ class MySQLRegister(SessionRegister[MySQLSession]):
                 found[number] = self._found(generation, versions[number])
         answers += found
 
-    def remove_some(self, cells: Sequence[tuple[str, Version]]) -> int:
-        """Remove the rows in one transaction, which locks them in the order of their names, as `swap_some` does."""
+    def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
+        """Remove the rows in one transaction, which locks them in the order of their names, as `swap_batch` does."""
         order = sorted((name.encode(), version) for name, version in cells)
         try:
             done = self._ask(*(f"DELETE FROM politics_cells {_unchanged(*each)}" for each in order))

@@ -141,15 +141,15 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
 
     def read(self, name: str) -> Cell | None:
         """Return the row, or None."""
-        return self.read_some([name])[0]
+        return self.read_batch([name])[0]
 
-    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Return the rows, which one statement reads."""
         # Data that are too long for a cell need not be read to their end.
         data = f"encode(substr(data, 1, {MAX_CELL_BYTES + 1}), 'hex')"
         return self._rows(names, data, lambda version, raw: Cell(bytes.fromhex(raw.decode()), version))
 
-    def versions_of_some(self, names: Sequence[str]) -> list[Version | None]:
+    def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
         """Return the versions of the rows, which one statement reads."""
         return self._rows(names, "''", lambda version, _: version)
 
@@ -163,7 +163,7 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         found = {row[0]: made(self._version(row[1], row[2]), row[3] or b"") for row in rows}
         return [found.get(name.encode().hex().encode()) for name in names]
 
-    def swap_some(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
+    def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
         """Do the swaps in one transaction. Each succeeds or is refused by itself, unless nothing is known of any."""
         # Each transaction locks its rows in the order of their names, so no two transactions wait for each other.
         order = sorted(range(len(swaps)), key=lambda number: swaps[number].name.encode())
@@ -174,8 +174,8 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
                 found[number] = self._version(rows[0][0], versions[number])
         answers += found
 
-    def remove_some(self, cells: Sequence[tuple[str, Version]]) -> int:
-        """Remove the rows in one transaction, which locks them in the order of their names, as `swap_some` does."""
+    def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
+        """Remove the rows in one transaction, which locks them in the order of their names, as `swap_batch` does."""
         order = sorted((name.encode(), version) for name, version in cells)
         rows = self._ask(*(f"DELETE FROM politics_cells {_unchanged(*each)} RETURNING 1" for each in order))
         return sum(map(len, rows))

@@ -89,17 +89,17 @@ class QuorumRegister(BatchRegister):
 
     def read(self, name: str) -> Cell | None:
         """Return the cell that a majority agrees on, or None if a majority has none, or has forgotten it."""
-        return self.read_some([name])[0]
+        return self.read_batch([name])[0]
 
-    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Ask each server for all of them in one write."""
         return [Cell(*found) if found else None for found in self._look(names)]
 
-    def versions_of_some(self, names: Sequence[str]) -> list[Version | None]:
+    def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
         """Ask each server for all of them in one write."""
         return [found[1] if found else None for found in self._look(names)]
 
-    def swap_some(self, swaps: Sequence[Swap], answers: list[Version | StoreUnavailable | None]) -> None:
+    def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | StoreUnavailable | None]) -> None:
         """Write all cells side by side, and then repair servers that lack some of them."""
         here = self._here()
         here.links.drain()

@@ -252,24 +252,24 @@ class RedisRegister(BatchRegister):
 
     def read(self, name: str) -> Cell | None:
         """Return the value without its version, or None."""
-        return self.read_some([name])[0]
+        return self.read_batch([name])[0]
 
-    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Send all questions at once, and read all answers."""
         # Data that are too long for a cell need not be read to their end.
         generation, values = self._use(_Server.ranges, names, VERSION_BYTES + MAX_CELL_BYTES + 1)
         return [Cell(raw[VERSION_BYTES:], (generation, raw[:VERSION_BYTES])) if raw else None for raw in values]
 
-    def versions_of_some(self, names: Sequence[str]) -> list[Version | None]:
+    def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
         """Send all questions at once, and read all answers."""
         generation, values = self._use(_Server.ranges, names, VERSION_BYTES)
         return [(generation, value) if value else None for value in values]
 
-    def swap_some(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
+    def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
         """Send all scripts at once, and read all answers."""
         self._use(_Server.swap, swaps, answers)
 
-    def remove_some(self, cells: Sequence[tuple[str, Version]]) -> int:
+    def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
         """Send all scripts at once, and read all answers."""
         return self._use(_Server.remove, cells)
 

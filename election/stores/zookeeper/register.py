@@ -125,7 +125,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         """
         if generation not in self._seen:
             return False
-        names = list(self._written)[-self.many :]
+        names = list(self._written)[-self.batch_size :]
         stats = list(connection.wait([connection.client.exists_async(self._path(name)) for name in names]))
         older = (stat is None or stat.mzxid < self._written[name] for name, stat in zip(names, stats, strict=True))
         return connection.client.last_zxid < self._seen[generation] or any(older)
@@ -146,13 +146,13 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
     def read(self, name: str) -> Cell | None:
         """Return the data of the node, after the server has caught up with its leader."""
-        return self.read_some([name])[0]
+        return self.read_batch([name])[0]
 
-    def versions_of_some(self, names: Sequence[str]) -> list[ZooKeeperVersion | None]:
+    def versions_batch(self, names: Sequence[str]) -> list[ZooKeeperVersion | None]:
         """Send all questions at once."""
-        return [cell.version if cell else None for cell in self.read_some(names)]
+        return [cell.version if cell else None for cell in self.read_batch(names)]
 
-    def read_some(self, names: Sequence[str]) -> list[Cell | None]:
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Send all questions at once."""
 
         def cell(connection: ZooKeeperConnection, name: str, asked: Any) -> Cell | None:
@@ -174,7 +174,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
         return self._do(work)
 
-    def swap_some(self, swaps: Sequence[Swap], answers: list[ZooKeeperVersion | None]) -> None:
+    def swap_batch(self, swaps: Sequence[Swap], answers: list[ZooKeeperVersion | None]) -> None:
         """Send a transaction for each swap, all at once and none of them twice, and read all answers."""
 
         def work(connection: ZooKeeperConnection) -> None:
@@ -208,7 +208,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         change.create(f"{path}/{write}")
         return change.commit_async()
 
-    def remove_some(self, cells: Sequence[tuple[str, ZooKeeperVersion]]) -> int:
+    def remove_batch(self, cells: Sequence[tuple[str, ZooKeeperVersion]]) -> int:
         """Send a transaction for each cell, all at once. What others than us have written stays.
 
         If another process knows one of these cells, its next connection takes the servers for restored, and begins

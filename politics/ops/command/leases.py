@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from election.locks.rules import (
-    CONTINUOUS,
+    CONTINUOUS_KEY,
     LAST_HOLD_KEY,
     LAST_SUCCESS_KEY,
     RESIGN_REQUESTED_KEY,
@@ -57,7 +57,8 @@ def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
     one must be far behind that, or the fence could go back.
     """
     if (
-        record.note.keys() - {LAST_SUCCESS_KEY, ON_TIME, LAST_HOLD_KEY, SHARERS_KEY, RESIGN_REQUESTED_KEY, CONTINUOUS}
+        record.note.keys()
+        - {LAST_SUCCESS_KEY, ON_TIME, LAST_HOLD_KEY, SHARERS_KEY, RESIGN_REQUESTED_KEY, CONTINUOUS_KEY}
         or record.orders
         or record.unknown
     ):

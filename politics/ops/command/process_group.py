@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
 
-from election.clock import CLOCK, SystemClock
+from election.clock import CLOCK_NAME, SystemClock
 from politics.ops.command import watchdog
 
 _WATCHDOG = "import sys; sys.path.append(sys.argv.pop(1)); import watchdog; watchdog.main()"
@@ -55,7 +55,7 @@ class RunningCommand:
         self._terminal = _open_terminal()
         self._added = {os.fsencode(f"{key}={value}") for key, value in environment.items() - os.environ.items()}
         folder = os.path.dirname(watchdog.__file__)
-        words = [sys.executable, "-I", "-S", "-c", _WATCHDOG, folder, str(os.getpid()), CLOCK]
+        words = [sys.executable, "-I", "-S", "-c", _WATCHDOG, folder, str(os.getpid()), CLOCK_NAME]
         pipe, nothing = subprocess.PIPE, subprocess.DEVNULL
         try:
             self._watchdog = subprocess.Popen(words, stdin=pipe, stdout=nothing, stderr=nothing, start_new_session=True)

@@ -15,7 +15,7 @@ from pathlib import Path
 from discovery.remote.address import Address
 from election import Register, StoreUnavailable
 from election.cell import read_record
-from election.clock import CLOCK, SystemClock
+from election.clock import CLOCK_NAME, SystemClock
 from election.errors import BadRecord
 from election.record import State, is_usable
 from election.register import Cell, with_default_methods
@@ -48,8 +48,8 @@ now = SystemClock().now
 
 def machine() -> Machine:
     # While the machine sleeps, these two clocks go on, and time.monotonic() stands still.
-    slept = now() - time.monotonic() if CLOCK in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW") else None
-    return Machine(CLOCK or "time.monotonic()", counts_sleep=CLOCK != "CLOCK_MONOTONIC", slept=slept)
+    slept = now() - time.monotonic() if CLOCK_NAME in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW") else None
+    return Machine(CLOCK_NAME or "time.monotonic()", counts_sleep=CLOCK_NAME != "CLOCK_MONOTONIC", slept=slept)
 
 
 def identities(register: Register, peers: Sequence[Peer]) -> dict[str, str]:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeGuard
 
-from election.durations import check_seconds
+from election.durations import YEAR_SECONDS, to_seconds
 from election.errors import BadPolicy
 from politics.worker.attempts import MAX_CRASHES, Attempts, read_attempts
 from politics.worker.cron.schedule import YEAR_9999_MS, OneMore, Schedule
@@ -195,9 +195,9 @@ def make_rules(
     if catch_up not in CATCH_UP:
         raise BadPolicy(f"catch_up must be 'latest', 'all' or 'skip', not {catch_up!r}")
     if deadline is not None:
-        check_seconds("deadline", deadline)
+        to_seconds(deadline, "deadline", positive=True, maximum=YEAR_SECONDS)
     if jitter != 0 or isinstance(jitter, bool):
-        check_seconds("jitter", jitter)
+        to_seconds(jitter, "jitter", positive=True, maximum=YEAR_SECONDS)
     return TickPolicy(
         group,
         schedule,

@@ -42,7 +42,7 @@ fcntl.fcntl, os.fsync = ask, lambda file: calls.append("fsync")
 from election import FenceGuard
 with FenceGuard("ledger").locked(".", 7):
     print(calls)
-from election.fence import sync
+from election.fence import full_fsync
 from politics.jobs import Queue
 calls.clear()
 with Queue("sqlite:///jobs.db") as queue:
