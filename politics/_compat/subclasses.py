@@ -64,11 +64,11 @@ def _contains_cron(value: object) -> bool:
 
 def _uses_attribute(kind: type, name: str) -> bool:
     """Return whether a method that the application defined reads or assigns an attribute called `name`."""
-    members = [each for part in kind.__mro__ if not _is_ours(part) for each in vars(part).values()]
+    members = [each for part in kind.__mro__ if not _is_library_class(part) for each in vars(part).values()]
     return any(name in code.co_names for member in members for code in _codes(member))
 
 
-def _is_ours(kind: type) -> bool:
+def _is_library_class(kind: type) -> bool:
     return kind.__module__.startswith("politics.")
 
 
@@ -83,7 +83,7 @@ def _codes(function: object) -> Iterator[CodeType]:
             codes += filter(inspect.iscode, code.co_consts)
 
 
-def extends(kind: type, method: str) -> bool:
+def calls_super(kind: type, method: str) -> bool:
     """Return whether `kind` overrides `method`, needs no arguments for it, and calls the inherited method from it."""
     function = inspect.unwrap(getattr(kind, method))
     if not inspect.isfunction(function):

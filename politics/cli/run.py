@@ -12,7 +12,7 @@ import typer
 from election import ElectionError, Event
 from election.events import OnEvent
 from politics import Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
-from politics._compat.subclasses import extends
+from politics._compat.subclasses import calls_super
 from politics.cli.common import ServersOption, StoreOption, as_typed, complain
 from politics.cli.durations import DURATION, duration
 from politics.cli.importing import import_place
@@ -126,7 +126,7 @@ def run(
     workers = _make_all(targets, options)
     with contextlib.nullcontext() if metrics_port is None else _serve(workers, metrics_host, metrics_port):
         match workers:
-            case [GroupWorker() | ShardWorker() as worker] if extends(type(worker), "process"):
+            case [GroupWorker() | ShardWorker() as worker] if calls_super(type(worker), "process"):
                 worker.process()
             case [GroupWorker() as worker]:
                 GroupWorker.process(worker)  # the class may have something else of this name

@@ -30,7 +30,7 @@ from election.retries import LogThrottle, retrying
 from politics.integrations.amqp_connection import beating, closing, hear
 from politics.integrations.amqp_retry import Efforts, queue_of
 from politics.leading import Options, Standing
-from politics.runtime.daemon import Daemon, begun_once, process
+from politics.runtime.daemon import Daemon, process, reject_concurrent_start
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
 from politics.settings import find_store
@@ -167,7 +167,7 @@ class ElectedConsumer(Daemon):
         """
         self._begin(None, None)
 
-    @begun_once
+    @reject_concurrent_start
     def _begin(self, work: None, finished: Callable[[], None] | None, aloud: bool = False) -> Standing:
         if self.running:
             raise RuntimeError(f"the consumer of {self.group!r} runs already")

@@ -99,7 +99,7 @@ class Standing(LeaseRun):
 
     # What follows is called on the thread.
 
-    def _live(self) -> None:
+    def _main(self) -> None:
         store = self._options.get("store")
         register = find_store(store, self._options.get("servers"))
         self.store = address_of(register)
@@ -145,9 +145,9 @@ class Standing(LeaseRun):
             self._abandon(lead)
 
         grace = self.grace or GRACE  # `lead` leaves none when the process ends
-        return WorkDeadline(self._overseer, lead, limit=self._limit, grace=grace, give_up=give_up)
+        return WorkDeadline(self._watchdog, lead, limit=self._limit, grace=grace, give_up=give_up)
 
-    def _tell_failure(self, exc: BaseException) -> None:
+    def _log_failure(self, exc: BaseException) -> None:
         if not self._ended:
             unexpected = not isinstance(exc, SystemExit | ElectionError)  # an error of ours says all in a sentence
             log.critical("%s: does not campaign any more: %s", self.group, exc, exc_info=unexpected)

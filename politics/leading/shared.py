@@ -29,7 +29,7 @@ from politics.leading.lease_server import LeaseServer, address_in, written
 from politics.leading.shared_client import Place, SharedCalls
 from politics.leading.shared_server import Serving, SharedEndpoint
 from politics.runtime.daemon import process
-from politics.runtime.run import end
+from politics.runtime.run import stop_runs
 from politics.runtime.validation import check_plain_callables
 
 log = logging.getLogger("politics")
@@ -118,9 +118,9 @@ class Shared(Generic[T]):
                 if kind is None and (serving := self._endpoint.serving):
                     serving.wait_until_alone(SETTLE * self._standing.policy.poll)
             finally:
-                end([self._standing], reason)
+                stop_runs([self._standing], reason)
         except BaseException:  # a signal that raises: the second one does not wait any longer
-            end([self._standing], reason, grace=0.0)
+            stop_runs([self._standing], reason, grace=0.0)
             raise
         finally:
             self._server.close()

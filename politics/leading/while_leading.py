@@ -14,8 +14,8 @@ from election import LeadershipLost, LeaseTerm
 from election.clock import SystemClock
 from election.durations import Duration, total_seconds
 from politics.leading.leader_loop import Options, Standing, wait_until_ending
-from politics.runtime.daemon import begun_once, process
-from politics.runtime.run import end
+from politics.runtime.daemon import process, reject_concurrent_start
+from politics.runtime.run import stop_runs
 from politics.runtime.user_code import close_stale_django_connections
 from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
 
@@ -102,18 +102,18 @@ class WhileLeading:
         """
         self._begin(None)
 
-    @begun_once
+    @reject_concurrent_start
     def _begin(self, ended: Callable[[], None] | None) -> Standing:
         if self._standing.alive:
             raise RuntimeError(f"{self._name!r} runs already")
         self._standing = self._new(ended)
-        self._standing.awaited = ended is not None
+        self._standing.foreground = ended is not None
         self._standing.begin()
         return self._standing
 
     def stop(self) -> None:
         """Stop what runs, hand over and return; wait `grace` seconds at most. It does nothing if nothing runs."""
-        end([self._standing], "asked to stop")
+        stop_runs([self._standing], "asked to stop")
 
     def __enter__(self) -> Self:
         self.start()

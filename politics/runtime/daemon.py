@@ -17,8 +17,8 @@ from election.clock import Clock, SystemClock
 from politics.runtime.child_processes import child_pids
 from politics.runtime.ignored_settings import snapshot, warn_ignored
 from politics.runtime.run import EXIT_TIMED_OUT as EXIT_TIMED_OUT
-from politics.runtime.run import Run, end, end_for_exit
-from politics.runtime.stack import is_imported_by_us
+from politics.runtime.run import Run, stop_runs, stop_runs_before_exit
+from politics.runtime.stack import is_imported_by_cli
 from politics.settings import service_manager
 
 log = logging.getLogger("politics")
@@ -43,7 +43,7 @@ _beginning = dict[tuple[int, int], object]()
 """Which workers are just begun: the process, since a fork copies this, and the `id` of the worker."""
 
 
-def begun_once(begin: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
+def reject_concurrent_start(begin: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
     """Let one thread at a time call this method, which begins a run unless there is one.
 
     Two requests of a web program may start its worker at the same moment. It would run twice, and only one run would
@@ -68,7 +68,9 @@ class Daemon:
 
     _run: Run | None = None
     _clock: Clock = SystemClock()
-    _chance: Callable[[], float] = random.random  # not `_rng`, which classes of programs may have for something else
+    _jitter_source: Callable[[], float] = (
+        random.random
+    )  # not `_rng`, which classes of programs may have for something else
     _read_by_constructor: ClassVar[tuple[str, ...]] = ()
     """Settings that have no effect if they are assigned after `__init__`."""
     _read_at_start: ClassVar[tuple[str, ...]] = ()
@@ -121,7 +123,7 @@ class Daemon:
             grace: seconds to wait for the work at most; None: its own `grace`.
         """
         if self._run is not None:
-            end([self._run], "asked to stop", grace)
+            stop_runs([self._run], "asked to stop", grace)
 
     def __getstate__(self) -> dict[str, Any]:
         """Return what goes to another process: the settings. `multiprocessing` asks for it where it does not fork.
@@ -142,7 +144,7 @@ class Daemon:
         # A `Scheduler` has none. A worker has none if its class forgot `super().__init__()`, which `start` reports, or
         # if its own `__getstate__` leaves the store out, because the other process only calls methods of the program.
         if "_register" in state:
-            self._make_own()
+            self._init_process_state()
         self._record_settings()
 
     def __copy__(self) -> Self:
@@ -154,7 +156,7 @@ class Daemon:
             copied.__setstate__(self.__getstate__())
         return copied
 
-    def _make_own(self) -> None:
+    def _init_process_state(self) -> None:
         """Make what each process needs of its own."""
 
     def __enter__(self) -> Self:
@@ -178,7 +180,7 @@ def process(begins: Sequence[RunFactory]) -> None:
     """
     from discovery.signals import SignalQueue  # here, so that importing politics imports no discovery
 
-    if is_imported_by_us():
+    if is_imported_by_cli():
         text = "a worker starts while a command of politics imports its file, and the command waits for it: write %s"
         log.warning(text, '`if __name__ == "__main__":` before process()')
     manager, runs = ServiceManager(*service_manager()), list[Run]()
@@ -208,7 +210,7 @@ def process(begins: Sequence[RunFactory]) -> None:
                     break
                 running -= not more
         finally:
-            outlasted = end_for_exit(runs, "asked to stop", grace=0.1, earlier_children=earlier_children)
+            outlasted = stop_runs_before_exit(runs, "asked to stop", grace=0.1, earlier_children=earlier_children)
     for run in runs:
         if run.failure:
             raise run.failure

@@ -34,23 +34,23 @@ from politics.runtime import django
 from politics.runtime.protocols import TermT, WorkTerm
 from politics.runtime.run import Run, current_run
 from politics.runtime.stack import frame_of, package_of
-from politics.runtime.time_limits import awaits
-from politics.runtime.user_code import async_user_code, child_ends_here, main_thread_ended
+from politics.runtime.time_limits import awaited_coroutines
+from politics.runtime.user_code import async_user_code, exit_forked_children, main_thread_ended
 
 log = logging.getLogger("politics")
 
 T = TypeVar("T")
 
-LATE = 10.0
+BLOCKED_LOOP_SECONDS = 10.0
 """Seconds after which work looks whether its loop stands still, and for which that may go on before it is logged."""
-CLOSING = 5.0
+CLOSE_TIMEOUT_SECONDS = 5.0
 """Seconds for which the end of a run waits for its loop."""
-OTHER_LOOP = (
+WRONG_LOOP_HINT = (
     "Was a client made outside of the work, or before all workers were stopped and one was started again? "
     "Then it belongs to another event loop: make it anew in the work, when that first needs it."
 )
 """What to do about work that fails because of its event loop."""
-_PASSED_ON = {"asyncio", "concurrent"}
+_TASK_WRAPPER_PACKAGES = {"asyncio", "concurrent"}
 """Modules that make tasks for their callers."""
 
 
@@ -72,24 +72,24 @@ def as_blocking(work: Callable[[TermT], Any], *, stays: bool = False) -> Callabl
 
 def _run(work: Callable[[TermT], Any], stays: bool, term: TermT) -> object:
     coroutine = work(term)
-    begun = Begun(coroutine)
-    whole = _cancelled_when_lost([coroutine, begun.stay_with(coroutine)] if stays else [coroutine], term)
-    awaits[threading.get_ident()] = coroutine
+    begun = TaskScope(coroutine)
+    whole = _cancel_when_lost([coroutine, begun.stay_with(coroutine)] if stays else [coroutine], term)
+    awaited_coroutines[threading.get_ident()] = coroutine
     try:
         return event_loop_for(current_run()).wait(begun.end_with(whole), term.label)
     finally:
-        del awaits[threading.get_ident()]
+        del awaited_coroutines[threading.get_ident()]
         begun.threads.shutdown()
 
 
-class Begun:
+class TaskScope:
     """What one run of the work has begun in the loop, and may leave running.
 
     Args:
         work: the work. Code in the same package as this counts as the program's, even if the program is installed.
     """
 
-    here: ContextVar["Begun"] = ContextVar("politics_begun")
+    here: ContextVar["TaskScope"] = ContextVar("politics_begun")
 
     def __init__(self, work: Coroutine[Any, Any, object]) -> None:
         frame = getattr(work, "cr_frame", None)  # some coroutines are made in C
@@ -102,9 +102,9 @@ class Begun:
 
     def add(self, task: asyncio.Task[Any], frame: FrameType | None) -> None:
         """Take note of a task, if code of the program has made it. `frame` is where it was made."""
-        while frame and package_of(frame) in _PASSED_ON:
+        while frame and package_of(frame) in _TASK_WRAPPER_PACKAGES:
             frame = frame.f_back
-        if self.over or not frame or (_is_of_library(frame) and package_of(frame) != self._package):
+        if self.over or not frame or (_is_library_frame(frame) and package_of(frame) != self._package):
             return
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -132,7 +132,7 @@ class Begun:
             self.over = True
 
 
-def _is_of_library(frame: FrameType) -> bool:
+def _is_library_frame(frame: FrameType) -> bool:
     return package_of(frame) == "politics" or _is_installed(
         frame.f_code.co_filename, str(frame.f_globals.get("__name__"))
     )
@@ -147,29 +147,29 @@ def _is_installed(file: str, module: str) -> bool:
 
 def _make_task(loop: asyncio.AbstractEventLoop, work: Any, **options: Any) -> asyncio.Task[Any]:
     task = asyncio.Task(work, loop=loop, **options)
-    if begun := Begun.here.get(None):
+    if begun := TaskScope.here.get(None):
         begun.add(task, sys._getframe(1))
     return task
 
 
-class _Threads(ThreadPoolExecutor):
+class _ScopedExecutor(ThreadPoolExecutor):
     """The default executor of a loop. Calls of a slot or tick get threads that end with it."""
 
     def submit(self, call: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
-        begun = Begun.here.get(None)
+        begun = TaskScope.here.get(None)
         if begun and not begun.over:
             return begun.threads.submit(call, *args, **options)
         return super().submit(call, *args, **options)
 
 
-_sharing = threading.Lock()
+_loops_lock = threading.Lock()
 _loops = list["SharedLoop"]()
 """The event loop of this process, if there is one."""
 
 
 def event_loop_for(run: Run) -> "SharedLoop":
     """Return the event loop that a run uses, which is made when it is first asked for."""
-    with _sharing:
+    with _loops_lock:
         if not isinstance(run.loop, SharedLoop):
             test = current_fake_machine() if run.rehearsed else None
             if not test and _loops and not _loops[0].thread.is_alive():  # this is a forked child
@@ -215,7 +215,7 @@ class SharedLoop:
             loop = runner.get_loop()
             asyncio.set_event_loop(loop)  # some libraries ask for it outside of a coroutine
             loop.set_task_factory(_make_task)
-            loop.set_default_executor(_Threads(thread_name_prefix="asyncio"))
+            loop.set_default_executor(_ScopedExecutor(thread_name_prefix="asyncio"))
             loop.call_soon(self._begun.set)
             while not self._over:
                 # Work that raises one of these two ends the loop as well. `wait` passes it on, and other work goes on.
@@ -224,7 +224,7 @@ class SharedLoop:
 
     def leave(self, run: Run) -> None:
         """Cancel the work of a run. After the last run, cancel all, close async generators, and end the loop."""
-        with _sharing:
+        with _loops_lock:
             self.users.discard(run)
             self._over = not self.users
             if self._over and self in _loops:
@@ -242,7 +242,7 @@ class SharedLoop:
     def join(self) -> None:
         """Wait for the end of the loop after the last run, but not for ever: a task may ignore that it is cancelled."""
         if self._over:
-            join_thread(self.thread, CLOSING)
+            join_thread(self.thread, CLOSE_TIMEOUT_SECONDS)
             if self.thread.is_alive():
                 log.warning("a task in the event loop ignores that it is cancelled, and goes on until the process ends")
 
@@ -260,17 +260,17 @@ class SharedLoop:
         future = asyncio.run_coroutine_threadsafe(self._do(work, label, current_run()), self._loop)
         ended, moves, clock = threading.Event(), threading.Event(), SystemClock()
         future.add_done_callback(lambda _: ended.set())
-        if not clock.wait(ended, LATE):
+        if not clock.wait(ended, BLOCKED_LOOP_SECONDS):
             with contextlib.suppress(RuntimeError):  # it was closed just now
                 self._loop.call_soon_threadsafe(moves.set)
-            if not clock.wait(moves, LATE):
+            if not clock.wait(moves, BLOCKED_LOOP_SECONDS):
                 log.warning("%s waits, since async work blocks the event loop%s", label, self._place())
             clock.wait(ended, math.inf)
         try:
             return future.result()
         except RuntimeError as exc:
             if "loop" in str(exc):  # so say asyncio, its locks, and clients
-                exc.add_note(OTHER_LOOP)
+                exc.add_note(WRONG_LOOP_HINT)
             raise
 
     async def _do(self, work: Coroutine[Any, Any, T], label: str, run: Run) -> T:
@@ -286,7 +286,7 @@ class SharedLoop:
     def _place(self) -> str:
         """Return which line blocks the loop, and what to do about it, for the log."""
         frame = frame_of(self.thread.ident)
-        while frame and (_is_of_library(frame) or package_of(frame) in sys.stdlib_module_names):
+        while frame and (_is_library_frame(frame) or package_of(frame) in sys.stdlib_module_names):
             frame = frame.f_back
         where = f" in {frame.f_code.co_filename}, line {frame.f_lineno}" if frame else ""
         return f"{where}: call what takes long with `await asyncio.to_thread(...)`"
@@ -294,14 +294,14 @@ class SharedLoop:
 
 async def _in_parent(work: Coroutine[Any, Any, T], label: str) -> T:
     """Await the work. If it has forked and returns in the child process, too, that ends here."""
-    with child_ends_here("async work", label):
+    with exit_forked_children("async work", label):
         return await work
 
 
 close_stale_django_connections_async = django.schedule_cleanup
 
 
-async def _cancelled_when_lost(works: Sequence[Coroutine[Any, Any, object]], term: WorkTerm) -> object:
+async def _cancel_when_lost(works: Sequence[Coroutine[Any, Any, object]], term: WorkTerm) -> object:
     """Await the last of these, which awaits the one before."""
     loop, task = asyncio.get_running_loop(), asyncio.ensure_future(_in_parent(works[-1], term.label))
     timer = loop.call_soon(lambda: None)

@@ -32,29 +32,29 @@ class LeaseWatch:
         """The lease's term, while it is held here."""
         self.changed = True
         """Whether to look now, since its cell is not what was seen last."""
-        self.outlasted = False
+        self.abandoned = False
         """Whether work still runs here that did not return in time, so that its lease was given up."""
         self.pause_until = 0.0
         """Until when the lease is left to other processes, in seconds on the clock."""
         self.bad_record = LogThrottle(log, clock)
         """Its `trouble` is why the record cannot be read; None if it can."""
 
-    def before_glance(self) -> None:
+    def before_poll(self) -> None:
         """Do what is to be done before each question for the versions of all cells."""
 
     def mark_abandoned(self) -> None:
         """Note that the lease was given up although the work runs on, and watch who has it next."""
-        self.lead, self.outlasted, self.changed = None, True, True
+        self.lead, self.abandoned, self.changed = None, True, True
         self.candidate = self._make_candidate()
 
     def end(self) -> None:
         """Note that the work has ended, and that the lease is not held here any more."""
-        self.lead, self.outlasted, self.changed = None, False, True
+        self.lead, self.abandoned, self.changed = None, False, True
 
 
 W = TypeVar("W", bound=LeaseWatch)
 
-SILENT = 1.0
+RESIGN_BACKOFF_SECONDS = 1.0
 """Seconds for which a store that did not answer is not told of other leases that end."""
 
 
@@ -63,7 +63,7 @@ class PolledStore(Generic[W]):
 
     def __init__(self, register: Register, watches: list[W], clock: Clock, silence: OutageTracker) -> None:
         self.register, self.watches, self.silence = register, watches, silence
-        self.glance_at = 0.0
+        self.next_poll_at = 0.0
         """When to ask for the versions of all cells, on the clock."""
         self._clock, self._leaving, self._silent_until = clock, threading.Lock(), 0.0
 
@@ -78,7 +78,7 @@ class PolledStore(Generic[W]):
         """
         waiting = [watch for watch in self.watches if not watch.lead]
         for watch in waiting:
-            watch.before_glance()
+            watch.before_poll()
         versions = self.register.versions([watch.name for watch in waiting])
         for watch, version in zip(waiting, versions, strict=True):
             watch.changed |= version != watch.candidate.view.version
@@ -92,13 +92,13 @@ class PolledStore(Generic[W]):
         """
         with self._leaving:
             if not lead.resign(silent=self._clock.now() < self._silent_until):
-                self._silent_until = self._clock.now() + SILENT
+                self._silent_until = self._clock.now() + RESIGN_BACKOFF_SECONDS
 
 
 class MultiLeaseRun(Run, Generic[W]):
     """A run that may hold many leases at once. It has no campaign for each: one question shows which have changed.
 
-    A subclass decides which lease to take (`_look_around`), when to look next (`_rest`), and what is done under a lease
+    A subclass implements `_poll_leases`, `_seconds_until_next` and
     (`_serve`).
 
     Args:
@@ -129,7 +129,7 @@ class MultiLeaseRun(Run, Generic[W]):
         rng: Callable[[], float],
     ) -> None:
         super().__init__(group, grace, clock)
-        self._policy, self._every = policy, every
+        self._policy, self._poll_interval = policy, every
         self._on_event, self._rng = on_event, rng
         kept: dict[int, tuple[Register, list[W]]] = {}  # by `id`: a custom register may be unhashable
         for watch in watches:
@@ -161,10 +161,10 @@ class MultiLeaseRun(Run, Generic[W]):
 
     # What follows is called on the pool's own thread.
 
-    def _greet(self) -> None:
+    def _log_start(self) -> None:
         """Say what there is, before the first look."""
 
-    def _look_around(self, store: PolledStore[W]) -> None:
+    def _poll_leases(self, store: PolledStore[W]) -> None:
         """Look at the leases of a store that are worth it, and take those that are ours to take.
 
         Raises:
@@ -172,17 +172,17 @@ class MultiLeaseRun(Run, Generic[W]):
         """
         raise NotImplementedError
 
-    def _rest(self, store: PolledStore[W]) -> float:
+    def _seconds_until_next(self, store: PolledStore[W]) -> float:
         """Return the seconds until there is something to do at a store."""
         raise NotImplementedError
 
-    def _live(self) -> None:
-        self._greet()
+    def _main(self) -> None:
+        self._log_start()
         while not self._stop.is_set():
             self._clock.wait(self._wake, min(map(self._attend, self._stores)))
             self._wake.clear()
 
-    def _count_ended(self) -> int:
+    def _reap_finished(self) -> int:
         """Take note of the work that has ended; return how much still runs."""
         while self._ended:
             self._ended.popleft()()
@@ -192,16 +192,16 @@ class MultiLeaseRun(Run, Generic[W]):
         """Do what there is to do at a store; return the seconds until there is more."""
         try:
             now, asked = self._clock.now(), False
-            if glances := now >= store.glance_at:
+            if glances := now >= store.next_poll_at:
                 asked = store.poll_versions()
-                store.glance_at = now + self._every
+                store.next_poll_at = now + self._poll_interval
             if glances or not store.silence.failures:
-                self._look_around(store)
+                self._poll_leases(store)
             if asked:  # only now, after we may have written: a full disk can still be read
                 store.silence.ends()
         except StoreUnavailable as exc:
-            store.glance_at = self._clock.now() + store.silence.goes_on(exc)
-        return self._rest(store)
+            store.next_poll_at = self._clock.now() + store.silence.goes_on(exc)
+        return self._seconds_until_next(store)
 
     def _attempt(self, watch: W, plan: Plan) -> LeaseTerm | None:
         """Look at a lease, and take it if the plan says so; return its term then. Log a record that cannot be read.

@@ -40,7 +40,12 @@ from election.runtime.overrides import new_thread
 from politics.runtime.child_processes import child_pids, kill_at_exit
 from politics.runtime.stack import is_called_by_script
 from politics.runtime.time_limits import Stoppable, WatchdogThread
-from politics.runtime.user_code import add_remedy, close_stale_django_connections, is_success_exit, main_thread_ended
+from politics.runtime.user_code import (
+    add_error_hint,
+    close_stale_django_connections,
+    is_success_exit,
+    main_thread_ended,
+)
 
 log = logging.getLogger("politics")
 
@@ -64,7 +69,7 @@ class EventLoop(Protocol):
 class Run:
     """What a worker does in the background, from its start to its end. A worker that starts again gets a new `Run`.
 
-    All runs are stopped, given up and fail in the same way, which is written here. A subclass says in `_live` what the
+    All runs are stopped, given up and fail in the same way, which is written here. A subclass says in `_main` what the
     run's own thread does. It may add threads. What any of them raises ends the run, and `process` raises it again.
 
     A forked child has none of these threads, so there the run is not `alive`.
@@ -88,7 +93,7 @@ class Run:
         self.group, self.grace = group, grace
         self.failure: BaseException | None = None
         """The error that ended the run, such as the `SystemExit` of the work; None if there was none."""
-        self.awaited = False
+        self.foreground = False
         """Whether `process` waits for this run, since the process has nothing else to do. Set it before `begin`."""
         self.hangs = False
         """Whether its own thread is in work that was given up, so that nobody waits for it any more."""
@@ -101,7 +106,7 @@ class Run:
         """The event loop of the process, if this run has async work."""
         self._held = set[LeaseTerm]()
         self._threads = set[threading.Thread]()
-        self._overseer = WatchdogThread(clock, lambda work: self._add_thread(work, f"politics-{group}-overseer"))
+        self._watchdog = WatchdogThread(clock, lambda work: self._add_thread(work, f"politics-{group}-overseer"))
         self.thread = self._new_thread(self._run, f"politics-{group}")
 
     def _new_thread(self, work: Callable[[], None], name: str) -> threading.Thread:
@@ -112,14 +117,14 @@ class Run:
     def begin(self, finished: Callable[[], object] = lambda: None) -> Self:
         """Start the run's own thread, which calls `finished` at the end. Return the run.
 
-        If it still runs when the interpreter exits, it is ended then as by `end`.
+        If it still runs when the interpreter exits, it is ended then as by `stop_runs`.
         """
         self._finished = finished
         enable_loggers()
         _end_at_exit()
         warn_if_uwsgi_will_fork()
         _begun[self] = None
-        if self.awaited:  # then the program waits, and does not end by mistake
+        if self.foreground:  # then the program waits, and does not end by mistake
             for run in _all_begun():
                 run._early_exit_deadline = -math.inf
         elif is_called_by_script():
@@ -127,9 +132,18 @@ class Run:
         try:
             self.thread.start()
         except RuntimeError as exc:
-            add_remedy(exc)
+            add_error_hint(exc)
             raise
         return self
+
+    @property
+    def awaited(self) -> bool:
+        """The former name of `foreground`."""
+        return self.foreground
+
+    @awaited.setter
+    def awaited(self, value: bool) -> None:
+        self.foreground = value
 
     @property
     def alive(self) -> bool:
@@ -159,7 +173,7 @@ class Run:
     @property
     def unfinished(self) -> bool:
         """Whether a job is still running, including one whose lease was released."""
-        return not self._forked() and (bool(self._overseer.threads()) or (self.alive and self._works()))
+        return not self._forked() and (bool(self._watchdog.threads()) or (self.alive and self._has_running_work()))
 
     def job_children(self) -> set[int]:
         """Return the child processes that the threads of this run have started."""
@@ -168,11 +182,11 @@ class Run:
 
     def _kill_children(self, lead: Stoppable) -> None:
         """Kill the children of the job under `lead` before its lease is released, if the process then exits."""
-        if self.awaited:
-            kill_at_exit(self.group, _children_of_threads(self._overseer.threads(lead)))
+        if self.foreground:
+            kill_at_exit(self.group, _children_of_threads(self._watchdog.threads(lead)))
 
     def _give_up(self, lead: LeaseTerm) -> None:
-        where = self._overseer.where(lead)
+        where = self._watchdog.where(lead)
         log.warning("%s: %s did not stop in time: its lease is given up%s", lead.name, self.work, where)
         self._resign(lead)
 
@@ -194,11 +208,11 @@ class Run:
 
     # What follows is called on the run's own thread.
 
-    def _live(self) -> None:
+    def _main(self) -> None:
         """Do what the run is for, until `_stop` is set."""
         raise NotImplementedError
 
-    def _works(self) -> bool:
+    def _has_running_work(self) -> bool:
         """Return whether work still runs that the end of the run has to wait for."""
         return bool(self._held)
 
@@ -207,12 +221,12 @@ class Run:
         log.info("%s: stopped", self.group)
 
     def _run(self) -> None:
-        self._guard(self._live)
+        self._guard(self._main)
         self._wait_for_work()
         if self.loop:
             self.loop.leave(self)
             self.loop.join()
-        self._overseer.close()
+        self._watchdog.close()
         self._end()
         self._finish()
 
@@ -224,7 +238,7 @@ class Run:
     def _wait_for_work(self) -> None:
         """Wait until the work has returned; after a failure for `grace` seconds at most, since a caller may wait."""
         until = self._clock.now() + self.grace
-        while self._works():
+        while self._has_running_work():
             remaining = until - self._clock.now() if self.failure else math.inf
             if remaining <= 0:
                 for lead in tuple(self._held):
@@ -267,12 +281,12 @@ class Run:
     def _fail(self, exc: BaseException) -> None:
         """End the run because of this error."""
         exc = main_thread_ended(exc) or exc
-        add_remedy(exc)
+        add_error_hint(exc)
         self.failure = self.failure or exc
         self.ask_to_stop(f"the {self.kind} ends")
-        self._tell_failure(exc)
+        self._log_failure(exc)
 
-    def _tell_failure(self, exc: BaseException) -> None:
+    def _log_failure(self, exc: BaseException) -> None:
         ours = isinstance(exc, ElectionError)  # which says all in one sentence
         level = logging.INFO if isinstance(exc, SystemExit) and is_success_exit(exc) else logging.CRITICAL
         trace = None if ours or isinstance(exc, SystemExit) else exc
@@ -335,12 +349,12 @@ def _end_at_exit() -> None:
         runs = _all_begun()
         for run in runs:
             run.warn_at_exit()
-        end_for_exit(runs, "the interpreter exits")
+        stop_runs_before_exit(runs, "the interpreter exits")
 
     atexit.register(end_all)
 
 
-def end(runs: Iterable[Run], reason: str, grace: float | None = None) -> bool:
+def stop_runs(runs: Iterable[Run], reason: str, grace: float | None = None) -> bool:
     """Ask the work of all `runs` to stop, wait for it, hand over; return whether some of it has not returned.
 
     A run that is ended by its own work is only asked.
@@ -353,13 +367,13 @@ def end(runs: Iterable[Run], reason: str, grace: float | None = None) -> bool:
     return _give_up_all(_stop_and_wait(runs, reason, grace))
 
 
-def end_for_exit(
+def stop_runs_before_exit(
     runs: list[Run], reason: str, grace: float | None = None, earlier_children: set[int] | None = None
 ) -> bool:
-    """Like `end`, when the process is about to exit: the child processes of unfinished jobs are killed with it.
+    """Like `stop_runs`, when the process is about to exit: the child processes of unfinished jobs are killed with it.
 
     Args:
-        runs, reason, grace: see `end`.
+        runs, reason, grace: see `stop_runs`.
         earlier_children: all children except these belong to the jobs. None: only those of the runs' threads do.
     """
     waited_for = _stop_and_wait(runs, reason, grace)

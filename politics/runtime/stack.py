@@ -6,7 +6,7 @@ import sys
 import threading
 from types import FrameType
 
-_looking = threading.Lock()
+_frames_lock = threading.Lock()
 
 
 def package_of(frame: FrameType) -> str:
@@ -27,7 +27,7 @@ def is_called_by_script() -> bool:
     return _callers()[:1] == ["__main__"]
 
 
-def is_imported_by_us() -> bool:
+def is_imported_by_cli() -> bool:
     """Return whether the code that has called us is in a file that a command of ours imports at this moment."""
     packages = _callers()
     return "politics" in packages and "importlib" in packages[: packages.index("politics")]
@@ -38,7 +38,7 @@ def frame_of(thread: int | None) -> FrameType | None:
 
     Python before 3.11.9 stops for ever, with all its threads, if it collects garbage while it lists the frames.
     """
-    with _looking:
+    with _frames_lock:
         collects = gc.isenabled()
         gc.disable()
         try:

@@ -31,13 +31,13 @@ from politics.runtime.validation import trim_traceback
 
 TIME_LIMIT_EXCEEDED = "its time limit is over"
 """The reason of a term whose work has taken too long."""
-SHORTEST = 1.0
+MIN_WARNING_INTERVAL_SECONDS = 1.0
 """The least seconds between the first two warnings."""
-_NOT_THEIRS = {"politics", "threading", "asyncio", "concurrent", "contextlib", "functools"}
+_CALLER_PACKAGES = {"politics", "threading", "asyncio", "concurrent", "contextlib", "functools"}
 """Packages whose functions call the work."""
 
 
-class TimeOver(Exception):
+class TimeLimitExceeded(Exception):
     """The time limit of the work is over, and so it has failed."""
 
 
@@ -63,7 +63,7 @@ def steps(begun: float, *, due: float, limit: float, grace: float) -> Iterator[t
         grace: seconds that it may take to return after that.
     """
     ends = [(begun + limit, Step.STOP), (begun + limit + grace, Step.GIVE_UP)]
-    pause = max(SHORTEST, due - begun)
+    pause = max(MIN_WARNING_INTERVAL_SECONDS, due - begun)
     while True:
         while ends and ends[0][0] <= due:
             yield ends.pop(0)
@@ -83,7 +83,7 @@ class Stoppable(Protocol):
 class WorkDeadline:
     """Watches one piece of work, which runs within its `with` block.
 
-    The block raises `TimeOver` if the work has raised something because its time limit was over, and `WorkAbandoned`
+    The block raises `TimeLimitExceeded` if the job fails after its time limit, and `WorkAbandoned`
     if it
     has ended after `give_up`.
 
@@ -108,7 +108,7 @@ class WorkDeadline:
         warn: Callable[[float, str], object] = lambda _seconds, _where: None,
         give_up: Callable[[float, str], object] = lambda _seconds, _where: None,
     ) -> None:
-        self._overseer, self.lead, self._warn, self._give_up = overseer, lead, warn, give_up
+        self._watchdog, self.lead, self._warn, self._give_up = overseer, lead, warn, give_up
         self._begun = overseer.clock.now()
         ends = math.inf if limit is None else limit
         self._steps = steps(self._begun, due=self._begun + due, limit=ends, grace=grace)
@@ -120,18 +120,18 @@ class WorkDeadline:
         self._first, self._given_up = threading.Lock(), threading.Event()
 
     def __enter__(self) -> Self:
-        self._overseer.add(self)
+        self._watchdog.add(self)
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._overseer.discard(self)
+        self._watchdog.discard(self)
         if not self._first.acquire(blocking=False):
-            self._overseer.clock.wait(self._given_up, math.inf)
+            self._watchdog.clock.wait(self._given_up, math.inf)
             raise WorkAbandoned from error
         if error and self._stopped:
             # Async work was cancelled, which shows where it stood.
             error = (isinstance(error, LeadershipLost) and error.__context__) or error
-            raise TimeOver(TIME_LIMIT_EXCEEDED) from trim_traceback(error)
+            raise TimeLimitExceeded(TIME_LIMIT_EXCEEDED) from trim_traceback(error)
 
     def where(self) -> str:
         """Return the `describe_stack` of the work."""
@@ -217,7 +217,7 @@ class WatchdogThread:
             self.clock.wait(self._wake, self._wake_at - now)
 
 
-awaits = dict[int, Any]()
+awaited_coroutines = dict[int, Any]()
 """The coroutines of async work, by the threads that wait for them."""
 
 
@@ -227,11 +227,11 @@ def describe_stack(thread: int) -> str:
     Args:
         thread: its `threading.get_ident()`.
     """
-    frames = list(_frames_of(awaits[thread])) if thread in awaits else _frames_in(thread)
+    frames = list(_frames_of(awaited_coroutines[thread])) if thread in awaited_coroutines else _frames_in(thread)
     if not frames:
         return ""
     first = next((frame for frame in frames if not _is_library(frame)), frames[0])  # Celery may call the program, say
-    own = functools.partial(_is_beside, first.f_code.co_filename)
+    own = functools.partial(_is_same_application, first.f_code.co_filename)
     frame = next(frame for frame in reversed(frames) if own(frame.f_code.co_filename))
     (line,) = traceback.StackSummary.extract([(frame, frame.f_lineno)])
     return f". It is at {os.path.basename(line.filename)}:{line.lineno} in {line.name}: {line.line}".removesuffix(": ")
@@ -250,7 +250,7 @@ def _frames_in(thread: int) -> list[FrameType]:
     frames = [frame for frame, _ in traceback.walk_stack(last)][::-1] if last else []
     ours = next((place for place, frame in enumerate(frames) if package_of(frame) == "politics"), 0)
     # A library that traces threads may call ours.
-    return list(itertools.dropwhile(lambda frame: package_of(frame) in _NOT_THEIRS, frames[ours:]))
+    return list(itertools.dropwhile(lambda frame: package_of(frame) in _CALLER_PACKAGES, frames[ours:]))
 
 
 def _is_library(frame: FrameType) -> bool:
@@ -258,7 +258,7 @@ def _is_library(frame: FrameType) -> bool:
     return "site-packages" in path or "dist-packages" in path or path.startswith(os.path.dirname(os.__file__))
 
 
-def _is_beside(first: str, other: str) -> bool:
+def _is_same_application(first: str, other: str) -> bool:
     """Return whether a file belongs to the same program as the first one, and not to a library that it uses."""
     installed = ("site-packages" in first, "dist-packages" in first)
     beside = other.startswith(os.path.join(os.path.dirname(first), "")) and os.path.isabs(first)

@@ -75,7 +75,7 @@ def is_success_exit(end: SystemExit) -> bool:
 
 
 @contextlib.contextmanager
-def child_ends_here(group: str, label: str) -> Iterator[None]:
+def exit_forked_children(group: str, label: str) -> Iterator[None]:
     """Exit any process that is forked inside the block when it leaves the block. Only the parent continues."""
     forked = fork_detector()
     try:
@@ -101,12 +101,12 @@ def run_work(work: Callable[[], T], group: str, label: str) -> T:
     """
     with user_code():
         try:
-            with child_ends_here(group, label):
+            with exit_forked_children(group, label):
                 result = work()
         except BaseException as exc:
             if ended := main_thread_ended(exc):
                 raise ended from exc
-            add_remedy(exc)
+            add_error_hint(exc)
             raise
         finally:
             enable_loggers()  # the job may have reconfigured logging
@@ -127,7 +127,7 @@ ERROR_HINTS = {
 """Fragment of an error message -> how to fix it. These errors are typical of code written for the main thread."""
 
 
-def add_remedy(error: BaseException) -> None:
+def add_error_hint(error: BaseException) -> None:
     """Attach a note from `ERROR_HINTS` to the error, if one matches."""
     with contextlib.suppress(Exception):  # the error's `__str__` may raise
         message = str(error)
@@ -161,6 +161,6 @@ def child_was_killed(error: BaseException) -> bool:
     return killed or isinstance(error, BrokenExecutor | KeyboardInterrupt)  # both come from process pools
 
 
-def was_to_stop(term: WorkTerm, error: BaseException) -> bool:
+def failed_due_to_shutdown(term: WorkTerm, error: BaseException) -> bool:
     """Return whether a job failed because it was asked to stop. If so, it was interrupted and must run again."""
     return term.lost.wait(SIGNAL_SPREAD_SECONDS if child_was_killed(error) else SIGNAL_SPREAD_SECONDS / 20)

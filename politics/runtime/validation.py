@@ -21,7 +21,7 @@ log = logging.getLogger("politics")
 
 METHODS = ("perform", "eligible", "on_elected", "on_lost", "on_event")
 
-_NOT_THEIRS = {"politics", "asyncio", "concurrent", "importlib", "_frozen_importlib", "_frozen_importlib_external"}
+_CALLER_PACKAGES = {"politics", "asyncio", "concurrent", "importlib", "_frozen_importlib", "_frozen_importlib_external"}
 """Packages whose frames are left out at the beginning of a program's traceback."""
 E = TypeVar("E", bound=BaseException)
 T = TypeVar("T")
@@ -62,7 +62,7 @@ def check_misspellings(
         for name, value in vars(part).items():
             if name.startswith("_") or hasattr(base, name):
                 continue
-            meant = _nearest(name, methods if callable(value) else settings)
+            meant = _closest_match(name, methods if callable(value) else settings)
             if meant and meant not in set_so_far:
                 what = "method" if callable(value) else "setting"
                 text = f"{kind.__name__}.{name} is no {what} of a {base.__name__}: did you mean {meant}? "
@@ -218,7 +218,7 @@ def warn_if_class_redefined(worker: Any) -> None:
 def trim_traceback(error: E) -> E:
     """Return the error with a traceback that begins in the code of the program, and not in ours, which called it."""
     frames = error.__traceback__
-    while frames and frames.tb_frame.f_globals.get("__name__", "").partition(".")[0] in _NOT_THEIRS:
+    while frames and frames.tb_frame.f_globals.get("__name__", "").partition(".")[0] in _CALLER_PACKAGES:
         frames = frames.tb_next
     return error.with_traceback(frames)
 
@@ -236,6 +236,6 @@ def check_not_in_event_loop(what: str) -> None:
         )
 
 
-def _nearest(name: str, known: Iterable[str]) -> str | None:
+def _closest_match(name: str, known: Iterable[str]) -> str | None:
     """Return the known name that `name` resembles; None if there is none."""
     return next(iter(difflib.get_close_matches(name.lower(), known, n=1, cutoff=0.8)), None)

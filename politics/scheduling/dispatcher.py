@@ -18,7 +18,7 @@ from election.term import Note
 from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
 from politics.runtime.time_limits import WorkDeadline
 from politics.runtime.user_code import MainThreadEnded
-from politics.worker.agenda import GLANCE, Assignment, TickAgenda, format_instant, tick_ms
+from politics.worker.agenda import CLOCK_CHECK_SECONDS, Assignment, TickAgenda, format_instant, tick_ms
 from politics.worker.cron.ticks import TickPolicy
 from politics.worker.executor import AgendaExecutor, Work
 from politics.worker.slots import failure_backoff
@@ -26,7 +26,7 @@ from politics.worker.term import Term
 
 log = logging.getLogger("politics")
 
-LONGEST_PAUSE = 60.0
+MAX_RETRY_PAUSE_SECONDS = 60.0
 """The most seconds for which a process leaves a job to the others after the job has failed in it."""
 
 
@@ -49,7 +49,7 @@ class ScheduledJob:
     limit: float | None = None
 
 
-class JobDuty(AgendaExecutor):
+class JobExecutor(AgendaExecutor):
     """Runs a job. If the job calls `sys.exit`, that ends the job alone, and not the process."""
 
     def _do(self, term: Term) -> None:
@@ -80,7 +80,7 @@ class JobWatch(LeaseWatch):
         self.rules, self.limit = job.rules, job.limit
         keeper = register.shard(job.name)
         self.agenda = TickAgenda(job.rules, policy, clock, keeper.remembers, address_of(keeper))
-        self.duty = JobDuty(job.name, job.work, self.agenda, clock, retry=job.retry, on_event=on_event, rng=rng)
+        self.executor = JobExecutor(job.name, job.work, self.agenda, clock, retry=job.retry, on_event=on_event, rng=rng)
         self.assignment: Assignment | None = None
         self.due = math.inf
         """When to look because a tick is due, in milliseconds since 1970."""
@@ -89,7 +89,7 @@ class JobWatch(LeaseWatch):
         self.back_until = math.inf
         """Until when what is due now is left to others, since it fails here; infinite if nothing is due."""
 
-    def before_glance(self) -> None:
+    def before_poll(self) -> None:
         """Notice a wall clock that was set."""
         self.agenda.look_at_clock()
 
@@ -101,19 +101,19 @@ class JobWatch(LeaseWatch):
             self.assignment = self.agenda.take(view)
             # Monitoring reads an expired lease as a dead leader, and ignores a retired job. An election corrects both.
             if view.record and (view.record.state is State.HELD or is_retired(view.record)):
-                self.assignment = replace(self.assignment, news=True)
+                self.assignment = replace(self.assignment, needs_write=True)
         if not self.assignment.run:
             self.back_until = math.inf
         elif self.back_until == math.inf:
             self.back_until = now + self._stands_back(self.assignment.number)
-        may = not self.outlasted and (not self.assignment.run or (free and now >= self._may_run_at))
-        return self.assignment.note if self.assignment.news and may else None
+        may = not self.abandoned and (not self.assignment.run or (free and now >= self._may_run_at))
+        return self.assignment.note if self.assignment.needs_write and may else None
 
     def _stands_back(self, tick: int) -> float:
         """Return for how many seconds this tick is left to others."""
         policy, following = self.candidate.policy, self.rules.following(tick)
         longest = policy.ttl / 2 if following is None else min(policy.ttl, (following - tick) / 1000) / 2
-        return failure_backoff(self.duty.failures, poll=policy.poll, longest=longest)
+        return failure_backoff(self.executor.failures, poll=policy.poll, longest=longest)
 
     @property
     def _may_run_at(self) -> float:
@@ -125,11 +125,11 @@ class JobWatch(LeaseWatch):
         If somebody else has the lease, that is in `again` seconds at the earliest.
         """
         assert self.assignment is not None
-        news, run = self.assignment.news, self.assignment.run
+        news, run = self.assignment.needs_write, self.assignment.run
         # We look at the next tick even if another process runs the job now: it may have ended by then, unseen by us.
         due = self.agenda.due(tick_ms() if news else 0)
         self.due, self.look_at = math.inf if due is None else due, math.inf
-        if self.outlasted:  # until the work has returned
+        if self.abandoned:  # until the work has returned
             self.due = math.inf
             return
         if news and run and now < self._may_run_at:
@@ -178,7 +178,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
             register,
             policy,
             # Often enough that a change is seen soon, and never more often than a standby of one lease looks.
-            every=max(policy.poll, min(GLANCE, policy.ttl / 10)),
+            every=max(policy.poll, min(CLOCK_CHECK_SECONDS, policy.ttl / 10)),
             grace=grace,
             clock=clock,
             on_event=on_event,
@@ -186,11 +186,11 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         )
         self._most, self._aloud = threads, aloud
         for watch in self._watches:
-            watch.duty.watched = functools.partial(self._watch, watch)
+            watch.executor.deadline_for = functools.partial(self._watch, watch)
 
     # What follows is called on the dispatcher's own thread.
 
-    def _greet(self) -> None:
+    def _log_start(self) -> None:
         wall = tick_ms()
         following = {watch.name: watch.rules.following(wall) for watch in self._watches}
         name, first = min(following.items(), key=lambda pair: pair[1] or math.inf)
@@ -200,12 +200,12 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
             self._print_if_no_logging(f"jobs: {len(following)}; {when}")
 
     def _free(self) -> bool:
-        return self._count_ended() < self._most
+        return self._reap_finished() < self._most
 
-    def _look_around(self, store: PolledStore[JobWatch]) -> None:
+    def _poll_leases(self, store: PolledStore[JobWatch]) -> None:
         """Look at the jobs that are due or have changed. Those that have waited longest come first, others randomly."""
         now, wall, free = self._clock.now(), tick_ms(), self._free()
-        if self.awaited and not self._held and any(watch.outlasted for watch in self._watches):
+        if self.foreground and not self._held and any(watch.abandoned for watch in self._watches):
             self._end_process()
             return
         ready = [
@@ -218,9 +218,9 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
                 return
             self._look(watch)
 
-    def _rest(self, store: PolledStore[JobWatch]) -> float:
+    def _seconds_until_next(self, store: PolledStore[JobWatch]) -> float:
         now, wall, free = self._clock.now(), tick_ms(), self._free()
-        at = store.glance_at - now
+        at = store.next_poll_at - now
         for watch in store.watches:
             if not (store.silence.failures or watch.lead):
                 if watch.changed:
@@ -241,18 +241,18 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         elif watch.bad_record.trouble:
             watch.due, watch.look_at = math.inf, math.inf
         else:
-            watch.settle(free, now, self._every)
+            watch.settle(free, now, self._poll_interval)
 
     # What follows is called on the threads of jobs, too.
 
     def _watch(self, watch: JobWatch, term: Term) -> WorkDeadline:
         return WorkDeadline(
-            self._overseer,
-            term._lead,
+            self._watchdog,
+            term._lease,
             due=watch.agenda.until_due(),
             limit=watch.limit,
             grace=self.grace,
-            warn=functools.partial(watch.duty.warn, term),
+            warn=functools.partial(watch.executor.warn, term),
             give_up=functools.partial(self._abandon_work, watch, term),
         )
 
@@ -261,7 +261,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
 
         The other jobs go on. `process` ends when none of them runs, since this one is left to other processes.
         """
-        watch.duty.give_up(term, seconds, where)
+        watch.executor.give_up(term, seconds, where)
         self._ended.append(watch.mark_abandoned)
         if lead := watch.lead:
             self._abandon(lead)
@@ -272,10 +272,12 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         assert watch.assignment is not None
         try:
             with self._holding(lead):
-                if not watch.duty.serve(lead, watch.assignment):
+                if not watch.executor.serve(lead, watch.assignment):
                     # What was interrupted, or failed and is to be run again, may succeed in another process.
-                    failures = max(1, watch.duty.failures)
-                    pause = backoff(failures, self._rng(), first=2 * self._every, longest=LONGEST_PAUSE)
+                    failures = max(1, watch.executor.failures)
+                    pause = backoff(
+                        failures, self._rng(), first=2 * self._poll_interval, longest=MAX_RETRY_PAUSE_SECONDS
+                    )
                     watch.pause_until = self._clock.now() + pause
         finally:
             self._ended.append(watch.end)

@@ -34,7 +34,7 @@ from election.durations import Duration
 from election.events import OnEvent
 from election.record import check_name
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
-from politics.runtime.daemon import Daemon, begun_once, process
+from politics.runtime.daemon import Daemon, process, reject_concurrent_start
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.validation import (
     as_seconds,
@@ -54,7 +54,7 @@ from politics.worker.term import Term
 
 F = TypeVar("F", bound=Callable[..., object])
 
-MOST_THREADS = 1000
+MAX_THREADS = 1000
 
 
 class Scheduler(Daemon):
@@ -108,8 +108,8 @@ class Scheduler(Daemon):
     ) -> None:
         self.group = check_name(name)
         """The scheduler's name."""
-        if isinstance(threads, bool) or not isinstance(threads, int) or not 1 <= threads <= MOST_THREADS:
-            raise BadPolicy(f"threads must be a whole number from 1 to {MOST_THREADS}, not {threads!r}")
+        if isinstance(threads, bool) or not isinstance(threads, int) or not 1 <= threads <= MAX_THREADS:
+            raise BadPolicy(f"threads must be a whole number from 1 to {MAX_THREADS}, not {threads!r}")
         settings = {"servers": servers, "store": store, "lease_ttl": lease_ttl, "threads": threads, "grace": grace}
         warn_of_class_settings(self, settings)
         self.threads = threads
@@ -123,7 +123,7 @@ class Scheduler(Daemon):
         if on_event is not None:
             self.on_event = on_event  # type: ignore[assignment, method-assign]
         self._clock: Clock = SystemClock()
-        self._chance: Callable[[], float] = random.random
+        self._jitter_source: Callable[[], float] = random.random
         self._record_settings()
 
     def cron(
@@ -163,7 +163,7 @@ class Scheduler(Daemon):
             RuntimeError: the scheduler runs.
         """
         if callable(expression):
-            raise BadPolicy(_needs_an_argument("cron", expression, "'0 3 * * *'"))
+            raise BadPolicy(_missing_schedule_message("cron", expression, "'0 3 * * *'"))
         options = {"catch_up": catch_up, "deadline": deadline, "jitter": jitter}
         return self._add(Cron(expression, timezone), options, on_failover, on_error, name, time_limit)
 
@@ -188,7 +188,7 @@ class Scheduler(Daemon):
             seconds: the interval; from a tenth of a second to a year.
         """
         if callable(seconds):
-            raise BadPolicy(_needs_an_argument("every", seconds, "60"))
+            raise BadPolicy(_missing_schedule_message("every", seconds, "60"))
         options = {"catch_up": catch_up, "deadline": deadline, "jitter": jitter}
         return self._add(Every(as_seconds(seconds, "the interval")), options, on_failover, on_error, name, time_limit)
 
@@ -210,10 +210,10 @@ class Scheduler(Daemon):
         make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # so that a mistake is reported here
 
         def decorate(work: F) -> F:
-            job = check_name(f"{self.group}/{_name_of(work, name)}")
+            job = check_name(f"{self.group}/{_job_name(work, name)}")
             if job in self._jobs:
                 raise BadPolicy(f"there is a job {job!r} already: give one of the two another name=")
-            self._jobs[job] = schedule, _callable(self.group, job, work), options, on_error == "retry", limit
+            self._jobs[job] = schedule, _checked_job(self.group, job, work), options, on_error == "retry", limit
             return work
 
         return decorate
@@ -278,7 +278,7 @@ class Scheduler(Daemon):
         """
         self._begin(None, lambda: None)
 
-    @begun_once
+    @reject_concurrent_start
     def _begin(self, work: None, finished: Callable[[], None], aloud: bool = False) -> Dispatcher:
         if self.running:
             raise RuntimeError(f"the scheduler {self.group!r} runs already")
@@ -302,17 +302,17 @@ class Scheduler(Daemon):
             grace=check_duration("grace", self.grace),
             clock=self._clock,
             on_event=lambda event: self.on_event(event),
-            rng=self._chance,
+            rng=self._jitter_source,
             aloud=aloud,
         )
-        self._run.awaited = aloud
+        self._run.foreground = aloud
         return self._run.begin(close)
 
     def __repr__(self) -> str:
         return f"<Scheduler {self.group!r} with {len(self._jobs)} jobs>"
 
 
-def _name_of(work: Callable[..., object], name: str | None) -> str:
+def _job_name(work: Callable[..., object], name: str | None) -> str:
     """Return the name of a job: `name`, or else that of the function.
 
     Raises:
@@ -326,7 +326,7 @@ def _name_of(work: Callable[..., object], name: str | None) -> str:
     return found
 
 
-def _callable(owner: str, job: str, work: Callable[..., Any]) -> Callable[..., object]:
+def _checked_job(owner: str, job: str, work: Callable[..., Any]) -> Callable[..., object]:
     """Return a function that runs the work when it is called with a term.
 
     Raises:
@@ -349,7 +349,7 @@ def _run_job(work: Callable[[Term], object], term: Term) -> None:
         raise TypeError(mistake)  # fails this job only, whereas `WorkNeverRan` would stop the scheduler
 
 
-def _needs_an_argument(method: str, work: Any, example: str) -> str:
+def _missing_schedule_message(method: str, work: Any, example: str) -> str:
     name = getattr(work, "__name__", "the function")
     return f"@{method} above {name} needs a schedule: write @jobs.{method}({example})"
 

@@ -113,7 +113,7 @@ class ShardWatch(LeaseWatch):
 
     def may_take(self, now: float, me: str, idle: bool) -> bool:
         """Return whether we may try to take it, if it is free; `idle`: we have no shard."""
-        if now < max(self.try_at, self.pause_until) or self.outlasted or self.bad_record.trouble:
+        if now < max(self.try_at, self.pause_until) or self.abandoned or self.bad_record.trouble:
             return False
         view, policy = self.candidate.view, self.candidate.policy
         if view.record is None or not view.record.note.get("asked") or now >= view.since + RESERVED_POLLS * policy.poll:
@@ -197,13 +197,13 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
 
     # What follows is called on the pool's own thread.
 
-    def _greet(self) -> None:
+    def _log_start(self) -> None:
         log.info("%s: waiting for shards", self.group)
         if self.announcer:
             self.announcer.join()
 
-    def _look_around(self, store: PolledStore[ShardWatch]) -> None:
-        self._count_ended()
+    def _poll_leases(self, store: PolledStore[ShardWatch]) -> None:
+        self._reap_finished()
         now, leaving = self._clock.now(), False
         for watch in store.watches:
             if watch.lead:
@@ -225,8 +225,8 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
                     break
         self._tell()
 
-    def _rest(self, store: PolledStore[ShardWatch]) -> float:
-        return max(0.0, store.glance_at - self._clock.now())
+    def _seconds_until_next(self, store: PolledStore[ShardWatch]) -> float:
+        return max(0.0, store.next_poll_at - self._clock.now())
 
     def _is_leaving(self, watch: ShardWatch, lead: LeaseTerm, now: float) -> bool:
         """Return whether the work of a shard is to stop; give the lease up if it was to have stopped by now."""
@@ -239,7 +239,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             self._give_up(lead)
             self._held.discard(lead)  # the end of the run does not wait for this work a second time
             watch.mark_abandoned()
-            if self.awaited and lead.reason == TIME_LIMIT_EXCEEDED:
+            if self.foreground and lead.reason == TIME_LIMIT_EXCEEDED:
                 self._end_process()
         return True
 
@@ -292,7 +292,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         if lead:
             self._take(watch, lead)
         elif wanted and not watch.owner(now):  # somebody is just taking it, or nobody can know yet whether it is free
-            watch.try_at = max(now + self._every, watch.candidate.view.free_at(self._policy))
+            watch.try_at = max(now + self._poll_interval, watch.candidate.view.free_at(self._policy))
         else:  # its record has changed since, so what we waited for is over
             watch.try_at = 0.0
 
@@ -363,7 +363,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         while not term.lost.is_set():
             begun = self._clock.now()
             # What has not returned in time is given up by `_is_leaving`, as if the shard were to go for another reason.
-            watch = WorkDeadline(self._overseer, term._lead, limit=self._limit, grace=math.inf)
+            watch = WorkDeadline(self._watchdog, term._lease, limit=self._limit, grace=math.inf)
             try:
                 with watch:
                     run_work(functools.partial(self._work_on, shard, term), self.group, f"shard {shard}")
@@ -404,12 +404,12 @@ def _assignment(shard: int, takeover: bool) -> Assignment:
     return Assignment(
         number=shard,
         label=f"shard {shard}",
-        about={},
+        event_fields={},
         note={},
-        news=True,
+        needs_write=True,
         run=True,
         takeover=takeover,
         tick=None,
         skipped=(),
-        what=shard,
+        state=shard,
     )

@@ -11,7 +11,7 @@ from election.record import check_name
 from politics._compat.subclasses import may_be_application_name
 from politics.peers.member import Member, check_member, set_options, with_options_signature
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
-from politics.runtime.daemon import Daemon, begun_once, process
+from politics.runtime.daemon import Daemon, process, reject_concurrent_start
 from politics.runtime.ignored_settings import warn_ignored
 from politics.runtime.validation import (
     as_seconds,
@@ -30,8 +30,8 @@ from politics.worker.term import Term
 
 METHODS = ("perform", "on_assigned", "on_revoked", "on_event")
 TOKEN_WORKER_ONLY = ("schedule", "iteration_length", "sticky", "on_failover", "on_error", "eligible")
-MOST_SHARDS = 1024
-MOST_WEIGHT = 1000
+MAX_SHARDS = 1024
+MAX_WEIGHT = 1000
 
 
 class ShardOptions(TypedDict, total=False):
@@ -88,7 +88,7 @@ class ShardWorker(Member, Daemon):
     def __init__(self, **options: Unpack[ShardOptions]) -> None:
         is_own = functools.partial(may_be_application_name, self, predates_schedules=False)
         check_misspellings(ShardWorker, type(self), METHODS, is_own=is_own)
-        self._most_seconds = time_limit_of(self, set_options(self, options, ShardOptions))
+        self._effective_time_limit = time_limit_of(self, set_options(self, options, ShardOptions))
         self._check()
         self.policy = _policy(as_seconds(self.lease_ttl, "lease_ttl"))
         self._register = open_store(choose_store(self.store, self.servers))
@@ -101,12 +101,12 @@ class ShardWorker(Member, Daemon):
         check_member(self)
         if self.shards == 0:
             raise BadPolicy(f"{type(self).__name__} needs shards: say how many there are, on the class or with shards=")
-        if isinstance(self.shards, bool) or not isinstance(self.shards, int) or not 1 <= self.shards <= MOST_SHARDS:
-            raise BadPolicy(f"shards must be a whole number from 1 to {MOST_SHARDS}, not {self.shards!r}")
+        if isinstance(self.shards, bool) or not isinstance(self.shards, int) or not 1 <= self.shards <= MAX_SHARDS:
+            raise BadPolicy(f"shards must be a whole number from 1 to {MAX_SHARDS}, not {self.shards!r}")
         check_name(shard_lease_name(self.group, self.shards - 1))
         usable = isinstance(self.weight, int | float) and not isinstance(self.weight, bool)
-        if not usable or not 0 < self.weight <= MOST_WEIGHT:
-            raise BadPolicy(f"weight must be a number above 0, at most {MOST_WEIGHT}, not {self.weight!r}")
+        if not usable or not 0 < self.weight <= MAX_WEIGHT:
+            raise BadPolicy(f"weight must be a number above 0, at most {MAX_WEIGHT}, not {self.weight!r}")
 
     # What subclasses override; all but `on_event` is called on a thread of the shard.
 
@@ -167,7 +167,7 @@ class ShardWorker(Member, Daemon):
         """
         self._begin(None, lambda: None)
 
-    @begun_once
+    @reject_concurrent_start
     def _begin(self, work: None, finished: Callable[[], None], aloud: bool = False) -> ShardPool:
         if self.running:
             raise RuntimeError(f"the worker of {self.group!r} runs already")
@@ -201,11 +201,11 @@ class ShardWorker(Member, Daemon):
             self._register,
             clock=self._clock,
             announcer=announcer,
-            rng=self._chance,
+            rng=self._jitter_source,
             aloud=aloud,
-            limit=self._most_seconds,
+            limit=self._effective_time_limit,
         )
-        self._run.awaited = aloud
+        self._run.foreground = aloud
         return self._run.begin(close)
 
     def __repr__(self) -> str:

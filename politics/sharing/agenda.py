@@ -85,7 +85,7 @@ class ItemAgenda:
         remembers: Callable[[], bool],
         heard: Callable[[Notice], object],
     ) -> None:
-        self.stays, self.unit = inner.stays, inner.unit
+        self.keeps_lease, self.unit = inner.keeps_lease, inner.unit
         self._inner, self._size, self._address, self._remembers, self._heard = inner, size, address, remembers, heard
         self._known: tuple[int, Progress] | None = None
         self._certain = False
@@ -126,21 +126,21 @@ class ItemAgenda:
 
     def begin(self, assignment: Assignment) -> None:
         """Take note that it has begun."""
-        self._inner.begin(assignment.what)
+        self._inner.begin(assignment.state)
         self.note = assignment.note if isinstance(assignment.note, ItemNote) else None
 
     def end(self, assignment: Assignment, error: str = "") -> Assignment:
         """Take note that all of its items are done."""
-        ended = self._inner.end(assignment.what, error)
-        return replace(ended, what=ended)
+        ended = self._inner.end(assignment.state, error)
+        return replace(ended, state=ended)
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
         """Return what is written already: items fail one by one, and it says which are left."""
         return assignment
 
-    def rest(self) -> float:
+    def seconds_until_next(self) -> float:
         """Return the seconds after which to ask for the `next`."""
-        return self._inner.rest()
+        return self._inner.seconds_until_next()
 
     def until_due(self) -> float:
         """Return the seconds until the next slot or tick comes due."""
@@ -154,7 +154,7 @@ class ItemAgenda:
             lost: whether the last assignments may be unknown.
         """
         if not inner.run:
-            return replace(inner, what=inner)
+            return replace(inner, state=inner)
         known = self._known[1] if self._known and self._known[0] == inner.number else None
         start = known or Progress()
         lost |= inner.takeover and known is None
@@ -162,7 +162,7 @@ class ItemAgenda:
             start = replace(start, assigned=max(self._size, start.assigned), free=())
         elif not inner.takeover:
             start = Progress()
-        return replace(inner, what=inner, note=ItemNote(inner.note, self._address, start, self._size, lost=lost))
+        return replace(inner, state=inner, note=ItemNote(inner.note, self._address, start, self._size, lost=lost))
 
 
 def _number(record: Record) -> int:

@@ -100,7 +100,7 @@ class SharedRun(TokenRun):
             on_event=lambda event: worker.on_event(event),
             kinds=OF_BUCKETS,
         )
-        self._performer.watched = functools.partial(self._watch_bucket, limit=limit)
+        self._performer.deadline_for = functools.partial(self._watch_bucket, limit=limit)
         name = f"politics-{worker.group}-buckets"
         self._work_thread = self._add_thread(self._work, name)
         self._add_thread(self._consumer.keep, f"{name}-session")
@@ -112,7 +112,7 @@ class SharedRun(TokenRun):
 
     def give_up(self) -> bool:
         """Give up our bucket and the lease, although the work still runs; return False if we have neither."""
-        working = self._works()
+        working = self._has_running_work()
         self._consumer.close()
         return super().give_up() or working
 
@@ -129,7 +129,7 @@ class SharedRun(TokenRun):
             notice = notice._replace(address="")
         self._consumer.hear(notice)
 
-    def _works(self) -> bool:
+    def _has_running_work(self) -> bool:
         return self._work_thread in self._threads
 
     def _end(self) -> None:
@@ -185,10 +185,10 @@ class SharedRun(TokenRun):
         def warn(seconds: float, _: str) -> None:
             hands = self._endpoint.coordinator.look()["hands"] if self._endpoint.coordinator else {}
             working = [f"{who} has bucket {', '.join(map(str, numbers))}" for who, numbers in hands.items() if numbers]
-            self._duty.warn(term, seconds, "".join(f". {each}" for each in working[:MOST_TOLD]))
+            self._executor.warn(term, seconds, "".join(f". {each}" for each in working[:MOST_TOLD]))
 
         due = self._agenda.until_due()
-        return WorkDeadline(self._overseer, term._lead, due=due, limit=limit, grace=self.grace, warn=warn)
+        return WorkDeadline(self._watchdog, term._lease, due=due, limit=limit, grace=self.grace, warn=warn)
 
     def _report(self, returns: list[Return], term: Term) -> None:
         """Log which buckets came back undone: one line and one event for all that came back for the same reason."""
@@ -196,7 +196,7 @@ class SharedRun(TokenRun):
         for number, why, again in returns:
             reasons.setdefault((why, again), []).append(number)
         for (why, again), buckets in reasons.items():
-            about = {**term.about, "bucket": buckets[0], "count": len(buckets), "reason": why}
+            about = {**term.event_fields, "bucket": buckets[0], "count": len(buckets), "reason": why}
             event = Event(EventKind.BUCKETS_RETURNED, self.group, term.fence, **about)
             which = f"bucket {buckets[0]}" if len(buckets) == 1 else f"{len(buckets)} buckets from {buckets[0]} on"
             told = (self.group, which, term.label, "dealt again" if again else "given up", why)
@@ -210,7 +210,7 @@ class SharedRun(TokenRun):
             while item := self._consumer.take():
                 done, failed = self._performer.perform(self._term(item))
                 if not item.outcome:  # it has none yet, since its work was not given up
-                    failed |= self._performer.again  # if another lease was lost, too: it is dealt again after a pause
+                    failed |= self._performer.will_retry  # also true if another lease was lost
                     self._consumer.end(
                         item, ItemOutcome.DONE if done else ItemOutcome.FAILED if failed else ItemOutcome.INTERRUPTED
                     )
@@ -226,14 +226,14 @@ class SharedRun(TokenRun):
 
     def _watch_bucket(self, term: Term, *, limit: float | None) -> WorkDeadline:
         give_up = functools.partial(self._outlast_bucket, term)
-        return WorkDeadline(self._overseer, term._lead, limit=limit, grace=self.grace, give_up=give_up)
+        return WorkDeadline(self._watchdog, term._lease, limit=limit, grace=self.grace, give_up=give_up)
 
     def _outlast_bucket(self, term: Term, seconds: float, where: str) -> None:
         """Tell the leader that a bucket has failed although its work runs on. This worker ends: it can do no other."""
-        assert isinstance(term._lead, ItemTerm)
-        self._kill_children(term._lead)
+        assert isinstance(term._lease, ItemTerm)
+        self._kill_children(term._lease)
         done = self._performer.give_up(term, seconds, where)
-        self._consumer.end(term._lead, ItemOutcome.DONE if done else ItemOutcome.FAILED)
+        self._consumer.end(term._lease, ItemOutcome.DONE if done else ItemOutcome.FAILED)
         self._consumer.ask_to_stop(TIME_LIMIT_EXCEEDED)
         self._consumer.take()  # this reports it
         self._fail(SystemExit(EXIT_TIMED_OUT))

@@ -64,9 +64,9 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
 
         @awaiting_result
         def call(term: Term) -> object:
-            return work(term.about["bucket"], term)
+            return work(term.event_fields["bucket"], term)
 
         remembers = self._register.shard(self.group).remembers
-        agenda, means = self._make_agenda(rerun=True), self._means()
+        agenda, means = self._make_agenda(rerun=True), self._run_dependencies()
         store = address_of(self._register)
         return SharedRun(self, call, agenda, remembers=remembers, store=store, aloud=aloud, **means)

@@ -151,7 +151,7 @@ class Rehearsal:
             self.store.heal()
             self.clock.resume()
             begun = [run for run in runs._begun if getattr(run.thread, "clock", None) is self.clock]
-            runs.end(begun, "the test is over")
+            runs.stop_runs(begun, "the test is over")
             self.clock.close()
 
     def _applies(self) -> bool:

@@ -28,7 +28,7 @@ from politics.worker.slots import Slot, Turn, learn, may_be_lost, next_turn
 
 log = logging.getLogger("politics")
 
-GLANCE = 1.0
+CLOCK_CHECK_SECONDS = 1.0
 """Seconds between two looks of a leader at the wall clock, which may be set, and at what operators have ordered."""
 TRIGGER, VOID = "trigger", "void"
 """Keys of the orders that `politics trigger` and `forget` write into a record: the name of the last order to run at
@@ -36,11 +36,11 @@ once, and a tick that a wrong clock has left there. Each leader takes them over 
 
 
 @dataclass(frozen=True, slots=True)
-class Unrun:
+class SkippedWork:
     """Work that is not run: what the log says of it, and the fields of its event (None: there is no event)."""
 
     text: str
-    about: Mapping[str, Any] | None = None
+    event_fields: Mapping[str, Any] | None = None
     failed: bool = False
     """Whether to report it as a failure instead of a skip."""
 
@@ -64,20 +64,20 @@ class Assignment:
 
     number: int
     label: str
-    about: Mapping[str, Any]
+    event_fields: Mapping[str, Any]
     note: Note
-    news: bool
+    needs_write: bool
     run: bool
     takeover: bool
     tick: datetime | None
-    skipped: tuple[Unrun, ...]
-    what: Any
+    skipped: tuple[SkippedWork, ...]
+    state: Any
 
 
 class Agenda(Protocol):
     """What there is to do. One thread uses it."""
 
-    stays: bool
+    keeps_lease: bool
     """Whether the leader keeps the lease when there is nothing to do."""
     unit: str
     """The key of the metadata that names the present piece of work."""
@@ -109,7 +109,7 @@ class Agenda(Protocol):
         """Remember that the work has failed so, and that the next leader runs it again; return what to write."""
         ...
 
-    def rest(self) -> float:
+    def seconds_until_next(self) -> float:
         """Return the seconds after which to call `next` again."""
         ...
 
@@ -143,7 +143,7 @@ class SlotAgenda:
     unit = "slot"
 
     def __init__(self, length: float, policy: LeasePolicy, clock: Clock, *, rerun: bool, sticky: bool) -> None:
-        self.stays = sticky
+        self.keeps_lease = sticky
         self._length, self._policy, self._clock, self._rerun = length, policy, clock, rerun
         self._slot: Slot | None = None
         self._begun, self._crashed = 0, False
@@ -168,62 +168,62 @@ class SlotAgenda:
         paused &= turn.run
         if paused:
             turn = replace(turn, slot=replace(turn.slot, done=True), run=False)
-        return _of_slot(turn, paused=paused)
+        return _slot_assignment(turn, paused=paused)
 
     def begin(self, assignment: Assignment) -> None:
         """Remember that the slot has begun."""
-        self._slot, self._begun = assignment.what, wall_ms()
+        self._slot, self._begun = assignment.state, wall_ms()
 
     def end(self, assignment: Assignment, error: str = "") -> Assignment:
         """Remember that the slot's work is done."""
-        slot = assignment.what
+        slot = assignment.state
         succeeded = slot.succeeded if error else self._begun
         self._slot = replace(slot, done=True, failures=slot.failures.after(error), succeeded=succeeded)
-        return _of_slot(Turn(self._slot, run=False))
+        return _slot_assignment(Turn(self._slot, run=False))
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
         """Remember one more failure."""
-        self._slot = replace(assignment.what, failures=assignment.what.failures.after(error))
-        return _of_slot(Turn(self._slot, run=False))
+        self._slot = replace(assignment.state, failures=assignment.state.failures.after(error))
+        return _slot_assignment(Turn(self._slot, run=False))
 
-    def rest(self) -> float:
+    def seconds_until_next(self) -> float:
         """Return the seconds until the slot ends."""
         assert self._slot is not None
         return self._slot.ends - self._clock.now()
 
     def until_due(self) -> float:
         """Return the seconds until the next slot begins. An interrupted one may run again after its end."""
-        rest = self.rest()
+        rest = self.seconds_until_next()
         return rest if rest > 0 else rest % self._length
 
 
-def _crashed_out(label: str, about: Mapping[str, Any], reason: str) -> Unrun:
-    return Unrun(f"{label} failed and will not run again: {reason}", {**about, "reason": reason}, failed=True)
+def _crashed_out(label: str, about: Mapping[str, Any], reason: str) -> SkippedWork:
+    return SkippedWork(f"{label} failed and will not run again: {reason}", {**about, "reason": reason}, failed=True)
 
 
-def _of_slot(turn: Turn, *, paused: bool = False) -> Assignment:
+def _slot_assignment(turn: Turn, *, paused: bool = False) -> Assignment:
     number = turn.slot.number
-    skipped = [Unrun(f"slot {given_up} may be unfinished, and is not run again") for given_up in turn.given_up]
+    skipped = [SkippedWork(f"slot {given_up} may be unfinished, and is not run again") for given_up in turn.given_up]
     if failed := turn.failed:
         skipped.append(_crashed_out(f"slot {failed.number}", {"slot": failed.number}, failed.attempts.error))
     if turn.skipped:
         first, last = number - turn.skipped, number - 1
         text = f"slots {first} to {last} have passed unused" if first < last else f"slot {last} has passed unused"
-        skipped.append(Unrun(text, {"slot": number, "count": turn.skipped}))
+        skipped.append(SkippedWork(text, {"slot": number, "count": turn.skipped}))
     if paused:
         why = "the group is paused"
-        skipped.append(Unrun(f"slot {number} is not run: {why}", {"slot": number + 1, "count": 1, "reason": why}))
+        skipped.append(SkippedWork(f"slot {number} is not run: {why}", {"slot": number + 1, "count": 1, "reason": why}))
     return Assignment(
         number=number,
         label=f"slot {number}",
-        about={"slot": number},
+        event_fields={"slot": number},
         note=turn.slot.note,
-        news=True,
+        needs_write=True,
         run=turn.run,
         takeover=turn.takeover,
         tick=None,
         skipped=tuple(skipped),
-        what=turn.slot,
+        state=turn.slot,
     )
 
 
@@ -238,7 +238,7 @@ class TickAgenda:
         store: the URL of the store, for people.
     """
 
-    stays = True
+    keeps_lease = True
     unit = "tick"
 
     def __init__(
@@ -281,13 +281,13 @@ class TickAgenda:
             lost = not self._remembers(self._policy.distrusted(self._policy.ttl + ticks.DOUBT_MS / 1000))
         assignment = self._assign(view.record.orders if view.record else {}, lost=lost, crashed=self._crashed)
         if view.record and ticks.is_unrecorded(self._tick, ticks.read_note(view.record.note)):
-            return replace(assignment, news=True)
+            return replace(assignment, needs_write=True)
         # A changed schedule is news once for each process, when it begins. If it always were, old and new processes
         # would write in turns for as long as both run.
-        if self._declared or self._tick is None or self._tick.following in (None, assignment.what.following):
+        if self._declared or self._tick is None or self._tick.following in (None, assignment.state.following):
             self._declared |= self._tick is not None
             return assignment
-        return replace(assignment, news=True)
+        return replace(assignment, needs_write=True)
 
     def next(self, orders: Mapping[str, Any]) -> Assignment:
         """Return the tick that is due, if any."""
@@ -302,7 +302,7 @@ class TickAgenda:
         turn = ticks.next_turn(
             self._tick, self._rules, wall, since=since, lost=lost, crashed=crashed, paused=paused, trigger=trigger
         )
-        return _of_tick(turn)
+        return _tick_assignment(turn)
 
     def _seen_at(self) -> int:
         """Return when the record was first seen as it is, by the wall clock as it is set now."""
@@ -327,7 +327,7 @@ class TickAgenda:
 
     def begin(self, assignment: Assignment) -> None:
         """Remember that the tick has begun."""
-        self._tick, self._begun, self._declared = replace(assignment.what, skipped=()), tick_ms(), True
+        self._tick, self._begun, self._declared = replace(assignment.state, skipped=()), tick_ms(), True
         if isinstance(assignment.note, TickNote):
             assignment.note.reported = True
 
@@ -336,15 +336,15 @@ class TickAgenda:
         work = ticks.FAILED if error else ticks.RAN
         # That it has ended counts at once: if it cannot be written and we are elected again, we must not run it again.
         # What is skipped counts once it is written, since otherwise nobody would ever report it.
-        failures = assignment.what.failures.after(error)
-        succeeded = assignment.what.succeeded if error else self._begun
-        self._tick = replace(assignment.what, work=work, skipped=(), failures=failures, succeeded=succeeded)
-        return _of_tick(ticks.ended(self._tick, work, self._rules, self._begun, tick_ms()))
+        failures = assignment.state.failures.after(error)
+        succeeded = assignment.state.succeeded if error else self._begun
+        self._tick = replace(assignment.state, work=work, skipped=(), failures=failures, succeeded=succeeded)
+        return _tick_assignment(ticks.ended(self._tick, work, self._rules, self._begun, tick_ms()))
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
         """Remember one more failure."""
-        self._tick = replace(assignment.what, failures=assignment.what.failures.after(error), skipped=())
-        return _of_tick(ticks.TickTurn(self._tick, run=False))
+        self._tick = replace(assignment.state, failures=assignment.state.failures.after(error), skipped=())
+        return _tick_assignment(ticks.TickTurn(self._tick, run=False))
 
     def due(self, after: int = 0) -> int | None:
         """Return when the next tick comes due, in milliseconds since 1970; None if there is none.
@@ -358,11 +358,11 @@ class TickAgenda:
         following = rules.following(max(after, known.passed if known else 0))
         return None if following is None else rules.due(following)
 
-    def rest(self) -> float:
+    def seconds_until_next(self) -> float:
         """Return the seconds until the next tick, or less."""
         assert self._tick is not None
         remaining = ticks.wait(self._tick, self._rules, tick_ms())
-        return GLANCE if remaining is None else min(GLANCE, remaining / 1000)
+        return CLOCK_CHECK_SECONDS if remaining is None else min(CLOCK_CHECK_SECONDS, remaining / 1000)
 
     def until_due(self) -> float:
         """Return the seconds until the next tick."""
@@ -385,7 +385,7 @@ class TickNote:
         return self._turn.note(reported=self.reported)
 
 
-def _of_tick(turn: ticks.TickTurn) -> Assignment:
+def _tick_assignment(turn: ticks.TickTurn) -> Assignment:
     tick = turn.tick
     name = format_instant(tick.at)
     skipped = []
@@ -401,7 +401,7 @@ def _of_tick(turn: ticks.TickTurn) -> Assignment:
         if skip.reason == "crashed":
             skipped.append(_crashed_out(f"tick {format_instant(skip.last)}", about, reason))
         else:
-            skipped.append(Unrun(f"{which} not run: {reason}", {**about, "count": skip.count, "reason": reason}))
+            skipped.append(SkippedWork(f"{which} not run: {reason}", {**about, "count": skip.count, "reason": reason}))
     return Assignment(
         number=tick.at,
         label=f"tick {name}"
@@ -409,14 +409,14 @@ def _of_tick(turn: ticks.TickTurn) -> Assignment:
         else f"next tick {format_instant(tick.following)}"
         if tick.following
         else "no tick",
-        about={"tick": name} if turn.run else {},
+        event_fields={"tick": name} if turn.run else {},
         note=TickNote(turn),
-        news=turn.news,
+        needs_write=turn.needs_write,
         run=turn.run,
         takeover=turn.takeover,
         tick=to_datetime(tick.at) if turn.run else None,
         skipped=tuple(skipped),
-        what=tick,
+        state=tick,
     )
 
 

@@ -28,11 +28,11 @@ from politics.worker.term import Term
 
 log = logging.getLogger("politics")
 
-LONGEST_PAUSE = 60.0
+MAX_RETRY_PAUSE_SECONDS = 60.0
 """The most seconds for which a worker leaves the lease to others after a failure; less if slots are shorter."""
 
 
-HOOK_DUE = 60.0
+SLOW_HOOK_SECONDS = 60.0
 """Seconds after which the log says that a hook still runs."""
 
 
@@ -105,7 +105,7 @@ class LeaseRun(Run):
         """The same. This run campaigns again when the work has returned, unless `process` waits for it alone."""
         super()._abandon(lead)
         self.hangs = True
-        if self.awaited:
+        if self.foreground:
             self._end_process()
             self._finish()
 
@@ -191,7 +191,7 @@ class TokenRun(LeaseRun):
         self._length = to_seconds(worker.iteration_length, "iteration_length")
         self._offered = False
         """Whether the lease was released because `on_elected` raised, and the hook has not succeeded since."""
-        self._duty = AgendaExecutor(
+        self._executor = AgendaExecutor(
             worker.group,
             work,
             agenda,
@@ -200,7 +200,7 @@ class TokenRun(LeaseRun):
             on_event=lambda event: worker.on_event(event),
             rng=rng,
         )
-        self._duty.watched = functools.partial(self._watch, limit=limit)
+        self._executor.deadline_for = functools.partial(self._watch, limit=limit)
 
     def give_up(self) -> bool:
         """Hand the lease over although the work still runs; return False if we do not lead."""
@@ -210,7 +210,7 @@ class TokenRun(LeaseRun):
 
     # What follows is called on the run's own thread.
 
-    def _live(self) -> None:
+    def _main(self) -> None:
         log.info("%s: waiting to be elected", self.group)
         if self.announcer:
             self.announcer.join()
@@ -252,12 +252,12 @@ class TokenRun(LeaseRun):
 
     def _serve(self, lead: LeaseTerm) -> float:
         """Lead: one slot, or for as long as the agenda says that we stay, until leadership ends."""
-        worker, assignment, since, duty = self._worker, self._assignment, self._clock.now(), self._duty
+        worker, assignment, since, duty = self._worker, self._assignment, self._clock.now(), self._executor
         assert assignment is not None
         first = Term(lead, assignment)
         with self._holding(lead):
             self._announce(lead)
-            about = Event(EventKind.ELECTED, self.group, lead.fence, **assignment.about)
+            about = Event(EventKind.ELECTED, self.group, lead.fence, **assignment.event_fields)
             told = f"elected leader (fence {lead.fence}, {assignment.label})"
             log.info("%s: %s", self.group, told, extra=about.fields)
             if self._aloud:
@@ -266,13 +266,13 @@ class TokenRun(LeaseRun):
             duty.hook_error = self._call(worker.on_elected, first)
             failures, others_try, leaves = duty.failures, False, self._leaves_to_standby(assignment)
             while not leaves and duty.serve(lead, assignment):
-                if duty.hook_error and assignment.run and self._agenda.stays:
+                if duty.hook_error and assignment.run and self._agenda.keeps_lease:
                     break
                 # Only after a failure in this term: if we are elected again at once, there is nothing to run yet.
                 others_try = duty.failures > failures and self._lets_others_try()
-                if others_try or lead.lost.wait(self._agenda.rest()):
+                if others_try or lead.lost.wait(self._agenda.seconds_until_next()):
                     break
-                if not (self._agenda.stays and self._may_lead()):
+                if not (self._agenda.keeps_lease and self._may_lead()):
                     break
                 following = duty.next(lead)
                 if following is None:
@@ -282,7 +282,7 @@ class TokenRun(LeaseRun):
             reason = lead.reason or self._why_it_ends(others_try)
         self._announce(None)
         length = self._clock.now() - since
-        about = Event(EventKind.ENDED, self.group, lead.fence, **first.about, seconds=length, reason=reason)
+        about = Event(EventKind.ENDED, self.group, lead.fence, **first.event_fields, seconds=length, reason=reason)
         text = "%s: leadership ended after %.1f s (fence %d): %s"
         log.info(text, self.group, length, lead.fence, reason, extra=about.fields)
         self._call(worker.on_lost, first)  # only now, since it may take its time and holds no lease
@@ -294,23 +294,23 @@ class TokenRun(LeaseRun):
         This happens once. If no standby takes over, the job runs here anyway and is recorded as failed. So does a job
         that the next leader would skip.
         """
-        failed, offered = bool(self._duty.hook_error), self._offered
+        failed, offered = bool(self._executor.hook_error), self._offered
         self._offered = failed
         return failed and not offered and (not assignment.run or self._worker.on_failover == "rerun")
 
     def _pause(self, asked: bool) -> float:
         """Return for how many seconds others may have the lease."""
         poll, length, pause = self._worker.policy.poll, self._length, 0.0
-        rivals, failures = self._rivals.may_be_there(heard=asked or self._has_peers()), self._duty.failures
+        rivals, failures = self._rivals.may_be_there(heard=asked or self._has_peers()), self._executor.failures
         # Each slot is a new race: let those who have not led look first, where there are any.
         if rivals:
             pause = min(1.2 * poll, length / 4)
-        if self._duty.again:  # others may be able to run the slot that we failed
-            longest = max(poll, min(LONGEST_PAUSE, length))
+        if self._executor.will_retry:  # others may be able to run the slot that we failed
+            longest = max(poll, min(MAX_RETRY_PAUSE_SECONDS, length))
             pause += backoff(failures, self._rng(), first=2 * poll, longest=longest)
         longest = min(self._worker.policy.ttl, length) / 2
         back = should_yield(failures, rivals=rivals)
-        if self._duty.hook_error:
+        if self._executor.hook_error:
             back, failures = True, max(failures, FAILURES_BEFORE_YIELDING)
         self._back = failure_backoff(failures, poll=poll, longest=longest) if back else 0.0
         return pause
@@ -319,34 +319,34 @@ class TokenRun(LeaseRun):
         return bool(self.announcer and self.announcer.peers())
 
     def _lets_others_try(self) -> bool:
-        return should_yield(self._duty.failures, rivals=self._rivals.seen or self._has_peers())
+        return should_yield(self._executor.failures, rivals=self._rivals.seen or self._has_peers())
 
     def _watch(self, term: Term, *, limit: float | None) -> WorkDeadline:
         return WorkDeadline(
-            self._overseer,
-            term._lead,
+            self._watchdog,
+            term._lease,
             due=self._agenda.until_due(),
             limit=limit,
             grace=self.grace,
-            warn=functools.partial(self._duty.warn, term),
+            warn=functools.partial(self._executor.warn, term),
             give_up=functools.partial(self._abandon_work, term),
         )
 
     def _abandon_work(self, term: Term, seconds: float, where: str) -> None:
         """Hand over although the work runs on."""
-        self._duty.give_up(term, seconds, where)
+        self._executor.give_up(term, seconds, where)
         if lead := self.lead:
             self._abandon(lead)
             self._announce(None)
 
     def _why_it_ends(self, others_try: bool) -> str:
-        if self._duty.hook_error:
-            return self._duty.hook_error
-        if self._duty.again:
+        if self._executor.hook_error:
+            return self._executor.hook_error
+        if self._executor.will_retry:
             return "the work failed"
         if others_try:
-            return f"its work has failed {self._duty.failures} times in a row, and others may try"
-        return "not eligible any more" if self._agenda.stays else "the slot is over"
+            return f"its work has failed {self._executor.failures} times in a row, and others may try"
+        return "not eligible any more" if self._agenda.keeps_lease else "the slot is over"
 
     def _announce(self, lead: LeaseTerm | None) -> None:
         if self.announcer:
@@ -361,7 +361,9 @@ class TokenRun(LeaseRun):
 
         close_stale_django_connections()
         try:
-            with WorkDeadline(self._overseer, term._lead, due=HOOK_DUE, limit=None, grace=self.grace, warn=warn):
+            with WorkDeadline(
+                self._watchdog, term._lease, due=SLOW_HOOK_SECONDS, limit=None, grace=self.grace, warn=warn
+            ):
                 hook(term)
         except Exception as exc:
             log.exception("%s: %s failed", self._worker.group, name)

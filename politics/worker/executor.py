@@ -17,9 +17,9 @@ from election.errors import BadRecord
 from election.events import EventKind, OnEvent, emit_event
 from election.retries import LogThrottle, retrying
 from election.term import Note
-from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, TimeOver, WorkAbandoned
-from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, is_success_exit, run_work, was_to_stop
-from politics.worker.agenda import Agenda, Assignment, Unrun
+from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, TimeLimitExceeded, WorkAbandoned
+from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, failed_due_to_shutdown, is_success_exit, run_work
+from politics.worker.agenda import Agenda, Assignment, SkippedWork
 from politics.worker.slots import is_done
 from politics.worker.term import Term
 
@@ -54,11 +54,11 @@ class WorkExecutor:
         """How many times in a row the work has failed."""
         self.error = ""
         """How the last work has failed; empty if it has not."""
-        self.again = False
+        self.will_retry = False
         """Whether the last work has failed, and is to be run again by any process."""
         self.exit: SystemExit | None = None
         """What the work has raised to exit with status 0. The work is done: write that, and then raise this."""
-        self.watched: Callable[[Term], AbstractContextManager[object]] = lambda _term: contextlib.nullcontext()
+        self.deadline_for: Callable[[Term], AbstractContextManager[object]] = lambda _term: contextlib.nullcontext()
         """Returns the block in which the work runs, such as a `WorkWatch`, which calls `warn` and `give_up`."""
         self._group, self._work, self._clock = group, work, clock
         self._retry, self._on_event, self._kinds = retry, on_event, kinds or {}
@@ -66,8 +66,8 @@ class WorkExecutor:
     def perform(self, term: Term) -> tuple[bool, bool]:
         """Run the work; return whether it is done, and whether it failed."""
         again = ", which an earlier leader may have begun" if term.takeover else ""
-        begun, about, names = self._clock.now(), (self._group, term.label), term.about
-        self.again, self.error = False, ""
+        begun, about, names = self._clock.now(), (self._group, term.label), term.event_fields
+        self.will_retry, self.error = False, ""
         try:
             started = self._happened(EventKind.SLOT_STARTED, term.fence, names, takeover=term.takeover)
             term.check()  # it may have ended before this, or while the event was reported
@@ -83,7 +83,7 @@ class WorkExecutor:
             lost = self._happened(EventKind.SLOT_INTERRUPTED, term.fence, names, seconds=seconds, reason=reason)
             log.warning("%s: %s was interrupted: %s", *about, exc, extra=lost)
             if not term.lost.is_set():  # it was another lease: without a pause we would be elected at once
-                self.failures, self.again = self.failures + 1, True
+                self.failures, self.will_retry = self.failures + 1, True
             return False, False
         except (WorkNeverRan, MainThreadEnded, SystemExit, KeyboardInterrupt) as exc:
             # The worker ends: work that never ran would not run in any slot, and work that calls sys.exit(3) wants it.
@@ -95,7 +95,7 @@ class WorkExecutor:
         except BaseException as exc:  # some errors are no Exception: a panic in Rust, a timeout of gevent
             reason = "".join(traceback.format_exception_only(exc)).strip()  # also if its own str or repr raises
             seconds = self._clock.now() - begun
-            if not isinstance(exc, TimeOver) and was_to_stop(term, exc):
+            if not isinstance(exc, TimeLimitExceeded) and failed_due_to_shutdown(term, exc):
                 lost = self._happened(EventKind.SLOT_INTERRUPTED, term.fence, names, seconds=seconds, reason=reason)
                 log.warning("%s: %s was interrupted", *about, extra=lost, exc_info=True)
                 return False, False
@@ -107,16 +107,16 @@ class WorkExecutor:
         self, term: Term, seconds: float, reason: str, error: BaseException | None = None, more: str = ""
     ) -> bool:
         """Log and report that the work has failed; return whether it counts as done all the same."""
-        failed = self._happened(EventKind.SLOT_FAILED, term.fence, term.about, seconds=seconds, reason=reason)
+        failed = self._happened(EventKind.SLOT_FAILED, term.fence, term.event_fields, seconds=seconds, reason=reason)
         done = is_done(failed=True, retry=self._retry)
-        self.failures, self.again, self.error = self.failures + 1, not done, reason
+        self.failures, self.will_retry, self.error = self.failures + 1, not done, reason
         what = "failed" if done else "failed, and the next leader runs it again"
         log.error("%s: the work of %s %s%s", self._group, term.label, what, more, extra=failed, exc_info=error)
         return done
 
     def warn(self, term: Term, seconds: float, where: str) -> None:
         """Log and report that the work still runs although the next slot or tick has come due. Any thread may do so."""
-        late = self._happened(EventKind.SLOT_OVERDUE, term.fence, term.about, seconds=seconds)
+        late = self._happened(EventKind.SLOT_OVERDUE, term.fence, term.event_fields, seconds=seconds)
         text = "%s: the work of %s has been running for %.0f s, and the next one is due%s"
         log.warning(text, self._group, term.label, seconds, where, extra=late)
 
@@ -135,14 +135,14 @@ class WorkExecutor:
         But if it was asked to stop, it may have exited in the middle because of that.
         """
         try:
-            with self.watched(term):
+            with self.deadline_for(term):
                 run_work(functools.partial(self._work, term), self._group, term.label)
         except SystemExit as exc:
             if not is_success_exit(exc) or term.lost.is_set():
                 raise
             self.exit = exc
         except KeyboardInterrupt as exc:
-            if not was_to_stop(term, exc):
+            if not failed_due_to_shutdown(term, exc):
                 raise
             raise LeadershipLost("Ctrl-C has ended a child process of the work") from exc
 
@@ -191,7 +191,7 @@ class AgendaExecutor(WorkExecutor):
         while True:
             orders = lead.orders
             assignment = self._agenda.next(orders)
-            if (assignment.news or again) and not self.tell(lead, assignment):
+            if (assignment.needs_write or again) and not self.record(lead, assignment):
                 return None
             if lead.orders == orders:
                 return assignment
@@ -209,11 +209,11 @@ class AgendaExecutor(WorkExecutor):
             return True
         self._serving = lead, assignment
         # Recorded before the job starts, because the job may run for as long as the term lasts.
-        if self.hook_error and not self.tell(lead, self._agenda.retry(assignment, self.hook_error)):
+        if self.hook_error and not self.record(lead, self._agenda.retry(assignment, self.hook_error)):
             return False
         done, failed = self.perform(Term(lead, assignment))
         if failed and not done:  # only for people: the record says already that this is to be run again
-            self.tell(lead, self._agenda.retry(assignment, self.error))
+            self.record(lead, self._agenda.retry(assignment, self.error))
         ended = done and self._end()
         if self.exit:
             raise self.exit
@@ -231,20 +231,20 @@ class AgendaExecutor(WorkExecutor):
         assert self._serving
         lead, assignment = self._serving
         ended = self._agenda.end(assignment, self.error or self.hook_error)
-        if not self.tell(lead, ended):
+        if not self.record(lead, ended):
             return False
         self._report(lead, ended.skipped)
         self._agenda.begin(ended)
         return True
 
-    def _report(self, lead: LeaseTerm, skipped: tuple[Unrun, ...]) -> None:
+    def _report(self, lead: LeaseTerm, skipped: tuple[SkippedWork, ...]) -> None:
         """Log what is not run, and report it."""
         for each in skipped:
             kind = EventKind.SLOT_FAILED if each.failed else EventKind.SLOTS_SKIPPED
-            fields = self._happened(kind, lead.fence, each.about) if each.about else None
+            fields = self._happened(kind, lead.fence, each.event_fields) if each.event_fields else None
             log.log(logging.ERROR if each.failed else logging.WARNING, "%s: %s", self._group, each.text, extra=fields)
 
-    def tell(self, lead: LeaseTerm, assignment: Assignment) -> bool:
+    def record(self, lead: LeaseTerm, assignment: Assignment) -> bool:
         """Write the assignment into the record, as `write_metadata` does."""
         return write_metadata(lead, assignment.note, assignment.label, self._clock, self._rng)
 

@@ -30,13 +30,13 @@ SUCCEEDED = "ok_ms"
 """The metadata key for the start of the last successful run, in milliseconds since 1970. Ticks use it too."""
 MAX_ERROR_BYTES = 100
 """The bytes that an error may take in the record, as JSON. With more there might be no room for orders."""
-MAX_NUMBER = 2**53 - 1
+MAX_SLOT_NUMBER = 2**53 - 1
 """The largest number of a slot. The one after it is 1 again, so that no leader writes a number that nobody reads."""
 FAR_MS = 2**42
 """Milliseconds, more than a century: a slot that ended earlier than that counts as ended so long ago."""
 FAILURES_BEFORE_YIELDING = 3
 """After so many failures in a row a leader lets others try."""
-SLOTS_ALONE = 10
+MAX_SLOTS_WITHOUT_YIELDING = 10
 """After so many slots in a row a worker gives way once, even if it has neither heard nor seen another."""
 
 
@@ -100,7 +100,9 @@ def read_note(note: Mapping[str, Any], received: float, length: float) -> Slot |
     number, work, left_ms = note.get("slot"), note.get("work"), note.get("left_ms")
     if type(number) is not int or type(left_ms) is not int or work not in (RUNNING, DONE):
         return None
-    if not 0 <= number <= MAX_NUMBER or abs(left_ms) > MAX_NUMBER:  # forged, and maybe too large to calculate with
+    if (
+        not 0 <= number <= MAX_SLOT_NUMBER or abs(left_ms) > MAX_SLOT_NUMBER
+    ):  # forged, and maybe too large to calculate with
         return None
     ends = received + min(max(left_ms, -FAR_MS) / 1000, length)
     return Slot(number, ends, work == DONE, read_failures(note), read_attempts(note), read_success(note))
@@ -128,7 +130,7 @@ def count_crash(attempts: Attempts, failures: Failures, *, rerun: bool) -> tuple
 def read_failures(note: Mapping[str, Any]) -> Failures:
     """Return how the work has failed, by the metadata of a record."""
     count, error = note.get(FAILURES), note.get(ERROR)
-    if type(count) is not int or not 0 < count <= MAX_NUMBER:
+    if type(count) is not int or not 0 < count <= MAX_SLOT_NUMBER:
         return Failures()
     return Failures(count, first_line(error, MAX_ERROR_BYTES) if isinstance(error, str) else "")
 
@@ -261,7 +263,7 @@ def next_turn(
     skipped = int((now - known.ends) // length)
     number, ends = known.number + 1 + skipped, known.ends + (skipped + 1) * length
     slot = Slot(number, ends, failures=known.failures, succeeded=known.succeeded)
-    if slot.number > MAX_NUMBER:
+    if slot.number > MAX_SLOT_NUMBER:
         slot, skipped = replace(slot, number=1), 0
     if lost and not rerun:
         given_up = (*given_up, slot.number)
@@ -298,7 +300,7 @@ class Rivals:
     def may_be_there(self, *, heard: bool) -> bool:
         """Return whether to give way after a slot of ours; `heard`: other members announce themselves."""
         self.alone += 1
-        if self.alone >= SLOTS_ALONE:
+        if self.alone >= MAX_SLOTS_WITHOUT_YIELDING:
             self.seen, self.alone = False, 0
             return True
         return heard or self.seen

@@ -1,12 +1,13 @@
 """What the work of one slot or tick is given."""
 
-from typing import Protocol
+from collections.abc import Mapping
+from typing import Any, Protocol
 
 from election.clock import LostEvent
 from politics.worker.agenda import Assignment
 
 
-class Basis(Protocol):
+class Lease(Protocol):
     """What a term rests on: a `LeaseTerm`, or an item that the coordinator has assigned to us."""
 
     name: str
@@ -28,8 +29,8 @@ class Basis(Protocol):
 class Term:
     """What the work of one slot or tick is given. All members may be used from any thread."""
 
-    def __init__(self, lead: Basis, assignment: Assignment) -> None:
-        self._lead = lead
+    def __init__(self, lead: Lease, assignment: Assignment) -> None:
+        self._lease = lead
         self.name = lead.name
         """The name of the lease: a group, or a job of a `Scheduler`."""
         self.fence = lead.fence
@@ -38,7 +39,7 @@ class Term:
         """The number of the slot; with a schedule that of the tick, its milliseconds since 1970."""
         self.tick = assignment.tick
         """The scheduled instant, in UTC; None where no tick of a schedule is run."""
-        self.about, self.label = assignment.about, assignment.label
+        self.event_fields, self.label = assignment.event_fields, assignment.label
         """How events and logs name the work: the fields of an event, and a text for people."""
         self.takeover = assignment.takeover
         """Whether an earlier leader may have begun this work. It is true if that leader was interrupted, and also if
@@ -49,13 +50,18 @@ class Term:
         to be set."""
 
     @property
+    def about(self) -> Mapping[str, Any]:
+        """The former name of `event_fields`."""
+        return self.event_fields
+
+    @property
     def valid(self) -> bool:
         """Whether leadership is proven now. Once it is false it stays so."""
-        return self._lead.valid
+        return self._lease.valid
 
     def remaining(self) -> float:
         """Return the seconds for which leadership is proven if no renewal succeeds any more."""
-        return self._lead.remaining()
+        return self._lease.remaining()
 
     def check(self) -> None:
         """Return while this worker leads, raise when it does not.
@@ -64,7 +70,7 @@ class Term:
             LeadershipLost: leadership can no longer be proven, or the worker was asked to stop. Do not catch it: the
                 slot then counts as interrupted, and the next leader learns of it.
         """
-        self._lead.check()
+        self._lease.check()
 
     def __repr__(self) -> str:
-        return f"<Term {self.label} takeover={self.takeover} of {self._lead!r}>"
+        return f"<Term {self.label} takeover={self.takeover} of {self._lease!r}>"

@@ -13,10 +13,10 @@ from election import BadPolicy, Candidate, Event, LeasePolicy, Register
 from election.durations import Duration
 from election.events import OnEvent
 from election.stores import address_of
-from politics._compat.subclasses import SCHEDULE_OPTIONS, extends, is_application_attribute, may_be_application_name
+from politics._compat.subclasses import SCHEDULE_OPTIONS, calls_super, is_application_attribute, may_be_application_name
 from politics.peers.member import Member, check_member, set_options, with_options_signature
 from politics.runtime.awaitable_results import awaiting_result
-from politics.runtime.daemon import Daemon, begun_once, process
+from politics.runtime.daemon import Daemon, process, reject_concurrent_start
 from politics.runtime.ignored_settings import log_warning, snapshot, warn_ignored
 from politics.runtime.validation import (
     METHODS,
@@ -125,12 +125,12 @@ class GroupWorker(Member, Daemon, Generic[W]):
             setattr(self, what, self._read_switch(what))
         younger = self._younger_settings(given)
         check_policies(self.on_failover, younger.pop("on_error"), "slot")
-        self._most_seconds = time_limit_of(self, given)
+        self._effective_time_limit = time_limit_of(self, given)
         check_member(self)
         self.policy = LeasePolicy(ttl=as_seconds(self.lease_ttl, "lease_ttl"))
         self._tick_rules = self._read_schedule(**younger)
         self._register = open_store(choose_store(self.store, self.servers))
-        self._make_own()
+        self._init_process_state()
         self._record_settings()
 
     def _read_switch(self, what: str) -> bool:
@@ -155,7 +155,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
         if "iteration_length" in changed and self._tick_rules:
             warn_ignored(self, "iteration_length", "the worker has a schedule")
 
-    def _make_own(self) -> None:
+    def _init_process_state(self) -> None:
         self._candidate = Candidate(
             self._register, self.group, self.policy, on_event=lambda event: self.on_event(event)
         )
@@ -199,7 +199,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
         try:
             process([lambda finished: self._begin(work, finished, aloud=True)])
         finally:
-            if self._run and not self._run.alive and extends(type(self), "stop"):
+            if self._run and not self._run.alive and calls_super(type(self), "stop"):
                 self.stop()  # nothing runs any more, but subclasses clean up in this method
 
     def start(self, work: W | None = None) -> None:
@@ -217,7 +217,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
         """Return `TokenWorker` or `StaticQueueWorker`: the one from which the class of the program is derived."""
         return next(kind for kind in cls.__mro__ if GroupWorker in kind.__bases__)
 
-    @begun_once
+    @reject_concurrent_start
     def _begin(self, work: W | None, finished: Callable[[], None], aloud: bool = False) -> TokenRun:
         if self.running:
             raise RuntimeError(f"the worker of {self.group!r} runs already")
@@ -243,18 +243,18 @@ class GroupWorker(Member, Daemon, Generic[W]):
             finished()
 
         self._run = self._make_run(work or perform, aloud)
-        self._run.awaited = aloud
+        self._run.foreground = aloud
         return self._run.begin(close)
 
     def _make_run(self, work: W, aloud: bool) -> TokenRun:
         """Return what `_begin` starts. See `TokenRun` for the arguments."""
         raise NotImplementedError
 
-    def _means(self) -> dict[str, Any]:
+    def _run_dependencies(self) -> dict[str, Any]:
         """Return what each `TokenRun` of this worker needs."""
         announcer = self._make_announcer(self._candidate) if self.announce else None
-        means = {"candidate": self._candidate, "clock": self._clock, "announcer": announcer, "rng": self._chance}
-        return {**means, "limit": self._most_seconds}
+        means = {"candidate": self._candidate, "clock": self._clock, "announcer": announcer, "rng": self._jitter_source}
+        return {**means, "limit": self._effective_time_limit}
 
     def _make_agenda(self, *, rerun: bool) -> Agenda:
         """Return the slots, or the ticks of the schedule; `rerun`: those that were interrupted are run again."""
@@ -369,7 +369,7 @@ class TokenWorker(GroupWorker[Work]):
     def _make_run(self, work: Work, aloud: bool) -> TokenRun:
         check_arguments(type(self).__name__, work, "term")
         agenda = self._make_agenda(rerun=self.on_failover == "rerun")
-        return TokenRun(self, awaiting_result(work), agenda, aloud=aloud, **self._means())
+        return TokenRun(self, awaiting_result(work), agenda, aloud=aloud, **self._run_dependencies())
 
 
 def process_all(workers: Sequence[Daemon]) -> None:

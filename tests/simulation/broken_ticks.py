@@ -64,7 +64,7 @@ def overrun_is_missed(*args: Any) -> TickTurn:
 
 def counts_what_is_not_written(self: TickAgenda, assignment: Assignment, error: str = "") -> Assignment:
     ended = _end(self, assignment, error)
-    self._tick = replace(ended.what, skipped=())
+    self._tick = replace(ended.state, skipped=())
     return ended
 
 
@@ -90,7 +90,7 @@ def old_orders(record: Record, found: Record) -> Record:
 
 def pause_comes_too_late(self: AgendaExecutor, lead: LeaseTerm) -> Assignment | None:
     assignment = self._agenda.next(lead.orders)
-    return assignment if not assignment.news or self.tell(lead, assignment) else None
+    return assignment if not assignment.needs_write or self.record(lead, assignment) else None
 
 
 LOSSES = ("flush", "restart", "kill", "kill", "stop", "pause", "clock")
@@ -183,7 +183,7 @@ CAUGHT = (
     of_ticks(
         "a run that was ordered takes the name of a later tick, or passes one",
         100_000,
-        (ticks, "_name_of_trigger", named_by_the_clock_alone),
+        (ticks, "_instant_for_trigger", named_by_the_clock_alone),
         first=69,
         seconds=SHORT,
     ),

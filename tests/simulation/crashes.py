@@ -46,7 +46,7 @@ class CrashWorld(TickWorld):
             self.crashes[tick] += 1
             self.after(0.0, self.crash, process)
         elif self.account(tick).started <= MAX_CRASHES:
-            term._lead.ask_to_stop("deploying")
+            term._lease.ask_to_stop("deploying")
         term.lost.wait(0.01)
         term.check()
 

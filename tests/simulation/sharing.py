@@ -140,7 +140,7 @@ class SharingWorld(NetworkWorld):
 
     def bucket_started(self, bucket: int, term: politics.Term) -> None:
         """Take note that the work on a bucket begins: for the first time in its slot, or as a takeover."""
-        if not self.valid(self.current_process(), term._lead):
+        if not self.valid(self.current_process(), term._lease):
             self.accounts.setdefault((term.iteration, bucket), Account(losses=self.store.losses))
             return
         account = self.accounts.setdefault((term.iteration, bucket), Account(losses=self.store.losses))

@@ -237,7 +237,7 @@ class TickWorld(World):
     def slot_started(self, term: politics.Term) -> None:
         """A tick's work begins: for the first time, and later than all others, or as a takeover."""
         tick, process = term.iteration, self.current_process()
-        if not self.valid(process, term._lead):
+        if not self.valid(process, term._lease):
             return  # paused since it looked: what it does now is for the fence to stop
         account = self.account(tick)
         self.takeovers += term.takeover
@@ -282,7 +282,7 @@ class TickWorld(World):
         if process not in self.failing:
             return False
         self.failing.discard(process)
-        if again and self.valid(process, term._lead):
+        if again and self.valid(process, term._lease):
             self.failed[term.iteration] = self.store.losses
         return True
 
@@ -393,7 +393,7 @@ class ChangeWorld(TickWorld):
     def slot_started(self, term: politics.Term) -> None:
         tick = term.iteration
         only_some = not tick % STEP and tick % self.step and tick not in self.named and not term.takeover
-        if only_some and self.valid(self.current_process(), term._lead):
+        if only_some and self.valid(self.current_process(), term._lease):
             self.changes += 1
             if tick < self.rare_until - SKEW:
                 self.broken = Broken(f"tick {tick} was made up for, and came due while nobody had it")

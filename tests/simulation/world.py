@@ -281,7 +281,7 @@ class World:
                 renewer.add(term)
                 renewer.start()
 
-            worker._clock, worker._chance = clock, chance
+            worker._clock, worker._jitter_source = clock, chance
             worker._candidate = Candidate(link, "job", worker.policy, clock=clock, renew_with=renew_with, chance=chance)
             self.prepare(process, worker)
             worker._begin(None, lambda: None)
@@ -509,7 +509,7 @@ class World:
 
     def slot_started(self, term: politics.Term) -> None:
         """A slot's work begins: for the first time, or as a takeover, or after the record that told of it was lost."""
-        if not self.valid(self.current_process(), term._lead):
+        if not self.valid(self.current_process(), term._lease):
             return  # paused since it looked: what it does now is for the fence to stop
         before = self.started.get(term.iteration)
         if before is not None and not term.takeover and before == self.store.losses:
@@ -531,7 +531,7 @@ class World:
         if process not in self.failing:
             return False
         self.failing.discard(process)
-        if again and self.valid(process, term._lead) and self.started.get(term.iteration) != -1:
+        if again and self.valid(process, term._lease) and self.started.get(term.iteration) != -1:
             self.failed[term.iteration] = self.store.losses
         return True
 

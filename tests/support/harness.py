@@ -158,7 +158,7 @@ class Stage:
     def end(self) -> None:
         """End every worker, dead or alive."""
         # All are asked before one hands over, and have written that down before anybody reads it.
-        run.end([worker._run for worker in self.threads if worker._run], "the test is over", grace=SLACK)
+        run.stop_runs([worker._run for worker in self.threads if worker._run], "the test is over", grace=SLACK)
         # At once, since whoever goes on takes over from the first that end, and nobody writes down when these did.
         for process in self.processes.values():
             with contextlib.suppress(ProcessLookupError):

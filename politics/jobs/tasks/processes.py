@@ -80,12 +80,12 @@ class WorkerProcesses(Run):
             for child in self._children:
                 os.kill(child.pid, number)
 
-    def _live(self) -> None:
+    def _main(self) -> None:
         for _ in range(self._count):
             self._add_thread(self._keep, "politics-jobs-process")
         self._stop.wait()
 
-    def _works(self) -> bool:
+    def _has_running_work(self) -> bool:
         return bool(self._threads)
 
     def _end(self) -> None:

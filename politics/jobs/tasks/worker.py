@@ -23,7 +23,7 @@ from politics.jobs.tasks.calls import same_task
 from politics.jobs.tasks.jobs import Jobs, TaskCall
 from politics.jobs.tasks.receipts import helper
 from politics.jobs.tasks.timeouts import Outlasted, process_ends_after
-from politics.runtime.daemon import Daemon, begun_once, process
+from politics.runtime.daemon import Daemon, process, reject_concurrent_start
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.run import Run
 from politics.runtime.user_code import SIGNAL_SPREAD_SECONDS, child_was_killed, is_success_exit, run_work
@@ -115,7 +115,7 @@ class JobWorker(Daemon):
         """Do jobs in threads, and return at once."""
         self.begin(lambda: None)
 
-    @begun_once
+    @reject_concurrent_start
     def begin(self, finished: Callable[[], None]) -> JobRun:
         """Do jobs in threads, and call `finished` when that has ended."""
         if self.running:
@@ -157,7 +157,7 @@ class JobRun(Run):
             self.loop.leave(self)  # which cancels them, if they are async
         return bool(late)
 
-    def _live(self) -> None:
+    def _main(self) -> None:
         about = self.group, self._worker.concurrency, ", ".join(sorted(self._jobs.tasks))
         log.info("%s: waiting for jobs, %d at a time; tasks: %s", *about)
         theirs = {known.options.queue for known in self._jobs.tasks.values()}

@@ -25,7 +25,7 @@ from election.runtime.forks import fork_detector
 from election.stores import address_of
 from election.term import Note
 from politics.leading import Options, Standing
-from politics.runtime.run import end
+from politics.runtime.run import stop_runs
 from politics.runtime.validation import signature
 from politics.settings import find_store
 from politics.sharing.connections import Network
@@ -89,7 +89,7 @@ class Feed:
     def __exit__(
         self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
     ) -> None:
-        end([self._standing], "the block was left")
+        stop_runs([self._standing], "the block was left")
         self._network.close()
         if self._register is not self._store:  # otherwise it is the caller's, and may have other users
             self._register.close()

@@ -16,10 +16,10 @@ _FIELDS = (
 )
 """What each field counts, how many there are (None: that varies), how many seconds one lasts, and in what it counts."""
 
-_WITHOUT_SUMMER = {"EST": "America/New_York", "MST": "America/Denver"}
+_ZONES_WITHOUT_DST = {"EST": "America/New_York", "MST": "America/Denver"}
 
 
-def find_surprises(fields: str) -> Iterator[str]:
+def find_pitfalls(fields: str) -> Iterator[str]:
     """Yield a sentence for each surprise in a cron expression of five or six fields that is right."""
     parts = fields.split()
     parts = ["0"] * (len(parts) == 5) + parts
@@ -43,9 +43,9 @@ def find_surprises(fields: str) -> Iterator[str]:
         yield f"months without a day {day} are left out; L is the last day of each month"
 
 
-def find_surprises_of_zone(name: str) -> Iterator[str]:
+def find_zone_pitfalls(name: str) -> Iterator[str]:
     """Yield a sentence if the hours of a time zone are not those that its name lets people expect."""
-    if name in _WITHOUT_SUMMER:
-        yield f"{name} has no summer time, unlike {_WITHOUT_SUMMER[name]}"
+    if name in _ZONES_WITHOUT_DST:
+        yield f"{name} has no summer time, unlike {_ZONES_WITHOUT_DST[name]}"
     elif found := re.fullmatch(r"Etc/GMT([+-])(\d+)", name):
         yield f"{name} is {found[2]} h {'behind' if found[1] == '+' else 'ahead of'} UTC"

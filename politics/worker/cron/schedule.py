@@ -16,12 +16,12 @@ from cronsim import CronSim, CronSimError
 
 from election.durations import Duration, total_seconds
 from election.errors import BadPolicy
-from politics.worker.cron.pitfalls import find_surprises, find_surprises_of_zone
+from politics.worker.cron.pitfalls import find_pitfalls, find_zone_pitfalls
 
 YEAR_9999_MS = 253_370_764_800_000
 """The beginning of the year 9999. No tick is that late, so that each has a date that Python can show."""
 
-_ALLOWED = {
+_FIELD_RANGES = {
     "Bad second": "0 to 59",
     "Bad minute": "0 to 59",
     "Bad hour": "0 to 23; the night is 22-23,0-5",
@@ -30,7 +30,7 @@ _ALLOWED = {
     "Bad day-of-week": "0 to 7, or SUN to SAT; the weekend is 6-7",
 }
 """What a field may have, by what cronsim says if it has something else."""
-_ELSEWHERE = {
+_FOREIGN_SYNTAX = {
     r"TZ=": "write the time zone by itself, as in timezone='Europe/Berlin'",
     r"^@every": "for an interval write iteration_length without a schedule, or every() in a Scheduler",
     r"\?": "write five fields (minute hour day month weekday), * and not ?, and 0 for Sunday",
@@ -90,12 +90,12 @@ class Cron:
         except CronSimError as exc:
             if schedule := _before_command(self._fields):  # the command is not quoted: it may contain a password
                 raise BadPolicy(f"schedule {schedule!r} is followed by a command, as in a crontab: remove it") from exc
-            raise BadPolicy(f"schedule {expression!r} {_what_is_wrong(self._fields, exc)}") from exc
+            raise BadPolicy(f"schedule {expression!r} {_describe_error(self._fields, exc)}") from exc
         try:
             next(CronSim(self._fields, _SOME_DAY))
         except StopIteration as exc:
             raise BadPolicy(f"schedule {expression!r} never fires: no date is like that within fifty years") from exc
-        self.surprises: Sequence[str] = (*find_surprises(self._fields), *find_surprises_of_zone(timezone))
+        self.surprises: Sequence[str] = (*find_pitfalls(self._fields), *find_zone_pitfalls(timezone))
 
     def after(self, instant: int) -> Iterator[int]:
         """Yield the instants after this one, in order."""
@@ -137,7 +137,7 @@ class Every:
         return self._text
 
 
-class OneMore:
+class Prefixed:
     """A schedule whose first tick is given: it has that one, and those of another schedule after it."""
 
     def __init__(self, first: int, then: Schedule) -> None:
@@ -164,14 +164,14 @@ def find_zone(name: str) -> tzinfo:
         known = zoneinfo.available_timezones()
         if not known:
             raise BadPolicy(f"this machine has no time zones, so not {name!r} either: pip install tzdata") from exc
-        meant = _zone_meant(str(name), known)
+        meant = _suggest_zone(str(name), known)
         hint = f": did you mean {meant!r}?" if meant else ": write a region and a city, as in 'Europe/Berlin'"
         if not meant and "US/Pacific" not in known:  # Debian and Ubuntu have moved such names into a package of its own
             hint += " (for old names, such as US/Pacific: pip install tzdata)"
         raise BadPolicy(f"there is no time zone {name!r}{hint}") from exc
 
 
-def _zone_meant(name: str, known: set[str]) -> str | None:
+def _suggest_zone(name: str, known: set[str]) -> str | None:
     """Return the zone that `name` misspells, or whose city it is.
 
     The region and the city must each be close. Names that merely look alike have different offsets, such as Asia/Mumbai
@@ -216,12 +216,12 @@ def _before_command(line: str) -> str:
     return "" if count == 5 and len(rest) == 1 and rest[0].upper().startswith(_WEEKDAYS) else schedule
 
 
-def _what_is_wrong(fields: str, exc: CronSimError) -> str:
+def _describe_error(fields: str, exc: CronSimError) -> str:
     """Return what is wrong with an expression, as the end of a sentence."""
     parts = fields.split()
     if not parts:
         return "is empty: write five fields, such as '0 3 * * *'"
-    for pattern, advice in _ELSEWHERE.items():
+    for pattern, advice in _FOREIGN_SYNTAX.items():
         if re.search(pattern, fields):
             return f"is written for another program: {advice}"
     if parts[0].startswith("@"):
@@ -235,12 +235,12 @@ def _what_is_wrong(fields: str, exc: CronSimError) -> str:
     try:
         CronSim(" ".join([*parts[:-2], "*", parts[-1]]), _SOME_DAY)
     except CronSimError:
-        return _of_field(str(exc)) + note
+        return _describe_field_error(str(exc)) + note
     if str(exc) == "Bad month":
-        return _of_field(str(exc)) + note
+        return _describe_field_error(str(exc)) + note
     return "never fires: no month that it names has such a day"
 
 
-def _of_field(trouble: str) -> str:
-    allowed = f": it is {_ALLOWED[trouble]}" if trouble in _ALLOWED else ""
+def _describe_field_error(trouble: str) -> str:
+    allowed = f": it is {_FIELD_RANGES[trouble]}" if trouble in _FIELD_RANGES else ""
     return f"is no cron expression: {trouble[:1].lower()}{trouble[1:]}{allowed}"

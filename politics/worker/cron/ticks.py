@@ -20,7 +20,7 @@ from typing import Any, TypeGuard
 from election.durations import YEAR_SECONDS, to_seconds
 from election.errors import BadPolicy
 from politics.worker.attempts import MAX_CRASHES, Attempts, read_attempts
-from politics.worker.cron.schedule import YEAR_9999_MS, OneMore, Schedule
+from politics.worker.cron.schedule import YEAR_9999_MS, Prefixed, Schedule
 from politics.worker.slots import FAILURES, Failures, count_crash, read_failures, read_success, success_note
 
 YEAR = 366 * 24 * 3600.0
@@ -45,7 +45,7 @@ MAX_SKIPS_READ = 6
 """Older versions write up to this many entries."""
 MAX_TRIGGER_LENGTH = 64
 """The most characters in the name of an order to run at once. All are printable ASCII, so that the record has room."""
-MOST = 100
+MAX_CATCH_UP_TICKS = 100
 """How many missed ticks are made up for, at most."""
 DOUBT_MS = 60_000
 """We assume that no two wall clocks of a group differ by more. So a leader that was lost together with its record may
@@ -140,7 +140,7 @@ class TickTurn:
     tick: Tick
     run: bool
     takeover: bool = False
-    news: bool = True
+    needs_write: bool = True
 
     def note(self, *, reported: bool) -> dict[str, Any]:
         """Return the metadata that tells others of this. What is skipped is in it until it has been `reported`."""
@@ -291,7 +291,7 @@ def after_change(known: Tick, rules: TickPolicy, wall: int, since: int) -> tuple
         return known, rules
     # While our clock is behind the last tick, we cannot tell what is due, and leave everything as it is.
     if wall < known.passed or rules.due(known.following) <= wall:
-        return known, replace(rules, schedule=OneMore(known.following, rules.schedule))
+        return known, replace(rules, schedule=Prefixed(known.following, rules.schedule))
     return replace(known, through=max(known.passed, min(since, known.following - 1))), rules
 
 
@@ -333,7 +333,7 @@ def next_turn(
         return TickTurn(rules.follow(known), run=True, takeover=True)
     chosen, missed = _choose(known, rules, wall, paused)
     if chosen is None and trigger and trigger != known.trigger:
-        chosen = _name_of_trigger(missed[-1].last if missed else known.passed, rules, wall)
+        chosen = _instant_for_trigger(missed[-1].last if missed else known.passed, rules, wall)
         known = known if chosen is None else replace(known, trigger=trigger)
     takeover = chosen is not None and chosen <= known.doubt
     skipped = [*known.skipped, *missed]
@@ -398,8 +398,8 @@ def wait(tick: Tick, rules: TickPolicy, wall: int) -> int | None:
 
 
 @dataclass(frozen=True, slots=True)
-class _Older:
-    """Ticks that are due before the last `MOST`: the first, the last, and how many (None: nobody counts them)."""
+class _Backlog:
+    """The due ticks that precede the last `MAX_CATCH_UP_TICKS`. `count` is None if they were not counted."""
 
     first: int
     last: int
@@ -429,7 +429,7 @@ def _choose(known: Tick, rules: TickPolicy, wall: int, paused: bool) -> tuple[in
     return chosen, _skip(older, passed, lambda tick: unfit(tick) or ("many" if every else "later"))
 
 
-def _skip(older: _Older | None, ticks: list[int], why: Callable[[int], str]) -> list[Skip]:
+def _skip(older: _Backlog | None, ticks: list[int], why: Callable[[int], str]) -> list[Skip]:
     """Return entries for these ticks: one for all that follow each other and are skipped for the same reason."""
     found = [Skip(older.last, older.count, why(older.last))] if older else []
     for reason, group in itertools.groupby(ticks, why):
@@ -448,8 +448,8 @@ def _shorten(skipped: list[Skip]) -> tuple[Skip, ...]:
     return (replace(first[-1], count=count, again=any(skip.again for skip in first)), *rest)
 
 
-def _due(after: int, rules: TickPolicy, wall: int) -> tuple[_Older | None, list[int]]:
-    """Return the last `MOST` ticks after `after` that are due, and what is known of older ones.
+def _due(after: int, rules: TickPolicy, wall: int) -> tuple[_Backlog | None, list[int]]:
+    """Return the last `MAX_CATCH_UP_TICKS` ticks after `after` that are due, and what is known of older ones.
 
     After a long time millions may be due. So only those in a window before now are listed, and the others not counted.
     """
@@ -457,20 +457,20 @@ def _due(after: int, rules: TickPolicy, wall: int) -> tuple[_Older | None, list[
     def since(instant: int) -> Iterator[int]:
         return itertools.takewhile(lambda tick: rules.due(tick) <= wall, rules.schedule.after(instant))
 
-    found = list(itertools.islice(since(after), MOST + 1))
-    if len(found) <= MOST:
+    found = list(itertools.islice(since(after), MAX_CATCH_UP_TICKS + 1))
+    if len(found) <= MAX_CATCH_UP_TICKS:
         return None, found
     first, window = found[0], 2 * (found[-1] - found[0] + rules.jitter)
     while True:
         begin = max(after, wall - window)
         found = list(since(begin))
-        if len(found) > MOST or begin == after:
-            count = len(found) - MOST if begin == after else None
-            return _Older(first, found[-MOST - 1], count), found[-MOST:]
+        if len(found) > MAX_CATCH_UP_TICKS or begin == after:
+            count = len(found) - MAX_CATCH_UP_TICKS if begin == after else None
+            return _Backlog(first, found[-MAX_CATCH_UP_TICKS - 1], count), found[-MAX_CATCH_UP_TICKS:]
         window *= 2
 
 
-def _name_of_trigger(after: int, rules: TickPolicy, wall: int) -> int | None:
+def _instant_for_trigger(after: int, rules: TickPolicy, wall: int) -> int | None:
     """Return an instant to name a run that was ordered; None if there is none before the next tick: the order waits.
 
     The instant is now if possible. It is after all ticks that are accounted for, and before the next tick, which may be

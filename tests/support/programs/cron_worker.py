@@ -28,7 +28,7 @@ class Ticker(Diarist):
     def __init__(self, diary: Diary, name: str, *, clock: str = "", **options: Any) -> None:
         if clock:
             agenda.wall_ms = lambda: wall_ms() + int(Path(clock).read_text())
-            agenda.GLANCE = 0.1  # a tenth of the usual, so that it is soon noticed that the clock was set
+            agenda.CLOCK_CHECK_SECONDS = 0.1  # a tenth of the usual, so that it is soon noticed that the clock was set
         super().__init__(diary, name, **options)
 
     def on_event(self, event: Event) -> None:

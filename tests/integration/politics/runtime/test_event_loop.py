@@ -127,9 +127,9 @@ def test_a_client_of_an_earlier_loop_is_explained(old_store: str, caplog: pytest
     worker.start(wait)
     until(waited.is_set)
     worker.stop()
-    assert event_loop.OTHER_LOOP not in caplog.text
+    assert event_loop.WRONG_LOOP_HINT not in caplog.text
     worker.start(wait)
-    until(lambda: event_loop.OTHER_LOOP in caplog.text)
+    until(lambda: event_loop.WRONG_LOOP_HINT in caplog.text)
     worker.stop()
 
 
@@ -226,7 +226,7 @@ def test_a_job_that_blocks_the_loop_costs_no_lease(
     old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The log says which line blocks it, if other work has to wait for long."""
-    monkeypatch.setattr(event_loop, "LATE", 0.1)
+    monkeypatch.setattr(event_loop, "BLOCKED_LOOP_SECONDS", 0.1)
     release, valid, other = threading.Event(), list[bool](), threading.Event()
 
     async def block(term: Term) -> None:
@@ -261,10 +261,10 @@ def test_work_whose_lease_is_lost_before_it_begins(stays: bool) -> None:
 
     term: Any = SimpleNamespace(label="tick", lost=lost, check=check)
     coroutine = work(term)
-    works = [coroutine, event_loop.Begun(coroutine).stay_with(coroutine)] if stays else [coroutine]
+    works = [coroutine, event_loop.TaskScope(coroutine).stay_with(coroutine)] if stays else [coroutine]
     del coroutine
     with pytest.raises(LeadershipLost):
-        asyncio.run(event_loop._cancelled_when_lost(works, term))
+        asyncio.run(event_loop._cancel_when_lost(works, term))
     assert not begun
 
 

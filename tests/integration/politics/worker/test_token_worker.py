@@ -134,7 +134,7 @@ def test_one_that_fails_again_and_again_pauses_longer_and_longer(old_store: str)
 
     options = {"group": "poor", "store": old_store, "on_error": "retry", "announce": False}
     worker = TokenWorker(**options, iteration_length=20.0)  # long enough for all of them on a busy machine
-    worker._clock, worker._chance = Clock(), lambda: 0.0
+    worker._clock, worker._jitter_source = Clock(), lambda: 0.0
     worker.start(fail)
     until(lambda: len(slots) >= 11, "eleven failures")
     worker.stop()

@@ -12,7 +12,7 @@ from election import Candidate
 from election.clock import SystemClock
 from election.runtime.greenlets import join_thread
 from election.stores.memory import MemoryRegister
-from politics.runtime.daemon import begun_once
+from politics.runtime.daemon import reject_concurrent_start
 from politics.runtime.run import Run
 from tests.support.waiting import DEADLINE
 
@@ -25,7 +25,7 @@ class TwoWorkers(Run):
         self.first, self.second = (Candidate(MemoryRegister(), name).campaign() for name in ("first", "second"))
         self.exited, self.ended = threading.Event(), threading.Event()
 
-    def _live(self) -> None:
+    def _main(self) -> None:
         self._held |= {self.first, self.second}
         self._add_thread(self._exit, "first")
         self._add_thread(self._return, "second")
@@ -60,10 +60,10 @@ def test_the_status_of_work_is_known_when_the_run_ends() -> None:
 class Idle(Run):
     """Wants a second thread, and waits for it."""
 
-    def _live(self) -> None:
+    def _main(self) -> None:
         self._add_thread(self._stop.wait, "another")
 
-    def _works(self) -> bool:
+    def _has_running_work(self) -> bool:
         return bool(self._threads)
 
 
@@ -140,7 +140,7 @@ class Slow:
     def __init__(self) -> None:
         self.entered, self.go_on = threading.Event(), threading.Event()
 
-    @begun_once
+    @reject_concurrent_start
     def begin(self) -> bool:
         """Return whether it may go on."""
         self.entered.set()

@@ -361,12 +361,12 @@ def test_a_program_may_have_a_time_limit_of_its_own(base: type, caplog: pytest.L
 
     for attributes in ({"time_limit": own}, {"time_limit": "5m"}, {"time_limit": 5, "fetch": own}):
         with logs_warning(caplog, "Own.time_limit is ignored"):
-            assert make_class(base, **attributes)(store="memory://own")._most_seconds is None
+            assert make_class(base, **attributes)(store="memory://own")._effective_time_limit is None
     with logs_warning(caplog, "did you mean time_limit?"):
         make_class(base, time_limits=[5])(store="memory://own")
     caplog.clear()
-    assert make_class(base, time_limit=5)(store="memory://own")._most_seconds == 5
-    assert make_class(base, fetch=own)(store="memory://own", time_limit=6)._most_seconds == 6
+    assert make_class(base, time_limit=5)(store="memory://own")._effective_time_limit == 5
+    assert make_class(base, fetch=own)(store="memory://own", time_limit=6)._effective_time_limit == 6
     assert not caplog.records
 
 

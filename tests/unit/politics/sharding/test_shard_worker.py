@@ -153,7 +153,7 @@ def test_a_shard_is_not_waited_for_longer_than_its_record_says() -> None:
 
     def look() -> tuple[int, ...]:
         kept.poll_versions()
-        member._look_around(kept)
+        member._poll_leases(kept)
         return member.owned
 
     with patch.object(store, "remembers", return_value=False):
@@ -164,7 +164,7 @@ def test_a_shard_is_not_waited_for_longer_than_its_record_says() -> None:
     other.resign()
     assert look() == (0,)
     member.ask_to_stop("the test ends")
-    until(lambda: not member._count_ended(), "its work to end")
+    until(lambda: not member._reap_finished(), "its work to end")
 
 
 def test_the_order_of_things(make: Make) -> None:
@@ -321,7 +321,7 @@ def test_a_silent_store_holds_up_the_end_once() -> None:
     """One of the leases finds out that the store does not answer, and the others do not wait for it too."""
     link = FaultyStore(SystemClock()).link()
     calls: list[str] = []
-    with patch.object(lease_pool, "SILENT", DEADLINE), Indexer(store=link) as member:
+    with patch.object(lease_pool, "RESIGN_BACKOFF_SECONDS", DEADLINE), Indexer(store=link) as member:
         shared(member)
         link.cut, link.before = True, calls.append
     assert calls.count("swap") == 1

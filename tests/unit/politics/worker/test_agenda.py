@@ -92,15 +92,15 @@ def test_what_is_skipped_is_in_the_note_until_the_work_begins(wall: Wall) -> Non
     wall.minutes = 3
     assignment = mine.take(seen)
     assert callable(assignment.note)
-    assert [dict(each.about or {})["count"] for each in assignment.skipped] == [2]
+    assert [dict(each.event_fields or {})["count"] for each in assignment.skipped] == [2]
     note = assignment.note(0.0)
     mine.begin(assignment)
     assert "skipped" not in assignment.note(0.0)
     successor, _ = ticks_of()
     successor.learn(view(**note), "me")
     again = successor.take(view(**note))
-    assert (again.run, again.takeover, again.news) == (True, True, True)
-    assert [dict(each.about or {})["takeover"] for each in again.skipped] == [True]
+    assert (again.run, again.takeover, again.needs_write) == (True, True, True)
+    assert [dict(each.event_fields or {})["takeover"] for each in again.skipped] == [True]
 
 
 def test_an_end_counts_before_it_is_written_and_what_it_skips_does_not(wall: Wall) -> None:
@@ -126,17 +126,17 @@ def test_a_changed_schedule_is_news_once_for_each_process(wall: Wall) -> None:
     mine.learn(seen := view(tick=T, work="ran", next=T + 60 * MINUTE), "me")
     wall.minutes = 20.5
     changed = mine.take(seen)
-    assert (changed.run, changed.news, changed.skipped) == (False, True, ())
+    assert (changed.run, changed.needs_write, changed.skipped) == (False, True, ())
     assert callable(changed.note)
     mine.begin(changed)
     hourly.learn(seen, "other")
-    assert not hourly.take(seen).news
+    assert not hourly.take(seen).needs_write
     hourly.learn(mine_now := view(**changed.note(0.0)), "other")
-    assert not hourly.take(mine_now).news, "it was there before"
+    assert not hourly.take(mine_now).needs_write, "it was there before"
     wall.minutes = 60
     assert (hourly.take(mine_now).run, hourly.take(mine_now).number) == (True, T + 60 * MINUTE)
     mine.learn(seen := view(tick=T + 60 * MINUTE, work="ran", next=T + 120 * MINUTE), "me")
-    assert not mine.take(seen).news
+    assert not mine.take(seen).needs_write
     assert mine.due() == T + 61 * MINUTE
 
 
@@ -165,7 +165,7 @@ def test_a_clock_that_was_not_set_is_the_wrong_one(wall: Wall, caplog: pytest.Lo
     mine, _ = ticks_of()
     mine.learn(seen := view(tick=T, work="ran"), "me")
     wall.minutes = 1 - T / MINUTE
-    assert not mine.take(seen).news
+    assert not mine.take(seen).needs_write
     assert "not been set since the machine was started" in caplog.text
     assert "forget" not in caplog.text
 
@@ -176,10 +176,10 @@ def test_a_group_forgets_the_tick_of_a_wrong_clock_when_it_is_told_to(wall: Wall
     wrong = view(tick=far, work="ran", next=far + MINUTE)
     for each in (leader, standby):
         each.learn(wrong, "me")
-        assert not each.take(wrong).news
-    assert not leader.next({"void": far - MINUTE}).news, "another tick was meant"
+        assert not each.take(wrong).needs_write
+    assert not leader.next({"void": far - MINUTE}).needs_write, "another tick was meant"
     told = leader.next({"void": far})
-    assert (told.run, told.news, told.what.following) == (False, True, T + MINUTE)
+    assert (told.run, told.needs_write, told.state.following) == (False, True, T + MINUTE)
     leader.begin(told)
     assert callable(told.note)
     standby.learn(mended := view(orders={"void": far}, **told.note(0.0)), "me")
@@ -192,7 +192,7 @@ def test_an_order_to_forget_is_ignored_once_its_tick_has_come(wall: Wall) -> Non
     mine, _ = ticks_of()
     seen = view(orders={"void": T}, tick=T, work="ran", next=T + MINUTE)
     mine.learn(seen, "me")
-    assert not mine.take(seen).news
+    assert not mine.take(seen).needs_write
 
 
 def test_a_clock_that_was_not_set_yet_owes_nothing_when_it_is(wall: Wall) -> None:
@@ -202,7 +202,7 @@ def test_a_clock_that_was_not_set_yet_owes_nothing_when_it_is(wall: Wall) -> Non
     mine.begin(mine.take(empty))
     wall.minutes = 0.5
     begun = mine.next({})
-    assert (begun.run, begun.news, begun.skipped, begun.what.following) == (False, True, (), T + MINUTE)
+    assert (begun.run, begun.needs_write, begun.skipped, begun.state.following) == (False, True, (), T + MINUTE)
 
 
 @pytest.mark.parametrize("trigger", [7, "x" * 65, "\n", None])

@@ -15,7 +15,7 @@ from election.events import EventKind
 from politics import Scheduler, StaticQueueWorker, Term, TokenWorker
 from politics.leading.async_lead import AsyncTerm, work_while_leading
 from politics.leading.leader_loop import Standing
-from politics.runtime.run import end
+from politics.runtime.run import stop_runs
 from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.slots import failure_backoff, should_yield
 from tests.support.waiting import until
@@ -98,7 +98,7 @@ def test_so_is_all_that_leads_under_a_name() -> None:
 
     standing = Standing("failing", fail, **options).begin()
     until(lambda: len(terms) >= 5)
-    end([standing], "the test is over")
+    stop_runs([standing], "the test is over")
     assert terms[4] - terms[0] >= least
     terms.clear()
     asyncio.run(work())

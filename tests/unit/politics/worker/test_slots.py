@@ -12,7 +12,7 @@ from election import LeasePolicy
 from election.record import Record, State
 from election.rules import View
 from politics.worker.slots import (
-    SLOTS_ALONE,
+    MAX_SLOTS_WITHOUT_YIELDING,
     Rivals,
     Slot,
     Turn,
@@ -240,7 +240,9 @@ def test_a_worker_that_is_alone_gives_way_to_nobody() -> None:
     rivals = Rivals("me")
     for record in (by("old"), by("old"), by("me"), by("me", 2)):
         rivals.look(record)
-    assert [rivals.may_be_there(heard=False) for _ in range(2 * SLOTS_ALONE)] == ([False] * 9 + [True]) * 2
+    assert [rivals.may_be_there(heard=False) for _ in range(2 * MAX_SLOTS_WITHOUT_YIELDING)] == (
+        [False] * 9 + [True]
+    ) * 2
 
 
 @pytest.mark.parametrize("first", [None, by("old"), by("other"), by("me")])
@@ -250,7 +252,9 @@ def test_a_worker_gives_way_to_whom_it_has_seen(first: Record | None) -> None:
     rivals.look(first)
     rivals.look(by("other", 2))
     rivals.look(by("me"))
-    assert [rivals.may_be_there(heard=False) for _ in range(SLOTS_ALONE + 1)] == [True] * SLOTS_ALONE + [False]
+    assert [rivals.may_be_there(heard=False) for _ in range(MAX_SLOTS_WITHOUT_YIELDING + 1)] == [
+        True
+    ] * MAX_SLOTS_WITHOUT_YIELDING + [False]
     rivals.look(by("other", 3))
     assert rivals.may_be_there(heard=False)
 
@@ -259,7 +263,7 @@ def test_a_worker_gives_way_to_whom_it_hears() -> None:
     """While other members announce themselves it always gives way."""
     rivals = Rivals("me")
     rivals.look(None)
-    assert all(rivals.may_be_there(heard=True) for _ in range(3 * SLOTS_ALONE))
+    assert all(rivals.may_be_there(heard=True) for _ in range(3 * MAX_SLOTS_WITHOUT_YIELDING))
 
 
 @pytest.mark.parametrize(

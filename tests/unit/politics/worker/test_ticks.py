@@ -18,9 +18,9 @@ from politics.worker.cron.ticks import (
     CATCH_UP,
     DOUBT_MS,
     FAILED,
+    MAX_CATCH_UP_TICKS,
     MAX_SKIP_ENTRIES,
     MAX_TRIGGER_LENGTH,
-    MOST,
     NONE,
     RAN,
     RUNNING,
@@ -60,7 +60,7 @@ def at(minutes: float) -> int:
 def test_the_first_election_begins_with_the_next_tick() -> None:
     """Where nothing is known nothing was missed, and the moment of the election is written down."""
     turn = next_turn(None, RULES, at(0.5))
-    assert (turn.tick, turn.run, turn.news, turn.tick.following) == (Tick(at(0.5), NONE), False, True, at(1))
+    assert (turn.tick, turn.run, turn.needs_write, turn.tick.following) == (Tick(at(0.5), NONE), False, True, at(1))
     later = next_turn(turn.tick, RULES, at(1))
     assert (later.tick, later.run, later.takeover) == (Tick(at(1)), True, False)
 
@@ -68,7 +68,7 @@ def test_the_first_election_begins_with_the_next_tick() -> None:
 def test_nothing_is_written_while_nothing_is_due() -> None:
     """A leader that waits for its next tick has no news."""
     turn = next_turn(Tick(T, RAN), RULES, at(0.9))
-    assert (turn.run, turn.news, turn.tick) == (False, False, Tick(T, RAN))
+    assert (turn.run, turn.needs_write, turn.tick) == (False, False, Tick(T, RAN))
 
 
 @pytest.mark.parametrize("work", [RAN, FAILED, SKIPPED, NONE])
@@ -130,7 +130,7 @@ def test_a_tick_that_was_left_running_is_given_up_if_nothing_may_run_twice() -> 
     turn = next_turn(Tick(T), replace(RULES, rerun=False), at(1))
     assert (turn.tick.at, turn.run, turn.takeover, skips(turn)) == (at(1), True, False, [(0, 1, "interrupted")])
     turn = next_turn(Tick(T), replace(RULES, rerun=False), at(0))
-    assert (turn.tick.at, turn.tick.work, turn.run, turn.news) == (T, ticks.INTERRUPTED, False, True)
+    assert (turn.tick.at, turn.tick.work, turn.run, turn.needs_write) == (T, ticks.INTERRUPTED, False, True)
 
 
 def test_after_the_loss_of_a_leader_with_its_record_ticks_are_takeovers_for_a_minute() -> None:
@@ -487,7 +487,7 @@ def test_each_due_tick_is_run_or_skipped_or_left(
     rules = TickPolicy("job", Every(60), catch_up, deadline, jitter, rerun=rerun)
     turn = next_turn(known, rules, wall, lost=lost, paused=paused, trigger=trigger)
     assert turn.tick.passed >= known.passed
-    assert turn.news or turn.tick == known
+    assert turn.needs_write or turn.tick == known
     if known.work == RUNNING and rerun and not paused:
         assert (turn.run, turn.takeover, turn.tick.at) == (True, True, known.at)
         return
@@ -517,7 +517,7 @@ def test_each_due_tick_is_run_or_skipped_or_left(
     if ordered:
         assert trigger == turn.tick.trigger != known.trigger
         assert turn.tick.following is None or turn.tick.at < turn.tick.following
-        assert len(due) <= MOST or catch_up != "all" or paused or deadline is not None or not rerun
+        assert len(due) <= MAX_CATCH_UP_TICKS or catch_up != "all" or paused or deadline is not None or not rerun
 
 
 @given(TICKS, st.integers(0, 5 * MINUTE), st.integers(-5 * MINUTE, 300 * MINUTE), st.sampled_from([RAN, FAILED]))
