@@ -1,44 +1,41 @@
-# make demo: watch an election.  make test: everything that is tested.  make help: the rest.
+# Start with `make demo` or `make test`. `make help` lists the other targets.
 PYTHON ?= python3
+PROCESSES ?= 5
+MYSQL ?= 8.4
+STEPS ?= 1000000
 BIN := .venv/bin
-PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+INSTALL := -m pip install --quiet --disable-pip-version-check
+PIP := $(BIN)/python $(INSTALL)
+# More processes than cores, because most tests spend their time waiting.
+PYTEST := -m pytest -n $(PROCESSES)
 
-.PHONY: help demo test mysql minimum pythons release repeat check bench simulate chaos clean tools
+# The unit tests, and the three entry points (TokenWorker, politics status, lookup URLs) with real processes.
+QUICK_TESTS := tests/unit tests/scenarios $(addprefix tests/integration/, \
+	examples/test_readme.py election/test_memcached_faults.py politics/worker/test_failover.py \
+	politics/peers/test_peers.py politics/cli/test_status.py \
+	discovery/test_registry_deployment.py discovery/test_registry_dnssd.py discovery/test_registry_loan.py)
+
+# The tests that exercise our dependencies most directly.
+MINIMUM_TESTS := tests/unit tests/contract tests/jobs/test_queue.py \
+	tests/security/test_dashboard.py tests/security/test_announcements.py \
+	tests/hosts/test_browsers.py tests/hosts/test_address_changes.py $(addprefix tests/integration/, \
+	politics/cli/test_cli.py politics/cli/test_terminal.py politics/cli/test_services.py politics/cli/test_metrics.py \
+	politics/integrations/test_apscheduler.py discovery/test_beacon.py discovery/test_dnssd.py)
+
+.PHONY: help demo test test-all check docs mysql minimum pythons release repeat bench simulate chaos clean memcached tools
 help:  ## list the targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "%-10s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-10s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-demo: .venv/run  ## three workers, one leader: kill it and watch another take over
-	@$(BIN)/python -m politics demo  # as a module: macOS may hide the file in .venv that leads here
+demo: .venv/run  ## discovery, an election, a failover, a lookup and a borrow, in 30 seconds
+	@$(BIN)/python -m politics demo
 
-test: tools .venv/dev  ## the whole test suite, against real memcached and real processes, in eight processes: PROCESSES=2
-	@$(BIN)/python -m pytest --processes $(or $(PROCESSES),8) $(ARGS)
+test: memcached .venv/test  ## unit tests and the three entry points; needs only memcached: TESTS=path ARGS="-k fence"
+	@$(BIN)/python $(PYTEST) $(or $(TESTS),$(QUICK_TESTS)) $(ARGS)
 
-mysql: tools .venv/dev  ## leases and jobs with MySQL instead of MariaDB; micromamba gets it from conda-forge: MYSQL=8.0
-	@command -v micromamba >/dev/null || { echo "install micromamba, or name a MySQL: MYSQLD=/path/to/mysqld make test ARGS='-k mysql'"; exit 1; }
-	@[ -x .venv/mysql-$(or $(MYSQL),8.4)/bin/mysqld ] || micromamba create --yes --quiet --channel conda-forge \
-		--prefix .venv/mysql-$(or $(MYSQL),8.4) mysql-server=$(or $(MYSQL),8.4) >/dev/null
-	@MYSQLD=$(CURDIR)/.venv/mysql-$(or $(MYSQL),8.4)/bin/mysqld \
-		$(BIN)/python -m pytest --processes $(or $(PROCESSES),4) -k mysql tests/contract tests/jobs
+test-all: test tools .venv/dev  ## make test, then the other servers, the browser and network namespaces (Debian or Ubuntu)
+	@$(BIN)/python $(PYTEST) $(addprefix --ignore=,$(QUICK_TESTS)) $(ARGS)
 
-minimum: tools .venv/minimum  ## a part of the tests with the lowest versions of our dependencies that pyproject.toml allows
-	@.venv/minimum/bin/python -m pytest --processes $(or $(PROCESSES),4) tests/unit tests/contract tests/integration/politics/cli/test_cli.py \
-		tests/integration/politics/cli/test_terminal.py tests/integration/politics/cli/test_services.py tests/integration/politics/cli/test_metrics.py \
-		tests/integration/politics/integrations/test_apscheduler.py tests/jobs/test_queue.py tests/security/test_dashboard.py \
-		tests/integration/discovery/test_beacon.py tests/integration/discovery/test_dnssd.py tests/security/test_announcements.py \
-		tests/hosts/test_browsers.py tests/hosts/test_address_changes.py
-
-pythons: tools .venv/pythons  ## a part of the tests with each other Python that we promise; others with ARGS=tests/jobs
-	@for python in .venv/3.*; do echo "with $$python:"; \
-		$$python/bin/python -m pytest --processes $(or $(PROCESSES),4) $(or $(ARGS),tests/unit tests/contract) || failed=1; \
-	done; [ -z "$$failed" ]
-
-release: .venv/dev  ## wheel and sdist into dist/, installed and tried with each Python that we promise
-	@$(BIN)/python -m tests.tools.release
-
-repeat: tools .venv/dev  ## the suite many times, and a count of what failed: RUNS=10 BUSY=1
-	@$(BIN)/python -m tests.tools.repeat --runs $(or $(RUNS),10) $(if $(BUSY),--busy)
-
-check: .venv/types  ## ruff, mypy strict, and what a user's strict pyright says of the examples
+check: .venv/types  ## ruff, mypy strict, and strict pyright on the examples
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
@@ -47,66 +44,87 @@ check: .venv/types  ## ruff, mypy strict, and what a user's strict pyright says 
 	@$(BIN)/python -m zipfile -e .venv/wheel/*.whl .venv/wheel
 	@$(BIN)/basedpyright --pythonpath $(BIN)/python
 
-bench: tools .venv/bench  ## every figure as a ratio against a peer or a limit of the same run
-	@$(BIN)/python -m tests.bench
+docs: .venv/docs  ## build the manual in site/; a dead link is an error
+	@NO_MKDOCS_2_WARNING=1 .venv/docs/bin/mkdocs build
+	@echo "Open site/index.html in a browser."
 
-simulate: .venv/dev  ## attack the protocol in a simulated world: STEPS=1000000 SEED=0
-	@$(BIN)/python -m tests.simulation $(or $(STEPS),1000000) $(or $(SEED),0)
-	@$(BIN)/python -m tests.quorum $(or $(STEPS),1000000) $(or $(STEPS),1000000) $(or $(SEED),0)
-	@$(BIN)/python -m pytest --processes $(or $(PROCESSES),4) --timeout 600 --hypothesis-profile thorough \
-		-m hypothesis tests/unit tests/security
+mysql: tools .venv/dev  ## the MySQL tests on MySQL from conda-forge instead of MariaDB: MYSQL=8.0
+	@command -v micromamba >/dev/null || { echo "Install micromamba, or run pytest -k mysql with MYSQLD=/path/to/mysqld"; exit 1; }
+	@[ -x .venv/mysql-$(MYSQL)/bin/mysqld ] || micromamba create --yes --quiet --channel conda-forge \
+		--prefix .venv/mysql-$(MYSQL) mysql-server=$(MYSQL) >/dev/null
+	@MYSQLD=$(CURDIR)/.venv/mysql-$(MYSQL)/bin/mysqld $(BIN)/python $(PYTEST) -k mysql tests/contract tests/jobs
 
-chaos: tools .venv/dev  ## random faults on several hosts, and a report: MINUTES=5 SEED=7 STORE=memcached (sqlite, redis, postgresql, mysql, etcd, zookeeper, quorum)
+minimum: tools .venv/minimum  ## a subset of the tests with the lowest supported version of each dependency
+	@.venv/minimum/bin/python $(PYTEST) $(MINIMUM_TESTS)
+
+pythons: tools .venv/pythons  ## unit and contract tests on every other supported Python: TESTS=tests/jobs
+	@for python in .venv/3.*; do echo "with $$python:"; \
+		$$python/bin/python $(PYTEST) $(or $(TESTS),tests/unit tests/contract) $(ARGS) || failed=1; \
+	done; [ -z "$$failed" ]
+
+release: .venv/dev  ## build the wheel and sdist in dist/, and try them on every supported Python
+	@$(BIN)/python -m tests.tools.release
+
+repeat: tools .venv/dev  ## run the suite repeatedly and count flaky tests: RUNS=10 BUSY=1
+	@$(BIN)/python -m tests.tools.repeat --runs $(or $(RUNS),10) $(if $(BUSY),--busy)
+
+bench: tools .venv/bench  ## benchmarks, as ratios against a baseline from the same run: ARGS=registry
+	@$(BIN)/python -m tests.bench $(ARGS)
+
+simulate: .venv/dev  ## deterministic simulation of the protocol under faults: STEPS=1000000 SEED=0
+	@$(BIN)/python -m tests.simulation $(STEPS) $(or $(SEED),0)
+	@$(BIN)/python -m tests.quorum $(STEPS) $(STEPS) $(or $(SEED),0)
+	@$(BIN)/python $(PYTEST) --timeout 600 --hypothesis-profile thorough -m hypothesis tests/unit tests/security
+
+chaos: tools .venv/dev  ## random faults across network namespaces: MINUTES=5 SEED=7 STORE=memcached (or any other store)
 	@$(BIN)/python -m tests.hosts.chaos --minutes $(or $(MINUTES),5) --store $(or $(STORE),memcached) $(if $(SEED),--seed $(SEED))
 
-clean:  ## remove the virtual environment, dist/, site/ and every cache
+clean:  ## remove the virtual environment, dist/, site/ and caches
 	rm -rf .venv dist site .mypy_cache .ruff_cache .pytest_cache .hypothesis
+
+memcached:
+	@sh tests/tools/install_memcached.sh
+
+tools:
+	@sh tests/tools/install.sh
 
 .venv/bin/python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "politics needs Python 3.11 or later: make PYTHON=/path/to/python3.11"; exit 1; }
-	@$(PYTHON) -m venv .venv || { echo "cannot make a virtual environment: install Python's venv module (Debian: apt-get install python3-venv)"; rm -rf .venv; exit 1; }
+	@$(PYTHON) -m venv .venv || { echo "Cannot create a virtual environment. Install Python's venv module (Debian: apt-get install python3-venv)"; rm -rf .venv; exit 1; }
 
 .venv/run: .venv/bin/python pyproject.toml
 	@echo "installing politics into .venv ..."
 	@$(PIP) --editable .
 	@touch $@
 
-.venv/dev: .venv/run
-	@echo "installing the test tools into .venv ..."
+.venv/test: .venv/bin/python pyproject.toml
+	@echo "installing politics and the test dependencies into .venv ..."
+	@$(PIP) --no-compile --editable '.[test]'
+	@touch .venv/run $@
+
+.venv/dev: .venv/bin/python pyproject.toml
+	@echo "installing the development dependencies into .venv ..."
 	@$(PIP) --editable '.[dev]'
+	@touch .venv/run .venv/test $@
+
+.venv/types .venv/bench: .venv/dev
+	@echo "installing the $(@F) extra into .venv ..."
+	@$(PIP) --editable '.[$(@F)]'
 	@touch $@
 
 .venv/minimum: .venv/dev tests/tools/minimum.py
-	@echo "installing the lowest versions into .venv/minimum ..."
+	@echo "installing the lowest supported versions into .venv/minimum ..."
 	@$(BIN)/python -m tests.tools.minimum > .venv/constraints.txt
 	@$(BIN)/python -m venv --clear .venv/minimum
-	@.venv/minimum/bin/python -m pip install --quiet --disable-pip-version-check --constraint .venv/constraints.txt --editable '.[dev]'
+	@.venv/minimum/bin/python $(INSTALL) --no-compile --constraint .venv/constraints.txt --editable '.[dev]'
 	@touch $@
 
 .venv/pythons: .venv/dev tests/tools/pythons.py
 	@$(BIN)/python -m tests.tools.pythons
 	@touch $@
 
-.venv/types: .venv/dev
-	@echo "installing a type checker for the examples into .venv ..."
-	@$(PIP) --editable '.[types]'
-	@touch $@
-
-.venv/bench: .venv/dev
-	@echo "installing the peers to measure against into .venv ..."
-	@$(PIP) --editable '.[bench]'
-	@touch $@
-
-.PHONY: docs
-docs: .venv/docs  ## the documentation as a site, in the folder site; a dead link is an error
-	@NO_MKDOCS_2_WARNING=1 .venv/docs/bin/mkdocs build
-	@echo "Open site/index.html in a browser."
-
 .venv/docs: .venv/bin/python pyproject.toml
-	@echo "installing what makes the site into .venv/docs ..."
+	@echo "installing the documentation tools into .venv/docs ..."
 	@$(BIN)/python -m venv .venv/docs
-	@.venv/docs/bin/python -m pip install --quiet --disable-pip-version-check --editable '.[docs]'
+	@.venv/docs/bin/python $(INSTALL) --editable '.[docs]'
 	@touch $@
-
-tools:
-	@sh tests/tools/install.sh

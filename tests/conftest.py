@@ -1,55 +1,67 @@
-"""Fixtures that several folders of tests share."""
+"""Environment, test order and fixtures shared by the whole suite."""
 
 import gc
 import os
 import signal
 import sys
-from collections.abc import Iterator
+from collections import Counter
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.servers.memcached import Memcached
 
-# Whatever a test starts announces itself to this machine only.
+# Keep mDNS traffic on loopback.
 os.environ["POLITICS_INTERFACES"] = "127.0.0.1"
-# Where this is set, each of the many processes that tests start would compile our modules anew: half of its start. And
-# pytest would compile all tests anew, in each of its processes.
+# Without cached bytecode, each of the many processes that tests start would take twice as long to start.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# A shell starts what it runs in the background with Ctrl-C ignored, and nohup with SIGHUP. All that a test starts would
-# inherit that.
+# Background jobs of a shell ignore SIGINT, and nohup ignores SIGHUP. Child processes would inherit that.
 for _number, _handler in ((signal.SIGINT, signal.default_int_handler), (signal.SIGHUP, signal.SIG_DFL)):
     if signal.getsignal(_number) is signal.SIG_IGN:
         signal.signal(_number, _handler)
 
-# Hypothesis fails an example that takes longer than 200 ms, which on a busy machine any of them may.
-# `make simulate` searches with the second profile: twenty times as long.
-settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow], max_examples=25)
-settings.register_profile("thorough", settings.get_profile("patient"), max_examples=500)
-settings.load_profile("patient")
+# No deadlines: on a busy host any example can exceed Hypothesis's 200 ms. `make simulate` uses the second profile.
+settings.register_profile("default", deadline=None, suppress_health_check=[HealthCheck.too_slow], max_examples=25)
+settings.register_profile("thorough", settings.get_profile("default"), max_examples=500)
+settings.load_profile("default")
 
-pytest_plugins = ["tests.parallel"]
+IO_BOUND = ("tests/hosts", "tests/integration", "tests/jobs", "tests/contract")
 
-gc.disable()  # to look for garbage while the tests are read takes a tenth of the time, and there is none
+gc.disable()  # saves a tenth of the collection time
 
 
-def pytest_collection_finish() -> None:
-    """Spare the garbage collector all that was collected here, which stays to the end."""
-    gc.freeze()
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    """In a parallel run, interleave the files, so that CPU-bound tests run while I/O-bound tests wait."""
+    for item in items:
+        if mark := item.get_closest_marker("one_process"):
+            item.add_marker(pytest.mark.xdist_group(mark.args[0]))
+    if not hasattr(config, "workerinput"):
+        return
+    sizes, seen, position = Counter(item.path for item in items), Counter(), {}
+    for item in items:
+        pace = 0.8 if item.nodeid.startswith(IO_BOUND) else 1.0  # the run ends with short, CPU-bound tests
+        position[item] = 0 if item.get_closest_marker("xdist_group") else pace * seen[item.path] / sizes[item.path]
+        seen[item.path] += 1
+    items.sort(key=position.get)
+
+
+def pytest_collection_finish():
+    gc.freeze()  # collected items live until the end, so later collections need not scan them
     gc.enable()
 
 
 @pytest.fixture(scope="session")
-def memcached() -> Iterator[Memcached]:
-    """A memcached for the whole session (of each process that runs tests): do not restart, flush or fill this one."""
+def memcached():
+    """A memcached shared by the tests of one process. Do not restart, flush or fill it."""
     with Memcached() as server:
         yield server
 
 
 @pytest.fixture
-def own_memcached() -> Iterator[Memcached]:
-    """A memcached for this test alone, to be restarted, flushed, frozen or filled."""
+def own_memcached():
+    """A dedicated memcached that the test may restart, flush, freeze or fill."""
     with Memcached("-m", "8") as server:
         yield server

@@ -1,9 +1,8 @@
 #!/bin/sh
-# Installs what the tests need beside Python, where it is missing: the stores, openssl, what makes several hosts of one
-# (ip, unshare, mount), another browser of services (Avahi's), what reads units (systemd's) and alerts
-# (promtool of Prometheus), and a browser of pages (chromium). Says what to do where it cannot.
+# Installs the system packages that `make test-all` needs and that are missing: the stores, RabbitMQ, openssl, network
+# namespace tools, Avahi, systemd-analyze, promtool and Chromium.
 if [ "$(uname)" != Linux ]; then
-    echo "the tests need Linux: run them in a virtual machine or a container, with Debian or Ubuntu"
+    echo "These tests need Debian or Ubuntu. Run them in a virtual machine or a container, or run only make test."
     exit 1
 fi
 PATH=$PATH:/usr/sbin:$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | tail -1)
@@ -13,7 +12,7 @@ needed="$needed ip unshare mount avahi-daemon avahi-browse dbus-daemon systemd-a
 packages="memcached openssl redis-server postgresql pgbouncer mariadb-server-core mariadb-client-core"
 packages="$packages etcd-server etcd-client zookeeper rabbitmq-server"
 packages="$packages iproute2 util-linux mount avahi-daemon avahi-utils dbus systemd"
-alone="chromium prometheus"  # without what they recommend
+alone="chromium prometheus"  # installed without recommended packages
 missing() { for program in $needed; do command -v "$program" >/dev/null || echo "$program"; done; }
 [ -z "$(missing)" ] && exit 0
 as_root=; [ "$(id -u)" = 0 ] || as_root="sudo"

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from tests.support.processes import ROOT
 
-FOR_US = {"bench", "dev", "docs", "types"}
+FOR_US = {"bench", "dev", "docs", "test", "types"}
 """The extras that are not for users."""
 
 

@@ -1,9 +1,7 @@
 """What the metrics make of events."""
 
 import re
-import shutil
 import socket
-import subprocess
 from typing import Any
 
 import pytest
@@ -167,10 +165,3 @@ def test_alerts_name_metrics_that_exist(file: str) -> None:
         "politics_groups",
         "politics_mailer",
     }  # these are names in other examples
-
-
-def test_alerts_fire_when_they_should() -> None:
-    """Prometheus itself evaluates them, over the metrics that tests/alerts.yaml makes up."""
-    assert shutil.which("promtool"), "the tests need promtool, which is in Debian's package prometheus"
-    done = subprocess.run(["promtool", "test", "rules", ROOT / "tests/alerts.yaml"], capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
