@@ -9,13 +9,13 @@ import pytest
 
 from election.errors import BadStoreURL
 from election.stores import open_register
+from tests.integration.platforms.test_macos import RESTART
 from tests.support.other_platforms import elsewhere, run_elsewhere
 from tests.support.processes import running
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.redis import RedisServer
 from tests.support.waiting import DEADLINE
-from tests.unit.project.test_macos import RESTART
 
 CTRL_BREAK = 21
 """The number of SIGBREAK."""
