@@ -7,7 +7,7 @@ BIN := .venv/bin
 INSTALL := -m pip install --quiet --disable-pip-version-check
 PIP := $(BIN)/python $(INSTALL)
 # More processes than cores, because most tests spend their time waiting.
-PYTEST := -m pytest -n $(PROCESSES)
+PYTEST := -m pytest -n $(PROCESSES) --dist loadgroup
 
 # The unit tests, and the three entry points (TokenWorker, politics status, lookup URLs) with real processes.
 QUICK_TESTS := tests/unit tests/scenarios $(addprefix tests/integration/, \

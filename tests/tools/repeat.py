@@ -35,7 +35,7 @@ with Registry("neighbour", interfaces=["127.0.0.1"]) as registry:
             break
         time.sleep(0.05)  # each is sent, or nobody would hear of it
 """
-COMMAND = [sys.executable, "-m", "pytest", "-n", "6", "--durations", "25"]
+COMMAND = [sys.executable, "-m", "pytest", "-n", "6", "--dist", "loadgroup", "--durations", "25"]
 
 
 @contextlib.contextmanager
