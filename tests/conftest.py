@@ -32,6 +32,11 @@ IO_BOUND = ("tests/hosts", "tests/integration", "tests/jobs", "tests/contract")
 gc.disable()  # saves a tenth of the collection time
 
 
+def pytest_make_parametrize_id(val, argname):
+    """Keep bytes out of test ids: they can contain timestamps, and xdist needs the same ids in every process."""
+    return argname if isinstance(val, bytes) else None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     """In a parallel run, interleave the files, so that CPU-bound tests run while I/O-bound tests wait."""
