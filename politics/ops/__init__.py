@@ -1,1 +1,4 @@
-"""What the command line uses to observe and operate a fleet. Start at `overview`."""
+"""The logic behind the operator commands: `status`, `doctor`, `dashboard` and `lock`.
+
+Start reading at `overview`, which turns lease records into what `status` and the dashboard display.
+"""

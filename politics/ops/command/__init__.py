@@ -1,1 +1,1 @@
-"""Run a command that never outlives a lease."""
+"""Support for `politics lock`: run a command that cannot outlive its lease. Start reading at `process_group`."""

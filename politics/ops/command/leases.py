@@ -1,13 +1,13 @@
-"""Whether `politics lock --once-per` runs a command, and whether a lock is still needed, by its record. Pure.
+"""Pure rules for `politics lock`: whether to skip a run, and whether a lock's record can be deleted.
 
-Two crons fire within a second, and a short job is over before the second one starts. So it is not enough that only one
-runs at a time. `politics lock` has two answers, and neither needs a new rule for leases:
+Mutual exclusion is not enough for cron: two hosts fire within a second, and a short job finishes before the second one
+starts. There are two solutions, and neither changes the lease rules:
 
-- `--hold` keeps the lease longer than the work takes: the process stays, and renews it. It could leave a record instead
-  that others must respect until a date, but then the promise would rest on wall clocks.
-- `--once-per` writes into the metadata when the last successful run began. Each later holder carries it on. A takeover
-  names the very version of the record on which this decision rests, so nobody can run in between. Wall clocks, and a
-  store that may lose the metadata, only decide whether a run is *wanted*. They never let two runs overlap.
+- `--hold` keeps the process alive, renewing the lease, after the command exits. Storing an expiry date instead would
+  make the guarantee depend on wall clocks.
+- `--once-per` stores the start of the last successful run in the lease metadata, which each holder inherits. The
+  takeover is a compare-and-swap on the record that the decision was based on, so no run can slip in between. Clock skew
+  or lost metadata can cause an extra or a skipped run, but never two overlapping runs.
 """
 
 import math
@@ -25,19 +25,17 @@ from election.locks.rules import (
 from election.record import Record, State
 
 SLACK = 0.1
-"""The part of `--once-per` that is left off. Without it, a daily job with `--once-per 1d` would be skipped every second
-day: its cron fires a second early, or the day has 23 hours. For the same reason the time counts from the start of a
-run, and not from its end."""
+"""Fraction of `--once-per` by which a run may be early. Without it, `--once-per 1d` would skip a daily job whenever
+cron fires a second early or the day has 23 hours. For the same reason, the period is measured from the start of a run."""
 
 FOR_THE_NEXT = 1 / 3
-"""The part of `--once-per` for which a run counts when the next one is on time, so that a late run does not take the
-place of that."""
+"""Fraction of `--once-per` for which a run blocks an on-time run, so that a late run cannot displace the next one."""
 
 ALIKE = 0.01
-"""The part of `--once-per` by which runs at the same time of day may differ: a quarter of an hour."""
+"""Fraction of `--once-per` by which an on-time run may deviate: about 15 minutes for a daily job."""
 
 ON_TIME = "on_time_ms"
-"""The key of the metadata that says when the last run that was on time was asked for. Later ones were late."""
+"""Metadata key: when the last on-time run was requested."""
 
 CATCH_UP_SECONDS = 300
 """Cron starts the jobs of the hour that DST skips right after the change. A run within this time may be one of them."""
@@ -46,15 +44,15 @@ UtcOffset = Callable[[float], float]
 """Returns the local UTC offset in seconds at a Unix time."""
 
 LONGEST = 28 * 86_400
-"""The longest `--once-per` and `--hold`, in seconds. memcached forgets a record that was not written for 30 days."""
+"""Upper limit for `--once-per` and `--hold`. memcached expires a record 30 days after its last write."""
 
 
 def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
-    """Return whether this is the record of a lock that nobody has used for so many `seconds`, and that says no more.
+    """Return whether the record is a plain lock that has been unused for `seconds` and is safe to delete.
 
-    What has slots, ticks or other metadata, and what somebody has paused, is no lock, or is still needed. So is the
-    date of a run, for as long as a `--once-per` may ask for it. The next fence is not below the wall clock. So the old
-    one must be far behind that, or the fence could go back.
+    Records with other metadata (such as slots or ticks) or with operator commands are kept, as is a last-run time that
+    `--once-per` may still need. The next fencing token will start from the wall clock, so the old token must be well
+    behind it, or tokens could go backwards.
     """
     if (
         record.note.keys()
@@ -68,7 +66,7 @@ def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
 
 
 def carried_on(record: Record | None) -> dict[str, Any]:
-    """Return the metadata that the next `politics lock` takes over from `record`: when runs ended well."""
+    """Return the last-run metadata that the next `politics lock` inherits from `record`."""
     found = inherited_metadata(record)
     on_time = record.note.get(ON_TIME) if record and LAST_SUCCESS_KEY in found else None
     return found | ({ON_TIME: on_time} if type(on_time) is int and 0 < on_time < 2**53 else {})
@@ -81,14 +79,13 @@ def _utc(_unix_time: float) -> float:
 def ran_within(
     record: Record | None, once_per: float | None, wall_ms: int, waited: float = 0.0, utc_offset: UtcOffset = _utc
 ) -> str:
-    """Return when the last successful run began, in words, if this one is left out because of it. Otherwise return "".
+    """Return the age of the last successful run (e.g. "40 s ago") if it blocks this run, otherwise "".
 
-    A run counts for nine tenths of `once_per` seconds, and for a third if this one is on time. The time ends when this
-    process began to wait, `waited` seconds ago. What began since is the run that it has waited for, however long that
-    took.
+    A run blocks others for 90% of `once_per` seconds, or for a third if this run is on time. The age is measured at the
+    moment this process started waiting, `waited` seconds ago, so a run that started since then always blocks it.
 
-    This compares the wall clocks of two machines, so it is wrong by their difference. A moment in the future counts as
-    one that is as long ago. So even with a wrong clock, nobody waits longer than twice the time.
+    This compares the wall clocks of two hosts. A timestamp in the future is treated as equally far in the past, so even
+    a wrong clock cannot block runs for more than twice the period.
     """
     found = carried_on(record)
     if LAST_SUCCESS_KEY not in found or once_per is None:
@@ -108,10 +105,10 @@ def held_since(
     hold: float | None,
     utc_offset: UtcOffset = _utc,
 ) -> float:
-    """Return for how many seconds a run of an earlier period has had the lock; 0.0 if the run is of this period.
+    """Return how many seconds a run from an earlier period has held the lock, or 0.0 for a run from this period.
 
-    Without `once_per`, those who begin within `hold` seconds belong to the same period. A new fence is not below the
-    wall clock, so it says when the holder began.
+    Without `once_per`, runs that start within `hold` seconds of each other share a period. Fencing tokens start from
+    the wall clock, so the token gives the holder's start time.
     """
     if record is None or record.state is not State.HELD or not (once_per or hold):
         return 0.0
@@ -123,17 +120,17 @@ def held_since(
 
 
 def after_success(before: Mapping[str, Any], once_per: float, began: int, waited: float) -> dict[str, Any]:
-    """Return the metadata after a run that ended well.
+    """Return the metadata to store after a successful run.
 
-    Nobody tells us the crontab. But what is a whole number of periods after an earlier run, is on time: who runs a job
-    by hand, or late, seldom does so at the same time of two days. A run that is early comes from a crontab that asks
-    more often than once in a period. There no moment is better than others.
+    The crontab is unknown, so a run counts as on time if it starts a whole number of periods after an earlier run.
+    Manual and late runs rarely do. An early run means that cron fires more than once per period, so no start time is
+    preferred.
 
     Args:
-        before: what `carried_on` has returned.
-        once_per: the period in seconds.
-        began: when the run began, in milliseconds since 1970.
-        waited: for how many seconds its process had waited then.
+        before: The result of `carried_on`.
+        once_per: The period in seconds.
+        began: When the run started, as Unix time in milliseconds.
+        waited: How many seconds the process waited for the lock.
     """
     asked = began - round(1000 * waited)
     if any(abs(_off(before.get(key), once_per, asked)) <= ALIKE for key in (ON_TIME, LAST_SUCCESS_KEY)):
@@ -143,7 +140,7 @@ def after_success(before: Mapping[str, Any], once_per: float, began: int, waited
 
 
 def _counts_for(found: Mapping[str, Any], once_per: float, began: int, asked: float, utc_offset: UtcOffset) -> float:
-    """Return for how many milliseconds a run that `began` earlier keeps out one that was `asked` for at this moment.
+    """Return how many milliseconds an earlier run blocks a run that is requested at `requested_ms`.
 
     When DST moves the clocks forward, the gap between two cron starts shrinks by as much, and so does this time. It
     never drops below a tenth of the period, so the other hosts of the same cron start are still skipped.
@@ -155,9 +152,9 @@ def _counts_for(found: Mapping[str, Any], once_per: float, began: int, asked: fl
 
 
 def _off(earlier: int | None, once_per: float, asked: float) -> float:
-    """Return by which part of a period a moment is off a whole number of periods after an `earlier` one.
+    """Return how far a request is from a whole number of periods after `earlier`, as a fraction of the period.
 
-    It is negative if the moment is early, and infinite if there is no such number.
+    The result is negative for an early request, and infinite if no more than half a period has passed.
     """
     periods = (asked - earlier) / (1000 * once_per) if earlier else 0.0
     return periods - round(periods) if periods > 0.5 else math.inf

@@ -1,10 +1,10 @@
-"""A process of its own that kills a command when its time is over: `python watchdog.py PARENT CLOCK`.
+"""A helper process that kills a command at its deadline: `python watchdog.py PARENT CLOCK`.
 
-The process that starts it writes `MESSAGE`s to its standard input: which group to kill, and when. It kills the group at
-the last moment that it was told, or as soon as its input ends without a message for group 0, which ends the watchdog.
+The parent writes a `MESSAGE` to stdin whenever the deadline changes. The watchdog kills the process group at the latest
+deadline, or as soon as stdin closes. A message for group 0 makes it exit without killing anything.
 
-It is a process of its own because the one that starts it may be stopped, killed or stuck. Even then the group must not
-outlive its lease. It imports little, so that it starts quickly.
+It is a separate process because the command must not outlive its lease even if the parent is stopped, killed or stuck.
+It imports little, so that it starts quickly.
 """
 
 import contextlib
@@ -15,17 +15,15 @@ import struct
 import sys
 import time
 
-# A group (0: the watchdog ends), and a moment in seconds on the clock `CLOCK` of election/clock.py, which all processes
-# share.
+# A process group ID, and a deadline in seconds on the system-wide clock `election.clock.CLOCK`.
 MESSAGE = struct.Struct("=qd")
 
 
 def groups_under(leader: int, all_users: bool = True) -> set[int]:
-    """Return the process group of a command, and those that its processes have made, as timeout(1) does in a script.
+    """Return a command's process group and any groups that its descendants created, as timeout(1) does.
 
-    What has left the session of the command, as daemons do, is left out. But su(1) makes a session for what it runs as
-    another user, and waits for it. That belongs to the command, and is found with `all_users`. Without /proc there is
-    only the first group.
+    Processes that left the session, such as daemons, are excluded. su(1) also creates a session but waits for it, so
+    `all_users` includes children that run as another user. Without /proc, only the first group is found.
     """
     found, waiting = {leader}, [leader]
     while waiting:
@@ -45,7 +43,7 @@ def _user_of(pid: int) -> int:
 
 
 def children_of(pid: int) -> list[int]:
-    """Return the processes that a process has started, and that still have it for a parent."""
+    """Return the pids of a process's children."""
     found: list[int] = []
     for thread in os.listdir(f"/proc/{pid}/task"):
         with open(f"/proc/{pid}/task/{thread}/children") as children:
@@ -54,25 +52,25 @@ def children_of(pid: int) -> list[int]:
 
 
 def continue_siblings(parent: int) -> None:
-    """Continue the stopped children of `parent`. Without /proc this does nothing.
+    """Resume the stopped children of `parent`. Does nothing without /proc.
 
-    A Ctrl-Z may stop the new process of the command before it has begun the command's program. Until it has, Linux
-    holds up the parent, which therefore cannot help. The parent has got the same Ctrl-Z, and passes it on afterwards.
+    Ctrl-Z can stop the command's process before it calls exec. Linux suspends the parent until then, so the parent
+    cannot resume it. The parent receives the same Ctrl-Z and forwards it afterwards.
     """
     with contextlib.suppress(OSError):
         for pid in children_of(parent):
-            with open(f"/proc/{pid}/stat", "rb") as stat:  # the name in it may end within a letter
+            with open(f"/proc/{pid}/stat", "rb") as stat:  # the process name may be truncated mid-character
                 if stat.read().rpartition(b")")[2].split()[0] == b"T":
                     os.kill(pid, signal.SIGCONT)
 
 
 def main() -> None:
-    """Wait until the watchdog is told to end, or until the group must be killed."""
+    """Wait for the deadline, then kill the process group unless the parent has disarmed the watchdog."""
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     parent, clock, group, moment = int(sys.argv[1]), getattr(time, sys.argv[2]), 0, float("inf")
     while (left := moment - time.clock_gettime(clock)) > 0:
-        # Wait in short steps: select() does not count while the machine sleeps.
+        # Wait in short steps, because select() does not count time spent in suspend.
         if select.select([0], [], [], min(left, 0.25 if group else 0.02))[0]:
             data = os.read(0, MESSAGE.size)
             if not data:

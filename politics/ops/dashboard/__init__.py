@@ -1,8 +1,7 @@
-"""The dashboard: a live web page that shows the leaders, what they do, and what went wrong in the last hour.
+"""The dashboard: a live web page with each group's leader, its job, and the incidents of the last hour.
 
-It reads what `politics status` reads, and no worker knows of it. So it costs the workers nothing, and shows nothing
-that the command line does not know.
+It reads the same data as `politics status`, so workers need no configuration for it. History is kept in memory for one
+hour and is lost on restart; use metrics for anything longer.
 
-It remembers one hour, in memory. To remember more, or to survive a restart, it would need a store, and a place in every
-deployment. Metrics are for longer times.
+Start reading at `sources`, which polls for data and publishes it to `parts`. `app` streams it to the browser.
 """

@@ -1,4 +1,4 @@
-"""The actions of the page. Each returns a sentence that tells the operator what it has done."""
+"""The actions that an operator can trigger from the dashboard."""
 
 from __future__ import annotations
 
@@ -15,37 +15,37 @@ if TYPE_CHECKING:
 
 
 class Actions:
-    """The actions on a store, and perhaps on a database of jobs. They do I/O, and any thread may call them."""
+    """Runs actions against the store and the optional job database. Thread-safe, and blocks on I/O."""
 
     def __init__(self, register: Register, admin: JobAdmin | None = None) -> None:
         self._register, self._admin = register, admin
 
     def do(self, what: str, name: str) -> str:
-        """Do the action `what` to the group or the queue `name`.
+        """Apply `action` to the group or queue `name`, and return a confirmation for the operator.
 
         Raises:
-            ElectionError: it cannot be done, or the store or the database does not answer; the message says which.
+            ElectionError: The action is invalid, or the store or database is unreachable.
         """
         match what:
             case "resign":
                 asked = ask_to_resign(self._register, name)
-                return f"Asked {asked} to hand over." if asked else "Nobody leads, so nobody was asked."
+                return f"Asked {asked} to hand over." if asked else "The group has no leader."
             case "run":
                 give_orders(self._register, name, {TRIGGER: secrets.token_hex(4)}, scheduled=True)
-                return "Ordered. Whoever leads runs it once, after what runs now."
+                return "Triggered. The leader runs the job once, after any current run."
             case "pause":
                 give_orders(self._register, name, {PAUSED: True})
-                return "Paused. What comes due is skipped until you resume."
+                return "Paused. Scheduled runs are skipped until you resume."
             case "resume":
                 give_orders(self._register, name, {PAUSED: None})
-                return "Resumed. It goes on with what comes due next."
+                return "Resumed. The job continues with its next scheduled run."
             case "retry jobs" | "pause jobs" | "resume jobs" if self._admin:
                 return self._do_to_jobs(self._admin, what, name)
-        raise BadPolicy(f"there is no action {what!r}")
+        raise BadPolicy(f"Unknown action {what!r}")
 
     def _do_to_jobs(self, admin: JobAdmin, what: str, queue: str) -> str:
         if what == "retry jobs":
             count = sum(admin.retry_dead(queue))
-            return f"{count} wait again." if count != 1 else "One waits again."
+            return f"Requeued {count} job{'' if count == 1 else 's'}."
         admin.pause(queue, what == "pause jobs")
-        return "Paused. Nobody begins jobs of this queue." if what == "pause jobs" else "Resumed."
+        return "Paused. Workers will not start jobs from this queue." if what == "pause jobs" else "Resumed."

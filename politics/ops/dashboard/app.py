@@ -1,8 +1,7 @@
-"""The web application: the files of the page, a stream of its changes, and the actions.
+"""The dashboard's ASGI application: static files, a server-sent event stream, and the action endpoint.
 
-The page needs no framework and no build step: it is a few small modules of JavaScript, as browsers run them. It sets
-names that come from the network as text, never as markup. The policy that `server` sends with it forbids everything but
-its own files.
+The page is plain JavaScript modules with no build step. It inserts names from the network as text, never as markup, and
+the Content-Security-Policy in `server` allows only its own files.
 """
 
 import asyncio
@@ -37,29 +36,28 @@ from politics.ops.dashboard.parts import PageParts
 log = logging.getLogger("politics")
 
 TICK = 0.1
-"""Seconds between two looks whether there are changes for a browser."""
+"""How often each stream checks for changes."""
 ALIVE = 1.0
-"""Seconds after which we send a browser the time if nothing has changed. A browser that gets nothing for five seconds
-says that what it shows is old, and connects again."""
+"""How often an idle stream sends the time. After five silent seconds, the page shows a stale warning and reconnects."""
 RETRY = 500
-"""Milliseconds after which a browser connects again if its connection has ended."""
+"""How long a browser waits before reconnecting."""
 
 
 class Dashboard:
-    """The page. Give its `app` to an ASGI server.
+    """The dashboard application. Pass its `app` to an ASGI server.
 
     Args:
-        parts: what the page shows.
-        actions: what it can do; None: nothing.
-        token: the secret that an action needs; empty: there are no actions.
-        names: names of this machine under which browsers may ask for the page, beside its addresses and `localhost`.
+        parts: The data to display.
+        actions: The available actions; None for a read-only dashboard.
+        token: The secret that authorizes actions; empty for a read-only dashboard.
+        names: Accepted `Host` names, in addition to IP addresses, `localhost` and the hostname.
     """
 
     def __init__(
         self, parts: PageParts, actions: Actions | None = None, token: str = "", names: Iterable[str] = ()
     ) -> None:
         self.closing = False
-        """Set this to end the streams."""
+        """Set this to close the event streams."""
         self._parts, self._actions, self._token = parts, actions, token
         self._wrong = LogThrottle(log, SystemClock())
         parts.publish("page", {"acts": bool(actions and token), "since": time.time()}, time.time())
@@ -68,7 +66,7 @@ class Dashboard:
             Route("/act", self._act, methods=["POST"]),
             Mount("/", StaticFiles(directory=Path(__file__).with_name("page"), html=True)),
         ]
-        # On Windows, other programs may have changed these types, and browsers refuse a script that is plain text.
+        # The Windows registry can override these types, and browsers reject a script served as plain text.
         mimetypes.add_type("text/javascript", ".js")
         mimetypes.add_type("text/css", ".css")
         known = frozenset(name.lower() for name in ("localhost", socket.gethostname(), *names))
@@ -78,7 +76,7 @@ class Dashboard:
         return StreamingResponse(self._tell(), media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
 
     async def _tell(self) -> AsyncIterator[str]:
-        """Yield all parts of the page, and then those that have changed."""
+        """Yield every part of the page, then each change."""
         yield f"retry: {RETRY}\n\n"
         number, told = 0, 0.0
         clock = asyncio.get_running_loop().time
@@ -90,19 +88,19 @@ class Dashboard:
             await asyncio.sleep(TICK)
 
     async def _act(self, request: Request) -> JSONResponse:
-        """Do what the body says, such as `{"what": "pause", "name": "billing"}`, if the request has the token."""
-        # The page uses a header of its own, since a proxy that asks for a password wants that in `Authorization`.
+        """Check the token and run the action in the body, e.g. `{"what": "pause", "name": "billing"}`."""
+        # The page uses a custom header, because an authenticating proxy needs `Authorization` for its own password.
         headers = request.headers
         given = headers.get("politics-token") or headers.get("authorization", "").removeprefix("Bearer ")
         if not self._actions or not self._token or not hmac.compare_digest(given.encode(), self._token.encode()):
             if self._wrong.due("token"):
-                log.warning("dashboard: an action without the right token was refused")
-            return JSONResponse({"said": "That is not the token with which this page was started."}, 403)
+                log.warning("dashboard: rejected an action with an invalid token")
+            return JSONResponse({"said": "Invalid token. Use the token that the dashboard was started with."}, 403)
         try:
             order = await request.json()
             what, name = str(order["what"]), str(order["name"])
         except (ValueError, KeyError, TypeError, RecursionError):
-            return JSONResponse({"said": 'An action is {"what": …, "name": …}.'}, 400)
+            return JSONResponse({"said": 'Invalid request. Expected {"what": …, "name": …}.'}, 400)
         client = who_asks(request)
         try:
             said = await run_in_threadpool(self._actions.do, what, name)
@@ -114,8 +112,8 @@ class Dashboard:
 
 
 def who_asks(request: Request) -> str:
-    """Return who asks, for the log. Behind a proxy that wants a password, this is the user and not just the proxy."""
-    client = request.client.host if request.client else "somebody"
+    """Identify the client for the log, including the Basic auth user if a proxy forwards one."""
+    client = request.client.host if request.client else "unknown"
     scheme, _, given = request.headers.get("authorization", "").partition(" ")
     user = ""
     if scheme.lower() == "basic":
@@ -125,29 +123,29 @@ def who_asks(request: Request) -> str:
 
 
 class Guard:
-    """Refuses requests that a page of another site lets a browser make.
+    """Middleware that rejects cross-site requests.
 
-    Another site can let its own name lead to this machine (DNS rebinding). Then a browser takes our answers for those
-    of that site. So we also refuse requests for a name that is none of ours.
+    It also rejects unknown `Host` names. With DNS rebinding, another site can point its own name at this host, and the
+    browser would treat our responses as same-origin.
     """
 
     def __init__(self, app: ASGIApp, names: frozenset[str]) -> None:
         self._app, self._names = app, names
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Refuse the request, or let the application answer it."""
+        """Reject the request, or pass it to the application."""
         headers = Headers(scope=scope)
         name = host_name(headers.get("host", ""))
         answer: ASGIApp = self._app
         front = scope["path"] == "/"
-        if front and scope["method"] == "OPTIONS":  # HAProxy asks so whether we are there
+        if front and scope["method"] == "OPTIONS":  # HAProxy's health check
             answer = PlainTextResponse("", headers={"Allow": "GET, HEAD, OPTIONS"})
         elif front and "host" not in headers:
-            pass  # a load balancer, since every browser names a host; and this path has no data
+            pass  # a load balancer (browsers always send Host), and this path exposes no data
         elif name not in self._names and not is_address(name):
-            answer = PlainTextResponse(f"This page is not known as {name!r}. If it is to be, use: --name {name}", 403)
+            answer = PlainTextResponse(f"Unknown host name {name!r}. To allow it, use: --name {name}", 403)
         elif not front and headers.get("sec-fetch-site", "none") not in ("same-origin", "none"):
-            answer = PlainTextResponse("This is for the page of this very server.", 403)
+            answer = PlainTextResponse("Cross-site requests are not allowed.", 403)
         await answer(scope, receive, send)
 
 
@@ -160,7 +158,7 @@ def host_name(host: str) -> str:
 
 
 def is_address(name: str) -> bool:
-    """Return whether a name is an IP address. Unlike a name, nobody can let that lead to another machine."""
+    """Return whether `name` is an IP address, which DNS rebinding cannot redirect."""
     try:
         return bool(ipaddress.ip_address(name))
     except ValueError:

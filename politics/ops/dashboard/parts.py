@@ -1,4 +1,4 @@
-"""The parts of the page. A browser gets only those that have changed."""
+"""The dashboard's data, split into versioned parts so that browsers receive only what has changed."""
 
 import json
 import threading
@@ -8,20 +8,20 @@ from typing import Any
 
 
 class PageParts:
-    """The parts of the page, each with the number of its last change. Any thread may use this.
+    """Named JSON values, each tagged with the version at which it last changed. Thread-safe.
 
-    The name of a part begins with the name of its source, as in `store groups` and `jobs wrong`.
+    A part's name starts with its source, e.g. `store groups` or `jobs wrong`.
     """
 
     def __init__(self) -> None:
         self.number = 0
-        """The number of the last change."""
+        """The latest version."""
         self._lock = threading.Lock()
         self._parts: dict[str, tuple[int, str]] = {}
         self._looked: dict[str, float] = {}
 
     def publish(self, source: str, parts: Mapping[str, Any], now: float) -> None:
-        """Replace all parts of this source, which has looked at `now`, in seconds since 1970."""
+        """Replace all parts of `source` with the result of its poll at the Unix time `now`."""
         told = {f"{source} {name}": json.dumps(value, separators=(",", ":")) for name, value in parts.items()}
         with self._lock:
             changed = {name: text for name, text in told.items() if self._parts.get(name, (0, ""))[1] != text}
@@ -32,10 +32,9 @@ class PageParts:
             self.number = number
 
     def since(self, number: int) -> tuple[int, str]:
-        """Return the number of the last change, and JSON with all parts that have changed after change `number`.
+        """Return the latest version, and a JSON message with the parts that changed after `version`.
 
-        The JSON also has the present time and when each source last looked. From these, a browser knows how old the
-        parts are.
+        The message includes the current time and each source's last poll, so that the page can detect stale data.
         """
         with self._lock:
             latest, parts, looked = self.number, self._parts, self._looked

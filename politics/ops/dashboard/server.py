@@ -1,7 +1,7 @@
-"""The web server of the page, in a thread of its own.
+"""Runs the dashboard's web server in a background thread.
 
-It has a bounded number of connections, and a new one ends the oldest. So slow and silent clients need no timeouts, and
-keep no operator out.
+At the connection limit, a new connection evicts the oldest. Slow or idle clients therefore cannot lock operators out,
+and no timeouts are needed.
 """
 
 import asyncio
@@ -16,9 +16,8 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from politics.ops.dashboard.app import Dashboard
 
 MAX_CONNECTIONS = 64
-"""How many connections there are at most. The browser of one that we end connects again."""
+"""An evicted browser reconnects automatically."""
 LAST_WORD = 2.0
-"""Seconds for which we wait for the end of the server."""
 HEADERS = {
     "Cache-Control": "no-cache",
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -28,11 +27,11 @@ HEADERS = {
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
-"""Headers of each answer. They forbid browsers to load anything from elsewhere, and to show the page in a frame."""
+"""Sent with every response. They forbid external resources and framing."""
 
 
 class _Connection(H11Protocol):
-    """One connection. When it is made, it ends the oldest one if there are too many."""
+    """A connection that evicts the oldest one when the limit is exceeded."""
 
     made = 0.0
 
@@ -47,15 +46,15 @@ class _Connection(H11Protocol):
 
 @contextlib.contextmanager
 def serving(dashboard: Dashboard, host: str, port: int) -> Iterator[int]:
-    """Serve the page inside the block. Yields the port.
+    """Serve the dashboard for the duration of the block, and yield the port.
 
     Args:
-        dashboard: the page.
-        host: the address to listen on; an IPv6 address has colons, 0.0.0.0 means every interface.
-        port: the port; 0 takes any free one.
+        dashboard: The application.
+        host: The IPv4 or IPv6 address to listen on.
+        port: The port; 0 picks a free one.
 
     Raises:
-        OSError: the address or the port cannot be used.
+        OSError: The address cannot be bound.
     """
     listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     config = uvicorn.Config(
@@ -63,7 +62,7 @@ def serving(dashboard: Dashboard, host: str, port: int) -> Iterator[int]:
         http=_Connection,
         loop="asyncio",
         ws="none",
-        backlog=MAX_CONNECTIONS,  # this is how many are accepted at a time, before we count them
+        backlog=MAX_CONNECTIONS,  # limits how many are accepted in one batch, before they are counted
         lifespan="off",
         headers=list(HEADERS.items()),
         server_header=False,

@@ -1,7 +1,7 @@
-"""The sources of the page: the store with the members on the network, the registry, and the database of the jobs.
+"""The dashboard's data sources: groups, services and job queues.
 
-Each has one thread, which looks about once a second however many browsers there are. So a source that does not answer
-holds up no other.
+Each source polls about once a second in its own thread, however many browsers are connected, so an unresponsive source
+does not delay the others.
 """
 
 from __future__ import annotations
@@ -34,30 +34,28 @@ if TYPE_CHECKING:
 log = logging.getLogger("politics")
 
 LOOK = 1.0
-"""Seconds between two looks."""
 SHORTEST = 0.2
-"""Seconds between two looks, at least, if a lease is short."""
+"""The lower limit when leases are short."""
 LONGEST = 30.0
-"""Seconds between two looks, at most, at a database that is slow."""
+"""The upper limit when the job database is slow."""
 LETTERS = 20
-"""How many dead letters the page shows. They are the latest ones."""
 
 now = SystemClock().now
 
 Look = Callable[[], float]
-"""A function that looks at a source once, and returns the seconds until the next look."""
+"""Polls a source once and returns the seconds until the next poll."""
 
 
 @contextlib.contextmanager
 def looking(*looks: Look) -> Iterator[None]:
-    """Inside the block, call each of these again and again, in a thread of its own."""
+    """Run each poller repeatedly in its own thread for the duration of the block."""
     stop = threading.Event()
     for look in looks:
         threading.Thread(target=_repeat, args=(look, stop), name="politics-dashboard", daemon=True).start()
     try:
         yield
     finally:
-        stop.set()  # we do not wait for the threads, since a store that does not answer may hold them up
+        stop.set()  # no join: a thread may be blocked on an unresponsive store
 
 
 def _repeat(look: Look, stop: threading.Event) -> None:
@@ -65,14 +63,14 @@ def _repeat(look: Look, stop: threading.Event) -> None:
     while not stop.wait(pause):
         try:
             pause = look()
-        except Exception as exc:  # the page shows how old it is
+        except Exception as exc:  # the page reports stale data
             if not stop.is_set() and failure.due(repr(exc)):
-                log.exception("dashboard: a look failed")
+                log.exception("dashboard: polling failed")
             pause = LOOK
 
 
 class _Members:
-    """Returns the members that are heard by multicast or in the store. If neither works, it tries again."""
+    """A callable that returns the peers discovered over mDNS or through the store. It retries if both fail."""
 
     def __init__(self, stack: contextlib.ExitStack, register: Register) -> None:
         self.trouble = ""
@@ -87,22 +85,22 @@ class _Members:
                 self._heard = self._stack.enter_context(listening(self._register))
                 self._tried, self.trouble = None, ""
             except MulticastUnavailable as exc:
-                self.trouble = f"Members are not heard: {exc}"
+                self.trouble = f"Members cannot be discovered: {exc}"
         return self._heard()
 
 
 def groups(parts: PageParts, stack: contextlib.ExitStack, register: Register, where: str, names: list[str]) -> Look:
-    """Return the function that looks at the groups.
+    """Return the poller for groups.
 
     Args:
-        parts: what it has seen goes here.
-        stack: closes what the function opens.
-        register: the store.
-        where: the address of the store, without a password.
-        names: the groups to show; if there are none, all that are known.
+        parts: Receives the results.
+        stack: Closes the resources that the poller opens.
+        register: The store.
+        where: The store's address, without a password.
+        names: The groups to show; empty for all known groups.
 
     Raises:
-        BadPolicy: a name cannot be that of a group.
+        BadPolicy: A group name is invalid.
     """
     members, history = _Members(stack, register), History()
     rows = Rows(register, where, names, members)
@@ -119,9 +117,9 @@ def groups(parts: PageParts, stack: contextlib.ExitStack, register: Register, wh
 
 
 def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) -> Look:
-    """Return the function that looks at the services that are announced by multicast or in the store.
+    """Return the poller for services that are announced over mDNS or in the store.
 
-    If `$POLITICS_SECRET` is set, it sees only services that are signed with it.
+    If `$POLITICS_SECRET` is set, only services signed with it are shown.
     """
     secret = os.environ.get("POLITICS_SECRET", "")
     registries = [Registry(store=store, secret=secret, interfaces=interfaces()) for store in (None, register)]
@@ -134,7 +132,7 @@ def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) 
             try:
                 found += [describe_service(service, registry.on_loan(service)) for service in registry.services()]
             except MulticastUnavailable as exc:
-                hints.append(f"Services are not heard: {exc}")
+                hints.append(f"Services cannot be discovered: {exc}")
         parts.publish("network", {"services": found, "hints": [] if found else hints}, time.time())
         return LOOK
 
@@ -142,9 +140,9 @@ def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) 
 
 
 def jobs(parts: PageParts, admin: JobAdmin) -> Look:
-    """Return the function that looks at the queues of jobs in a database."""
+    """Return the poller for the job queues in a database."""
     from politics.jobs.tables import JobState
-    from politics.jobs.validation import error_summary  # here, since only jobs need SQLAlchemy
+    from politics.jobs.validation import error_summary  # imported late: SQLAlchemy is optional
 
     troubles = Troubles({"database": BRIEF, "dead": 0.0, "paused": 0.0}, minor=("paused",))
     queues, letters = list[dict[str, Any]](), list[dict[str, Any]]()
@@ -156,12 +154,12 @@ def jobs(parts: PageParts, admin: JobAdmin) -> Look:
             found = admin.stats()
             dead = admin.list(None, [JobState.DEAD], LETTERS, latest=True) if any(each.dead for each in found) else []
         except ElectionError as exc:
-            troubles.see("", {"database": (None, f"The queues of jobs cannot be read: {exc}")}, wall)
+            troubles.see("", {"database": (None, f"The job queues cannot be read: {exc}")}, wall)
         else:
             troubles.see("", {}, wall)
             for each in found:
                 troubles.see(each.queue, dict(_wrong_with(each)), wall)
-            # Publish when the oldest job was put and not its age, so that the part changes only with the job.
+            # Publish the oldest job's enqueue time, not its age, so that the part does not change on every poll.
             queues = [
                 {**each._asdict(), "oldest": None if each.oldest is None else round(wall - each.oldest)}
                 for each in found
@@ -176,13 +174,13 @@ def jobs(parts: PageParts, admin: JobAdmin) -> Look:
                 for each in dead
             ]
         parts.publish("jobs", {"queues": queues, "letters": letters, **troubles.told(wall)}, time.time())
-        return min(LONGEST, max(LOOK, 20 * (now() - begun)))  # counting millions of jobs is work for the database
+        return min(LONGEST, max(LOOK, 20 * (now() - begun)))  # counting millions of jobs is expensive
 
     return look
 
 
 def _wrong_with(queue: QueueStats) -> Iterator[tuple[str, tuple[None, str]]]:
     if queue.dead:
-        yield "dead", (None, f"{queue.dead} jobs failed for good." if queue.dead > 1 else "A job failed for good.")
+        yield "dead", (None, f"{queue.dead} job{'s' if queue.dead > 1 else ''} failed permanently.")
     if queue.paused:
-        yield "paused", (None, "Paused: its jobs wait.")
+        yield "paused", (None, "Paused: no jobs are started.")

@@ -1,1 +1,4 @@
-"""Check whether a setup is sound: `probe` measures, `findings` judges."""
+"""The checks behind `politics doctor`. Start reading at `checks`.
+
+`probe` and `network_probe` take measurements. The other modules are pure, and turn measurements into findings.
+"""

@@ -1,4 +1,4 @@
-"""How `politics doctor` checks a store: by what each `Register` can do, unless `CHECKS` has more for this kind."""
+"""Selects and runs the checks for a store. Stores that are not in `CHECKS` get generic checks."""
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -17,14 +17,14 @@ from politics.ops.doctor.servers import of_any_server
 from politics.peers.peer import Peer
 
 WATCHED = 3.2
-"""Seconds for which a memcached's clock is compared with ours."""
+"""How long a memcached server's clock is compared with the local clock."""
 
 Check = Callable[[Any, bool, float, Sequence[Peer]], Iterator[Finding]]
-"""Gets a register, whether the user has named the store, the seconds of a lease, and the workers on the network."""
+"""Takes the register, whether the store was configured explicitly, the lease TTL and the discovered peers."""
 
 
 def of_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
-    """Measure a store, and yield the findings about it: see `Check`."""
+    """Measure a store and yield its findings. `Check` describes the arguments."""
     if path := ignored_path_of(register):
         yield findings.advice(
             "store",
@@ -61,8 +61,8 @@ def _quorum(register: QuorumRegister, named: bool, ttl: float, peers: Sequence[P
 
 
 def _measured(servers: Sequence[MemcachedRegister]) -> Iterator[MemcachedServer]:
-    """Measure these servers side by side."""
-    stop = threading.Event()  # Ctrl-C ends the measurements too, which the pool waits for
+    """Measure the servers concurrently."""
+    stop = threading.Event()  # lets Ctrl-C abort the measurements, which the pool would wait for
     with ThreadPoolExecutor(len(servers)) as pool:
         try:
             yield from pool.map(lambda one: probe.server(one, WATCHED, stop), servers)
@@ -71,4 +71,4 @@ def _measured(servers: Sequence[MemcachedRegister]) -> Iterator[MemcachedServer]
 
 
 CHECKS: dict[str, Check] = {"memory": _memory, "sqlite": _sqlite, "memcached": _memcached, "quorum": _quorum}
-"""The checks for the kinds of stores that we can ask for more than a `Register` tells."""
+"""Store-specific checks, by kind of store."""

@@ -1,8 +1,8 @@
-"""How the wall clocks of leaders differ from ours, as `politics doctor` reports it. Pure.
+"""Findings about clock skew between leaders and this host. Pure.
 
-A record has the wall clock of its leader at the moment when it was written. If it was written between two looks of
-ours, that is compared with our clock at these two looks. So what is reported is certain, and the true difference may be
-larger by the time between them.
+A record carries its leader's wall clock at the time of the write. If the record changed between two of our reads, the
+write happened between them. The reported skew is therefore a lower bound: the true skew may be larger by the time
+between the reads.
 """
 
 from collections.abc import Iterator, Sequence
@@ -13,12 +13,12 @@ from politics.ops.doctor.findings import Finding, advice, danger, fine
 from politics.worker.cron import ticks
 
 DIFFERS = 2.0
-"""Seconds from which on a difference is reported."""
+"""Smaller skew is not reported."""
 
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """A record, and what our wall clock showed before it was asked for and after it was there, in seconds."""
+    """A record, with the local Unix time just before and just after it was read."""
 
     group: str
     record: Record
@@ -28,10 +28,7 @@ class Look:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The difference between the wall clock of a group's leader and ours.
-
-    `ahead` is the least number of seconds by which the leader's clock is ahead, or behind if it is negative.
-    """
+    """The skew of a leader's wall clock. `ahead` is a lower bound in seconds, and is negative if it is behind."""
 
     group: str
     leader: str
@@ -40,9 +37,9 @@ class Difference:
 
 
 def compare(before: Sequence[Look], after: Sequence[Look]) -> Iterator[Difference]:
-    """Yield the difference for each group that is led and whose record was written between the two looks.
+    """Yield the skew of each leader whose record changed between the two reads.
 
-    A record that has not changed was written before the first look. So its leader is only compared if it is ahead.
+    An unchanged record is older than the first read, so it can only prove that the leader's clock is ahead.
     """
     earlier = {look.group: look for look in before}
     for look in after:
@@ -57,17 +54,17 @@ def compare(before: Sequence[Look], after: Sequence[Look]) -> Iterator[Differenc
 
 
 def of_clocks(differences: Sequence[Difference]) -> Iterator[Finding]:
-    """Yield what there is to say of the wall clocks of leaders."""
+    """Yield the findings about clock skew."""
     for each in differences:
         subject, size = f"wall clock of {each.group}", abs(each.ahead)
         if size < DIFFERS:
             continue
-        text = f"that of its leader {each.leader} is {size:.0f} s {'ahead of' if each.ahead > 0 else 'behind'} ours"
+        text = f"leader {skew.leader} is {size:.0f} s {'ahead of' if skew.ahead > 0 else 'behind'} this host"
         if each.scheduled and size > ticks.DOUBT_MS / 1000:
-            text += ": ticks are run at the wrong time, and after a loss of the record twice without a warning"
-            yield danger(subject, text, "run NTP on both machines")
+            text += ": ticks run at the wrong time, and may run twice without a warning if the record is lost"
+            yield danger(subject, text, "run NTP on both hosts")
         else:
-            yield advice(subject, text, "run NTP on both: schedules, fences and status use wall clocks, leases do not")
+            yield advice(subject, text, "run NTP on both hosts (affects schedules, fencing tokens and status, not leases)")
     agree = [each.group for each in differences if abs(each.ahead) < DIFFERS]
     if agree:
-        yield fine("wall clocks", f"ours and those of leaders ({len(agree)}) agree within {DIFFERS:g} s")
+        yield fine("wall clocks", f"this host and the leaders ({len(agree)}) agree within {SKEW_THRESHOLD_SECONDS:g} s")

@@ -1,4 +1,4 @@
-"""Findings of `politics doctor`. Pure: measurements go in, findings come out."""
+"""The `Finding` type, and the findings about peers, memcached and SQLite. Pure."""
 
 import enum
 import itertools
@@ -7,31 +7,32 @@ import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from election.durations import format_duration
 from politics.peers.peer import Peer, distinct_stores
 
 MIN_VERSION = (1, 4, 0)
-MAX_GROUPS = 10  # named on one line
+MAX_GROUPS = 10  # names listed in one finding
 DRIFT = 0.01
-LATE = 0.05  # a sound clock may seem as wrong as this in one second, since a busy server notices a tick late
-# Kinds of file system, as Linux and macOS name them, whose locks may not reach other machines, or not in time.
+LATE = 0.05  # apparent error in a single second, because a busy server notices ticks late
+# Filesystem types (Linux and macOS names) whose locks may reach other hosts late or never.
 NETWORKED = {
     "9p", "afpfs", "afs", "beegfs", "ceph", "cifs", "fuse.ceph-fuse", "fuse.glusterfs", "fuse.s3fs", "fuse.sshfs",
     "gfs2", "glusterfs", "gpfs", "lustre", "ncpfs", "nfs", "nfs4", "ocfs2", "smb3", "smbfs", "virtiofs", "vboxsf",
     "webdav",
 }  # fmt: skip
-DIRECTLY = "name the memcached server itself: what stands before it may turn to another one when it is down"
-# The counters in `stats` that grow when an item is dropped, besides that of flushes.
+DIRECTLY = "connect to memcached directly: a proxy or load balancer may fail over to another server"
+# The `stats` counters that increase when an item is dropped, apart from flushes.
 DROPS = ("evictions", "store_no_memory", "store_too_large", "slab_reassign_busy_deletes")
 
 
 class Level(enum.StrEnum):
-    """How much a finding matters."""
+    """The severity of a finding."""
 
     FINE = "fine"
     ADVICE = "advice"
-    """Elections are slower or rarer than they could be; the promise holds."""
+    """Elections are slower or less frequent than they could be, but mutual exclusion holds."""
     DANGER = "danger"
-    """Two leaders may be possible, or none is."""
+    """There may be two leaders, or none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,12 +51,12 @@ def fine(subject: str, text: str) -> Finding:
 
 
 def advice(subject: str, text: str, remedy: str) -> Finding:
-    """Return a finding about something that slows elections down or makes them rarer."""
+    """Return a finding that affects performance or availability, but not safety."""
     return Finding(Level.ADVICE, subject, text, remedy)
 
 
 def danger(subject: str, text: str, remedy: str) -> Finding:
-    """Return a finding about something that makes two leaders possible, or none."""
+    """Return a finding that can lead to two leaders, or none."""
     return Finding(Level.DANGER, subject, text, remedy)
 
 
@@ -63,20 +64,19 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
     """Yield the findings about the workers on the network.
 
     Args:
-        peers: the workers that were heard.
-        ours: for each group, the identity of the store that we would use, if it answers.
-        error: why no peer can be heard, if that is so.
+        peers: The discovered workers.
+        ours: For each group, the identity of the store that this host would use, if it is reachable.
+        error: Why discovery failed, if it did.
     """
     if error:
-        yield advice("peers", f"cannot be heard: {error}", "nothing, if you know that all members name the same store")
+        yield advice("peers", f"cannot be discovered: {error}", "no action needed if all members use the same store")
         return
     groups: dict[str, list[Peer]] = {}
     for peer in peers:
         groups.setdefault(peer.group, []).append(peer)
     heard = ", ".join(f"{group} ({len(members)})" for group, members in sorted(groups.items())[:MAX_GROUPS])
     more = f" and {len(groups) - MAX_GROUPS} more groups" if len(groups) > MAX_GROUPS else ""
-    number = "1 is" if len(peers) == 1 else f"{len(peers)} are"
-    yield fine("peers", f"{number} heard: {heard}{more}" if peers else "no worker is heard")
+    yield fine("peers", f"{len(peers)} discovered: {heard}{more}" if peers else "no workers discovered")
     elsewhere: dict[str, list[str]] = {}
     for group, members in sorted(groups.items()):
         named = sorted(distinct_stores(members))
@@ -84,8 +84,8 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
             places = "; ".join(f"{store}: {_places(members, store)}" for store in named)
             yield danger(
                 f"peers of {group}",
-                f"use {len(named)} stores, and each has a leader of its own: {places}",
-                "name one store for all, or give them different groups",
+                f"use {len(named)} stores, each with its own leader (split brain): {places}",
+                "configure the same store everywhere, or use different group names",
             )
         elif named and ours.get(group, named[0]) != named[0]:
             elsewhere.setdefault(named[0], []).append(group)
@@ -94,8 +94,8 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
         more = f" and {len(found) - MAX_GROUPS} more groups" if len(found) > MAX_GROUPS else ""
         yield advice(
             f"peers of {whose}{more}",
-            f"use another store than this one: {_places([each for group in found for each in groups[group]], store)}",
-            f"name their store before you start a worker of {'that group' if len(found) == 1 else 'these groups'} here",
+            f"use a different store: {_places([each for group in found for each in groups[group]], store)}",
+            f"configure their store before starting a worker of {'that group' if len(found) == 1 else 'these groups'} here",
         )
 
 
@@ -106,7 +106,7 @@ def _places(members: Sequence[Peer], store: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ClockTick:
-    """The store's `uptime` became `second`. On our clock that was between `after` and `before`."""
+    """The server's `uptime` changed to `second` at a local time between `after` and `before`."""
 
     second: int
     after: float
@@ -115,12 +115,17 @@ class ClockTick:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemcachedServer:
-    """What was measured of one memcached server, or of a proxy that answers in its place.
+    """Measurements of one memcached server, or of a proxy in front of it.
 
-    `error`: why nothing could be measured. `reached`: whether something listens there. `round_trips`: seconds.
-    `processes`: the `pid` of the server and when it started by its own wall clock, asked on several connections.
-    `commands`: what is wrong with those that leases use. `ours`: how many items are ours, None if they are too many.
-    `behind`: by how many seconds its wall clock is behind ours. `slab_bytes`: memory assigned to slab classes.
+    Attributes:
+        error: Why the measurement failed, if it did.
+        reached: Whether a connection could be opened.
+        round_trips: Response times in seconds.
+        processes: The pid and start time that the server reported on each of several connections.
+        commands: What is wrong with the commands that leases use; empty if they work.
+        ours: The number of items that belong to politics; None if they could not be counted.
+        behind: How many seconds the server's wall clock is behind the local one.
+        slab_bytes: Memory assigned to slab classes.
     """
 
     address: str = field(kw_only=False)
@@ -138,48 +143,48 @@ class MemcachedServer:
     slab_bytes: int = 0
 
     def stat(self, name: str) -> int:
-        """Return a counter; 0 if the server does not tell it."""
+        """Return a counter, or 0 if the server does not report it."""
         text = self.stats.get(name, "")
         return int(text) if text.isdecimal() else 0
 
 
 def to_reach(where: str, error: str) -> str:
-    """Return what to do about a server that cannot be reached: `where` it should be, and the error."""
+    """Suggest a fix for a connection error, given the server's address."""
     if "refused" in error and not re.search(r"(^|\W)(127\.|localhost|::1\W)", where):
-        return "start it, or let it listen on this address: many servers come listening on 127.0.0.1 alone"
+        return "start it, or make it listen on this address: many servers bind to 127.0.0.1 by default"
     if "timed out" in error:
-        return "start it, correct the address, or let its port through the firewall"
+        return "start it, correct the address, or open its port in the firewall"
     return "start it, or correct the address"
 
 
 def check_memcached_server(server: MemcachedServer, ttl: float, alone: bool = True) -> Iterator[Finding]:
-    """Yield the findings about one memcached server, for leases of `ttl` seconds, that it keeps `alone`."""
+    """Yield the findings about one memcached server. `standalone` is False for a member of a quorum."""
     subject = f"memcached {server.address}"
     if "Too many open connections" in server.error:
         yield (danger if alone else advice)(subject, "is at its connection limit", "raise the limit (-c)")
         return
     if not server.reached:
-        remedy = f"{to_reach(server.address, server.error)}. Until then nobody can lead"
-        yield danger(subject, f"does not answer: {server.error}", remedy)
+        remedy = f"{to_reach(server.address, server.error)}. No leader can be elected until then"
+        yield danger(subject, f"is unreachable: {server.error}", remedy)
         return
     if server.error:
-        judge = danger if alone else advice  # one of several may fail
-        yield judge(subject, f"something listens, but does not answer as memcached does: {server.error}", DIRECTLY)
+        judge = danger if alone else advice  # a quorum tolerates one failure
+        yield judge(subject, f"accepts connections but does not respond like memcached: {server.error}", DIRECTLY)
         return
     yield from _speed(server, ttl, subject)
     yield from _identity(server, subject)
     if server.stats:
         yield from _memory(server, subject)
-    if alone:  # in a quorum nobody asks a server what it has lost, or how old it is
+    if alone:  # a quorum does not rely on a server's loss counters or uptime
         yield from _losses(server, ttl, subject) if server.stats else ()
         yield from _clock(server, subject)
 
 
 def _speed(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Finding]:
     median = statistics.median(server.round_trips)
-    text = f"answers in {median * 1000:.2f} ms (median of {len(server.round_trips)})"
+    text = f"responds in {median * 1000:.2f} ms (median of {len(server.round_trips)})"
     if median > ttl / 30:
-        yield advice(subject, f"{text}, much for a lease of {ttl:g} s", "use a nearer server or a longer lease")
+        yield advice(subject, f"{text}, which is slow for a {ttl:g} s lease", "use a closer server or a longer lease")
     else:
         yield fine(subject, text)
 
@@ -187,7 +192,7 @@ def _speed(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Findin
 def _identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     number = re.match(r"(\d+)\.(\d+)\.(\d+)", server.version)
     if not number or not {"pid", "uptime", "curr_items", "cmd_flush"} <= server.stats.keys():
-        yield danger(subject, f"is not memcached itself: it calls itself {server.version!r}", DIRECTLY)
+        yield danger(subject, f"is not memcached: it identifies as {server.version!r}", DIRECTLY)
     elif server.settings.get("proxy_enabled", "no") not in ("no", "0"):
         yield advice(subject, "runs as a proxy, so each first election waits one lease", DIRECTLY)
     elif (several := _different(server.processes)) > 1:
@@ -195,25 +200,25 @@ def _identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     elif tuple(map(int, number.groups())) < MIN_VERSION:
         yield danger(subject, f"is version {server.version}", "use 1.4 or later")
     else:
-        yield fine(subject, f"is version {server.version}, up for {_span(server.stat('uptime'))}")
+        yield fine(subject, f"is version {server.version}, up for {format_duration(server.stat('uptime'))}")
     if server.commands:
-        yield danger(subject, f"does not compare and swap as memcached does: {server.commands}", "start it without -C")
+        yield danger(subject, f"does not support compare-and-swap: {server.commands}", "start it without -C")
 
 
 def _different(processes: tuple[tuple[str, int], ...]) -> int:
-    """Return how many processes these are. The start of one may vary, since it is rounded to seconds."""
+    """Count distinct processes. Start times are rounded to seconds, so they may differ slightly."""
     pairs = itertools.pairwise(sorted(processes))
     return 1 + sum(pid != other or begun > start + 2 for (pid, start), (other, begun) in pairs)
 
 
 def _memory(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     used, limit = server.stat("bytes"), server.stat("limit_maxbytes")
-    items = f"items of ours: {'unknown' if server.ours is None else server.ours}"
+    items = f"politics items: {'unknown' if server.ours is None else server.ours}"
     full = f"{used / limit:.0%} of its memory is used" if limit else "its memory has no limit"
     if limit and used > 0.8 * limit and server.settings.get("evictions") == "off":
-        yield advice(subject, f"{full}, and then renewals fail; {items}", "give it more memory (-m)")
+        yield advice(subject, f"{full}, and renewals fail once it is full; {items}", "give it more memory (-m)")
     elif limit and used > 0.8 * limit and not server.stat("evictions"):
-        yield advice(subject, f"{full}, and then it evicts; {items}", "give it more memory (-m)")
+        yield advice(subject, f"{full}, and it evicts items once it is full; {items}", "give it more memory (-m)")
     elif limit and server.slab_bytes > 0.8 * limit and server.settings.get("evictions") == "off":
         yield advice(
             subject,
@@ -229,26 +234,26 @@ def _losses(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Findi
     dropped, flushes, uptime = sum(map(server.stat, DROPS)), server.stat("cmd_flush"), server.stat("uptime")
     slow, counts = "so each first election waits one lease", server.stats.keys() >= set(DROPS)
     if not counts:
-        yield advice(subject, f"does not count all that it drops, {slow}", "use 1.6.13 or later")
-    # `curr_items` still counts items that were there when the counters were set back. `total_items` does not.
+        yield advice(subject, f"does not count all dropped items, {slow}", "use 1.6.13 or later")
+    # `stats reset` clears `total_items` but not `curr_items`.
     if server.stat("total_items") < server.stat("curr_items"):
-        text = "its counters were set back (stats reset), which hides lost leases"
+        text = "its counters were cleared (stats reset), which hides lost leases"
         yield danger(subject, text, "restart it, and never use stats reset")
     if dropped:
         yield advice(
             subject,
             f"has dropped {dropped} items for lack of memory, {slow}",
-            "give it more memory (-m), or give the leases a server of their own with -M, and restart it",
+            "give it more memory (-m), or use a dedicated server with -M, and restart it",
         )
     if flushes:
         yield advice(
-            subject, f"was flushed {flushes} times, {slow}", "find out who calls flush_all, and restart the server"
+            subject, f"was flushed {flushes} times, {slow}", "find out what calls flush_all, and restart the server"
         )
     if uptime < ttl * (1 + DRIFT) + 3:  # as in election/stores/memcached/register.py
         yield advice(
             subject,
-            f"has been up for {_span(uptime)} only, so a first election waits one lease of {ttl:g} s",
-            "nothing: it passes",
+            f"has only been up for {format_duration(uptime)}, so a first election waits one lease ({ttl:g} s)",
+            "no action needed: this is temporary",
         )
     elif counts and not dropped and not flushes:
         yield fine(subject, "has lost nothing since it started, so a first election is immediate")
@@ -261,39 +266,44 @@ def _clock(server: MemcachedServer, subject: str) -> Iterator[Finding]:
         if all(low > 1 + LATE for low, _ in rates) or all(high < 1 - LATE for _, high in rates):
             yield danger(
                 subject,
-                f"its clock runs at {slowest:.3f} to {fastest:.3f} times the speed of ours; {DRIFT:.0%} is allowed",
-                "find out which of the two machines keeps time badly",
+                f"its clock runs at {slowest:.3f} to {fastest:.3f} times the local rate; the limit is {DRIFT:.0%} drift",
+                "check the clocks of both hosts",
             )
         else:
             off = max(abs(slowest - 1), abs(fastest - 1))
-            yield fine(subject, f"its clock runs as fast as ours, within {off:.1%} (the measurement's error)")
+            yield fine(subject, f"its clock runs at the local rate, within {off:.1%} (measurement error)")
     elif server.stats:
         yield advice(
             subject,
-            "its clock was not seen to run, so it could not be compared with ours",
-            "run the doctor again when both machines are less busy",
+            "its clock rate could not be measured",
+            "run the doctor again when both hosts are less busy",
         )
     if abs(server.behind) > 60:
         yield advice(
             subject,
-            f"its wall clock and ours differ by {_span(abs(server.behind))}",
-            "run NTP on both: fences and status use wall clocks, leases do not",
+            f"its wall clock and this host's differ by {format_duration(abs(server.behind))}",
+            "run NTP on both hosts (affects fencing tokens and status, not leases)",
         )
 
 
 def rate(first: ClockTick, last: ClockTick) -> tuple[float, float]:
-    """Return how fast the store's clock runs compared with ours, at least and at most."""
+    """Return lower and upper bounds for the server's clock rate relative to the local clock."""
     seconds = last.second - first.second
     return seconds / (last.before - first.after), seconds / max(last.after - first.before, 1e-9)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class File:
-    """What was measured of an SQLite store.
+    """Measurements of an SQLite store.
 
-    `error`: why it cannot be used. `filesystem`: the kind of file system, empty if unknown. `old_enough`: whether the
-    file is older than a lease. `leases`: how many it keeps. `round_trips`: seconds. `mode` and `folder_mode`: the
-    permissions of the file and of its folder.
+    Attributes:
+        error: Why the file cannot be used; empty if it can.
+        filesystem: The filesystem type; empty if unknown.
+        old_enough: Whether the file is older than one lease.
+        leases: The number of stored leases.
+        round_trips: Write times in seconds.
+        mode: The file's permissions.
+        folder_mode: Its directory's permissions.
     """
 
     path: str = field(kw_only=False)
@@ -310,74 +320,67 @@ def of_file(file: File, ttl: float) -> Iterator[Finding]:
     """Yield the findings about an SQLite store, for leases of `ttl` seconds."""
     subject = f"sqlite {file.path}"
     if file.error:
-        yield danger(subject, f"cannot be used: {file.error}", "make it a file that this user can write")
+        yield danger(subject, f"cannot be used: {file.error}", "use a file that this user can write to")
         return
     median = statistics.median(file.round_trips)
-    yield fine(subject, f"can be written, and answers in {median * 1000:.2f} ms (median of {len(file.round_trips)})")
+    yield fine(subject, f"is writable and responds in {median * 1000:.2f} ms (median of {len(file.round_trips)})")
     kept = "1 lease" if file.leases == 1 else f"{file.leases} leases"
-    yield fine(subject, f"keeps {kept}, of this machine only")
+    yield fine(subject, f"stores {kept}, for this host only")
     if file.filesystem in NETWORKED:
         yield danger(
             subject,
             f"is on a network file system ({file.filesystem}), whose locks cannot be relied on",
-            "use a local disk for the processes of one machine, memcached for several",
+            "use a local disk for one host, or memcached for several",
         )
     elif file.filesystem == "overlay":
         yield advice(
             subject,
-            "is in a container's own layer: each container has its own file, and so its own leader",
-            "mount a volume that they share, or use memcached",
+            "is in a container's writable layer, so each container has its own file and its own leader",
+            "mount a shared volume, or use memcached",
         )
     yield from _permissions(file, subject)
     if not file.old_enough:
         yield advice(
-            subject, f"is younger than a lease of {ttl:g} s, so a first election waits one", "nothing: it passes"
+            subject, f"is newer than one lease ({ttl:g} s), so a first election may wait", "no action needed: this is temporary"
         )
 
 
 def _permissions(file: File, subject: str) -> Iterator[Finding]:
-    """Yield a finding if other users than the owner may do too much. A sticky bit protects the files in a folder."""
+    """Yield a finding if other users have too much access. A sticky bit protects the files in a directory."""
     if file.mode & 0o002 or (file.folder_mode & 0o002 and not file.folder_mode & 0o1000):
         yield danger(
             subject,
-            f"or its folder can be written by everybody ({file.mode:04o} in {file.folder_mode:04o}), who can then end "
-            "any lease, or take it",
-            "chmod 600 the file, with -wal and -shm beside it, and chmod 700 its folder",
+            f"or its directory is world-writable ({file.mode:04o} in {file.folder_mode:04o}), so any user can "
+            "revoke or take a lease",
+            "chmod 600 the file and its -wal and -shm files, and chmod 700 its directory",
         )
     elif file.mode & 0o077:
         what = "written" if file.mode & 0o022 else "read"
         yield advice(
             subject,
-            f"can be {what} by other users ({file.mode:04o}): who can read it can lock it, and nobody leads meanwhile",
-            "chmod 600 the file, with -wal and -shm beside it, unless those users share the leases",
+            f"can be {what} by other users ({file.mode:04o}): any reader can lock the file and block elections",
+            "chmod 600 the file and its -wal and -shm files, unless those users share the leases",
         )
 
 
 def of_records(unreadable: Sequence[str]) -> Iterator[Finding]:
-    """Yield a finding if there are groups whose records nobody can read."""
+    """Yield a finding if any group has an unreadable record."""
     if unreadable:
         more = f" and {len(unreadable) - MAX_GROUPS} more" if len(unreadable) > MAX_GROUPS else ""
         yield danger(
             "records",
-            f"nobody can be elected in {', '.join(unreadable[:MAX_GROUPS])}{more}: nobody can read the record",
+            f"no leader can be elected in {', '.join(unreadable[:MAX_GROUPS])}{more}: the record is unreadable",
             "politics forget GROUP",
         )
 
 
 def of_choice(kind: str, named: bool) -> Iterator[Finding]:
-    """Yield the findings about the choice of a store: its kind (`memory`, `sqlite`), and whether it was named."""
+    """Yield a finding if the store is in memory, or is the default SQLite file because none was configured."""
     if kind == "memory":
         yield danger("store", "memory:// is private to each process, so each process leads", "use it in tests only")
     elif not named:
         yield advice(
             "store",
-            "none is named, so a file of this user is used, and each machine has its own leader",
-            "for several machines, name one with --store, --servers, $POLITICS_STORE or in the worker's class",
+            "none is configured, so the default SQLite file is used and each host has its own leader",
+            "for several hosts, set --store, --servers, $POLITICS_STORE or `store` on the worker class",
         )
-
-
-def _span(seconds: float) -> str:
-    for unit, size in (("d", 86400), ("h", 3600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds:.0f} s"

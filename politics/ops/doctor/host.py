@@ -1,4 +1,4 @@
-"""Findings of `politics doctor` about this machine: its clock and its sleep. Pure."""
+"""Findings about this host's clock and its suspend history. Pure."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -8,10 +8,12 @@ from politics.ops.doctor.findings import Finding, advice, danger, fine
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """What was measured of this machine.
+    """Measurements of this host.
 
-    `clock` is the clock that times leases, and `counts_sleep` whether it goes on while the machine sleeps. `slept` is
-    for how many seconds it has slept, None if that is unknown.
+    Attributes:
+        clock: The name of the clock that times leases.
+        counts_sleep: Whether that clock advances while the host is suspended.
+        slept: Seconds spent suspended since boot; None if unknown.
     """
 
     clock: str
@@ -20,18 +22,18 @@ class Machine:
 
 
 def of_machine(machine: Machine) -> Iterator[Finding]:
-    """Yield the findings about the clock and sleep."""
+    """Yield the findings about this host."""
     if machine.counts_sleep:
-        yield fine("clock", f"leases are timed by {machine.clock}, which counts while the machine sleeps")
+        yield fine("clock", f"leases are timed by {machine.clock}, which keeps running during suspend")
     else:
         yield danger(
             "clock",
-            f"leases are timed by {machine.clock}, which may stand still while the machine sleeps",
-            "keep this machine awake, or use Linux or macOS",
+            f"leases are timed by {machine.clock}, which may stop during suspend",
+            "disable suspend, or use Linux or macOS",
         )
     if machine.slept is not None and machine.slept > 1:
         yield advice(
             "sleep",
-            f"this machine has slept for {machine.slept:.0f} s since it started: a leader loses its lease meanwhile",
-            "do not let a machine sleep that may lead",
+            f"this host has been suspended for {machine.slept:.0f} s since boot; a suspended leader loses its lease",
+            "disable suspend on hosts that run workers",
         )

@@ -1,4 +1,4 @@
-"""Findings of `politics doctor` about the network of this machine. Pure."""
+"""Findings about this host's interfaces, addresses and multicast. Pure."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -7,31 +7,31 @@ from ipaddress import ip_address
 from politics.ops.doctor.findings import Finding, advice, fine
 
 PERMISSION = (
-    "let the app in which you run this use the local network, which a store there needs too: System Settings > "
-    "Privacy & Security > Local Network; and "
+    "grant your terminal app local network access, which a store on the LAN also needs (System Settings > "
+    "Privacy & Security > Local Network); also "
 )
-WITHOUT = "members of groups meet in the store, and services do with Registry(store=...)"
+WITHOUT = "workers discover each other through the store, and so do services with Registry(store=...)"
 NAMED = 3
-"""The most interfaces and addresses that a line names."""
+"""How many interfaces or addresses one finding lists."""
 
 
 @dataclass(frozen=True, slots=True)
 class MachineNetwork:
-    """What was measured of the network.
+    """Measurements of this host's network.
 
     Attributes:
-        links: for each interface that is used, whether a multicast datagram that we send through it arrives at
-            ourselves. The loopback is not among them unless it was chosen.
-        hosts: the addresses under which others reach this machine, the one that they are told first.
-        chosen: what `$POLITICS_INTERFACES` names; None if it is not set.
-        missing: what this machine does not have of that.
-        has: the interfaces of this machine; "" if the system does not tell.
-        others: how many other machines are heard.
-        noted: how many other machines are in the store alone.
-        services: whether services of other machines are heard.
-        in_container: whether the first of `hosts` is that of a container behind a bridge.
-        published: the host that others are told in place of these; "" if there is none.
-        asks_for_permission: whether the system lets only some programs speak with the local network.
+        links: For each interface in use, whether a multicast datagram sent on it loops back to us. Loopback is included
+            only if it was configured.
+        hosts: The advertised addresses, the preferred one first.
+        chosen: The entries of `$POLITICS_INTERFACES`; None if it is unset.
+        missing: Those entries that match no interface.
+        available: A description of the host's interfaces; empty if they cannot be listed.
+        others: The number of other hosts discovered over mDNS.
+        store_only: The number of other hosts discovered only through the store.
+        services: Whether services on other hosts were discovered.
+        in_container: Whether the preferred address belongs to a container on a bridge network.
+        published: The host that is advertised instead of `hosts`; empty if there is none.
+        asks_for_permission: Whether the OS restricts local network access per application.
     """
 
     links: Mapping[str, bool] = field(default_factory=dict)
@@ -51,13 +51,13 @@ def of_network(network: MachineNetwork) -> Iterator[Finding]:
     """Yield the findings about the interfaces, the addresses and multicast."""
     if not network.has:
         remedy = "for systemd, add AF_NETLINK to RestrictAddressFamilies="
-        yield advice("address", "the system does not tell which addresses this machine has", remedy)
+        yield advice("address", "this host's addresses cannot be listed", remedy)
         return
     if network.missing:
         yield advice(
             "interfaces",
-            f"$POLITICS_INTERFACES names {', '.join(network.missing)}, and this machine has {network.has}",
-            "correct it: workers that name it do not hear each other, and serve nothing",
+            f"$POLITICS_INTERFACES lists {', '.join(network.missing)}, but this host has {network.has}",
+            "correct it: workers with this setting cannot discover each other or serve requests",
         )
     if network.chosen and len(network.missing) == len(network.chosen):
         return
@@ -68,27 +68,27 @@ def of_network(network: MachineNetwork) -> Iterator[Finding]:
 def _of_addresses(network: MachineNetwork) -> Iterator[Finding]:
     first, chosen = ip_address(network.hosts[0]), network.chosen is not None
     if network.published:
-        yield fine("address", f"others reach this machine at {network.published}, as $POLITICS_ADVERTISE says")
+        yield fine("address", f"this host advertises {network.published} (from $POLITICS_ADVERTISE)")
     elif first.is_loopback and chosen:
-        yield fine("address", f"{first}: services, feeds and buckets here are for this machine alone")
+        yield fine("address", f"{first}: services, feeds and buckets are reachable from this host only")
     elif first.is_loopback:
         yield advice(
             "address",
-            "this machine has only that of its loopback, so no other machine reaches services, feeds and buckets here",
-            "connect it to a network, if there are to be others: what runs here notices it",
+            "this host has only a loopback address, so other hosts cannot reach its services, feeds and buckets",
+            "connect it to a network if you need other hosts; running workers detect the change",
         )
     elif first.is_link_local:
         yield advice(
             "address",
-            f"this machine has only {first}, which means nothing to other machines: they reach services here, but no "
+            f"this host has only the link-local address {first}: other hosts can reach its services, but not its "
             "feeds, buckets and shared objects",
-            "give it an address of its network, as DHCP does",
+            "give it a routable address, e.g. with DHCP",
         )
     elif network.in_container:
-        remedy = "other machines reach a container only with --network host, an overlay or $POLITICS_ADVERTISE"
-        yield fine("address", f"others are told {first}; {remedy}")
+        remedy = "other hosts can reach a container only with --network host, an overlay or $POLITICS_ADVERTISE"
+        yield fine("address", f"this container advertises {first}; {remedy}")
     else:
-        yield fine("address", f"others reach this machine at {_some(network.hosts)}")
+        yield fine("address", f"this host advertises {_some(network.hosts)}")
 
 
 def _of_multicast(network: MachineNetwork) -> Iterator[Finding]:
@@ -96,29 +96,29 @@ def _of_multicast(network: MachineNetwork) -> Iterator[Finding]:
     deaf = [name for name, heard in network.links.items() if not heard]
     alone = ip_address(network.hosts[0]).is_loopback
     if works and network.others:
-        yield fine("multicast", f"works on {_some(works)}: workers on {_machines(network.others)} are heard")
+        yield fine("multicast", f"works on {_some(works)}: discovered workers on {_machines(network.others)}")
     elif works and network.services:
-        yield fine("multicast", f"works on {_some(works)}: services on other machines are heard")
+        yield fine("multicast", f"works on {_some(works)}: discovered services on other hosts")
     elif works and network.noted:
         yield advice(
             "multicast",
-            f"works within this machine alone: workers on {_machines(network.noted)} are known from the store alone",
-            f"nothing, if this is a cloud or a container: {WITHOUT}",
+            f"works only within this host: workers on {_machines(network.noted)} were found only through the store",
+            f"no action needed in a cloud or a container: {WITHOUT}",
         )
     elif works:
-        text = "" if alone else "; nothing on another machine is heard, and most clouds let no multicast through"
-        yield fine("multicast", f"works within this machine on {_some(works)}{text}")
+        text = "" if alone else "; no other host was discovered (most clouds block multicast)"
+        yield fine("multicast", f"works within this host on {_some(works)}{text}")
     if deaf or not (works or alone):
         yield advice(
             "multicast",
-            f"does not work on {_some(deaf)}" if deaf else "there is no interface that is up and does multicast",
+            f"does not work on {_some(deaf)}" if deaf else "no interface is up and supports multicast",
             (PERMISSION if network.asks_for_permission else "")
-            + f"allow UDP port 5353 to 224.0.0.251 and ff02::fb there, or do without: leases do not need it, {WITHOUT}",
+            + f"allow UDP port 5353 to 224.0.0.251 and ff02::fb. Leases do not need multicast; without it, {WITHOUT}",
         )
 
 
 def _machines(number: int) -> str:
-    return "1 other machine" if number == 1 else f"{number} other machines"
+    return "1 other host" if number == 1 else f"{number} other hosts"
 
 
 def _some(names: Sequence[str]) -> str:

@@ -1,4 +1,4 @@
-"""Measures what `politics doctor` reports about the network."""
+"""Measures this host's network for `politics doctor`."""
 
 import contextlib
 import os
@@ -17,26 +17,25 @@ from discovery.remote.server import Server
 from election.clock import SystemClock
 from politics.ops.doctor.network import MachineNetwork
 
-# Multicast groups for one site and for one machine. We send there with a time to live of 0, so nothing leaves the
-# machine.
+# Site-local and interface-local multicast groups. Probes are sent with a TTL of 0, so they never leave the host.
 MULTICAST = {4: "239.255.71.71", 6: "ff11::7171"}
 BRIDGES = ip_network("172.16.0.0/12"), ip_network("10.88.0.0/15")
-"""The networks that Docker and Podman make."""
+"""The default bridge networks of Docker and Podman."""
 HEARD = 0.2
-"""Seconds within which our datagrams must be back, all together."""
+"""The total time to wait for our own datagrams."""
 _GET_FLAGS, _MULTICAST = 0x8913, 0x1000  # Linux's SIOCGIFFLAGS and IFF_MULTICAST
 
 now = SystemClock().now
 
 
 def network(store: str = "", others: int = 0, noted: int = 0, *, services: bool = False) -> MachineNetwork:
-    """Measure the interfaces that `$POLITICS_INTERFACES` names, or else those that matter.
+    """Measure the interfaces in `$POLITICS_INTERFACES`, or all usable interfaces if it is unset.
 
     Args:
-        store: the URL of the store, "" if it has none.
-        others: how many other machines are heard.
-        noted: how many other machines are in the store alone.
-        services: whether services of other machines are heard.
+        store: The store's URL; empty if it has none.
+        others: The number of other hosts discovered over mDNS.
+        store_only: The number of other hosts discovered only through the store.
+        services: Whether services on other hosts were discovered.
     """
     chosen, every = configured_interfaces(), list[Interface]()
     with contextlib.suppress(OSError, ImportError):  # a service manager may forbid this
@@ -61,7 +60,7 @@ def network(store: str = "", others: int = 0, noted: int = 0, *, services: bool 
 
 
 def _is_behind_bridge(host: str, every: Iterable[Interface]) -> bool:
-    """Return whether an address is that of a container in a network that Docker or Podman makes on each machine."""
+    """Return whether the address belongs to a container on a Docker or Podman bridge network."""
     mark = any(map(os.path.exists, ("/.dockerenv", "/run/.containerenv")))
     if not mark or not any(ip_address(host) in network for network in BRIDGES):
         return False
@@ -69,13 +68,13 @@ def _is_behind_bridge(host: str, every: Iterable[Interface]) -> bool:
         if host in [str(address.ip) for address in interface.addresses]:
             with contextlib.suppress(OSError):
                 place = Path("/sys/class/net", interface.name)
-                # They differ for one end of a virtual wire. With --network host it is the machine's own interface.
+                # These differ for one end of a veth pair, but not for a real interface under --network host.
                 return (place / "ifindex").read_text() != (place / "iflink").read_text()
     return False
 
 
 def _hear_themselves(used: Iterable[Wire]) -> dict[str, bool]:
-    """Return for each interface whether a multicast datagram that we send through it arrives at ourselves."""
+    """Return, for each interface, whether a multicast datagram sent on it loops back to us."""
     heard = dict[str, bool]()
     with contextlib.ExitStack() as stack:
         waiting = [(wire.name, _send(wire, stack)) for wire in used]
@@ -86,7 +85,7 @@ def _hear_themselves(used: Iterable[Wire]) -> dict[str, bool]:
 
 
 def _send(wire: Wire, stack: contextlib.ExitStack) -> tuple[socket.socket, bytes] | None:
-    """Send a datagram through a wire to a group that we join; return None if that fails."""
+    """Join a multicast group on the interface and send it a datagram. Return None on failure."""
     message, group, four = secrets.token_bytes(8), MULTICAST[wire.version], wire.version == 4
     try:
         made = stack.enter_context(socket.socket(socket.AF_INET if four else socket.AF_INET6, socket.SOCK_DGRAM))
@@ -117,7 +116,7 @@ def _arrives(sock: socket.socket, message: bytes, seconds: float) -> bool:
 
 
 def _does_multicast(interface: str, sock: socket.socket) -> bool:
-    """Return whether an interface does multicast. Return True except on Linux, since others do not say."""
+    """Return whether an interface supports multicast. Only Linux is queried; elsewhere this assumes it does."""
     if sys.platform != "linux":
         return True
     import fcntl

@@ -1,4 +1,4 @@
-"""Measures what `politics doctor` reports. The other modules judge it."""
+"""Measures stores and this host for `politics doctor`. The other modules interpret the results."""
 
 import contextlib
 import re
@@ -34,26 +34,26 @@ from politics.peers.peer import Peer
 ROUND_TRIPS = 21
 CONNECTIONS = 4
 HINTED = 2.0
-"""Seconds for which we wait for a stream of hints."""
+"""How long to wait for the change notification stream to connect."""
 NOBODY = "politics doctor"
-"""A name that no group has."""
+"""A key that no group uses."""
 MAX_LISTED = 20_000
 MAX_COMPARED = 100
 MAX_LINE = 65536
 LONGEST = 5.0
-"""Seconds for the whole answer to one command."""
+"""The time limit for the complete response to one command."""
 
 now = SystemClock().now
 
 
 def machine() -> Machine:
-    # While the machine sleeps, these two clocks go on, and time.monotonic() stands still.
+    # These two clocks advance during suspend, and time.monotonic() does not.
     slept = now() - time.monotonic() if CLOCK_NAME in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW") else None
     return Machine(CLOCK_NAME or "time.monotonic()", counts_sleep=CLOCK_NAME != "CLOCK_MONOTONIC", slept=slept)
 
 
 def identities(register: Register, peers: Sequence[Peer]) -> dict[str, str]:
-    """Return the identity of the store for each group of these peers. Leave out stores that do not answer."""
+    """Return the store identity for each of the peers' groups, skipping unreachable stores."""
     found = {}
     for group in {peer.group for peer in peers}:
         with contextlib.suppress(StoreUnavailable):
@@ -62,7 +62,7 @@ def identities(register: Register, peers: Sequence[Peer]) -> dict[str, str]:
 
 
 def unreadable(register: Register, peers: Sequence[Peer]) -> list[str]:
-    """Return the groups whose record nobody can read, among those that the store lists and those of these peers."""
+    """Return the groups with an unreadable record, among those listed by the store or announced by peers."""
     with contextlib.suppress(StoreUnavailable):
         cells = _cells(register, peers)
         return [group for group, cell in cells.items() if not is_usable(group, cell.data)]
@@ -70,7 +70,7 @@ def unreadable(register: Register, peers: Sequence[Peer]) -> list[str]:
 
 
 def _cells(register: Register, peers: Sequence[Peer]) -> dict[str, Cell]:
-    """Return the cells of the groups that the store lists and of those of these peers, in alphabetical order."""
+    """Read the groups that the store lists or the peers announce, in alphabetical order."""
     groups = sorted({*(register.names() or ()), *(peer.group for peer in peers)})
     return {
         group: cell
@@ -80,10 +80,7 @@ def _cells(register: Register, peers: Sequence[Peer]) -> dict[str, Cell]:
 
 
 def looks(register: Register, peers: Sequence[Peer]) -> list[Look]:
-    """Return the records that name a leader, among the groups that the store lists and those of these peers.
-
-    The first hundred are enough. Free locks do not count, of which a store may list thousands.
-    """
+    """Read up to `MAX_COMPARED` held leases. Free locks are skipped, because a store may list thousands."""
     found = list[Look]()
     with contextlib.suppress(StoreUnavailable):
         held = [group for group, cell in _cells(register, peers).items() if b'"held"' in cell.data]
@@ -99,7 +96,7 @@ def looks(register: Register, peers: Sequence[Peer]) -> list[Look]:
 
 
 def quorum(register: QuorumRegister, peers: Sequence[Peer]) -> Quorum:
-    """Measure what each server has in the cells of these peers' groups, and in the cell with the identity."""
+    """Read the identity key and the keys of the peers' groups from every server of a quorum."""
     names = [IDENTITY_KEY, *sorted({peer.group for peer in peers})[:MAX_COMPARED]]
     return Quorum(
         [Address("", host, port).place for host, port in register.addresses],
@@ -113,7 +110,7 @@ def quorum(register: QuorumRegister, peers: Sequence[Peer]) -> Quorum:
 def _ips(host: str) -> frozenset[str]:
     try:
         return frozenset(str(info[4][0]) for info in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))
-    except (OSError, UnicodeError):  # UnicodeError: what cannot be a host's name
+    except (OSError, UnicodeError):  # UnicodeError: an invalid hostname
         return frozenset()
 
 
@@ -137,12 +134,12 @@ def file(register: SQLiteRegister, ttl: float) -> File:
 
 
 def _mode(path: Path, private: int) -> int:
-    """Return the permissions of a file or folder. On Windows return `private`, since Python makes them up there."""
+    """Return a path's permissions, or `private` on Windows, where Python's mode bits are synthetic."""
     return private if sys.platform == "win32" else stat.S_IMODE(path.stat().st_mode)
 
 
 def any_server(register: Register) -> StoreServer:
-    """Measure a store of any kind through its `Register`. If the store lacks its table, say, this makes it."""
+    """Measure any store through the `Register` interface. This may create the store's table."""
     kind = store_kind(register)
     try:
         identity, names = register.identity(), register.names()
@@ -151,7 +148,7 @@ def any_server(register: Register) -> StoreServer:
         version = register.version(listed[0]) if listed else None
         swaps = tuple[float, ...]()
         if version is not None:
-            # The version is of another cell, so this is refused and changes nothing. But it needs the right to write.
+            # The version belongs to another key, so the swap fails and changes nothing, but it needs write permission.
             swaps = tuple(_timed(lambda: register.swap(NOBODY, b"", version)) for _ in range(ROUND_TRIPS))
         generation = "" if version is None else register.generation(version)
         leases = None if listed is None else len(listed)
@@ -161,7 +158,7 @@ def any_server(register: Register) -> StoreServer:
 
 
 def _hints(register: Register) -> bool | None:
-    """Return whether the stream of hints is up, as soon as it is; None if the store sends no hints."""
+    """Return whether change notifications work, or None if the store does not support them."""
     hints, pause = register.watch(NOBODY, lambda: None), threading.Event()
     if hints is None:
         return None
@@ -173,23 +170,23 @@ def _hints(register: Register) -> bool | None:
 
 
 def _write(register: SQLiteRegister) -> None:
-    # No cell has this version, so this changes nothing. But it needs the right to write.
+    # No key has this version, so the swap changes nothing, but it needs write permission.
     register.swap(NOBODY, b"", ("", b"no version"))
 
 
 def _filesystem(path: Path) -> str:
-    """Return the kind of file system that `path` is on; empty if unknown."""
+    """Return the type of the filesystem that holds `path`, or "" if unknown."""
     try:
         mounts = _mounts()
     except OSError:
         return ""
     around = [(len(place), kind) for place, kind in mounts if path.resolve().is_relative_to(place)]
-    # If several are mounted at one place, the last one counts.
+    # The last mount on a mount point wins.
     return max(reversed(around), key=lambda mount: mount[0], default=(0, ""))[1]
 
 
 def _mounts() -> list[tuple[str, str]]:
-    """Return where each file system is, and of which kind it is."""
+    """Return (mount point, filesystem type) pairs."""
     if sys.platform == "darwin":
         said = subprocess.run(["mount"], capture_output=True, text=True, timeout=LONGEST, check=False).stdout
         return re.findall(r"^.+? on (/.*) \((\w+)", said, re.M)
@@ -198,7 +195,7 @@ def _mounts() -> list[tuple[str, str]]:
 
 
 class _Link:
-    """A connection to a memcached, or to a proxy that may be there instead. `stack` closes it."""
+    """A raw connection to memcached, or to a proxy in front of it. `stack` closes it."""
 
     def __init__(self, register: MemcachedRegister, stack: contextlib.ExitStack) -> None:
         made = register.access.connect(register.host, register.port, register.timeout)
@@ -206,19 +203,19 @@ class _Link:
         self._received, self._until = bytearray(), 0.0
 
     def ask(self, command: bytes) -> bytes:
-        """Send a command and return the one line that answers it, or the first of several."""
+        """Send a command and return the first line of the response."""
         self._until = now() + LONGEST
         self.socket.sendall(command + b"\r\n")
         return self._line()
 
     def ask_for_many(self, command: bytes, prefix: bytes) -> list[bytes]:
-        """Send a command and return the lines that answer it, up to END, without their prefix."""
+        """Send a command and return the response lines up to END, without their prefix."""
         line, lines = self.ask(command), []
-        if line == b"OK":  # begins a list of items since 1.6.43
+        if line == b"OK":  # precedes a list of items since 1.6.43
             line = self._line()
         while line != b"END":
             if not line.startswith(prefix):
-                raise ValueError(f"{command.decode()} is answered {line[:60]!r}")
+                raise ValueError(f"{command.decode()} returned {line[:60]!r}")
             lines.append(line.removeprefix(prefix))
             line = self._line()
         return lines
@@ -230,10 +227,10 @@ class _Link:
     def _line(self) -> bytes:
         while (end := self._received.find(b"\n")) < 0:
             if len(self._received) > MAX_LINE or now() > self._until:
-                raise ValueError("its answer has no end")
+                raise ValueError("its response does not end")
             self._received += self.socket.recv(MAX_LINE)
         if now() > self._until:
-            raise ValueError("its answer has no end")
+            raise ValueError("its response does not end")
         line = bytes(self._received[:end])
         del self._received[: end + 1]
         if line.startswith(LIMIT_RESPONSE):
@@ -271,9 +268,9 @@ def _measure(address: str, links: list[_Link], seconds: float, stop: threading.E
         slab_bytes = _slab_bytes(link)
         ticks = tuple(_ticks(link, seconds, stop))
     except TimeoutError:
-        raise  # this says nothing about a proxy: memcached itself may be slow
+        raise  # not evidence of a proxy: memcached itself may be slow
     except (OSError, ValueError, KeyError):
-        # A proxy answers `stats` differently, or not at all.
+        # A proxy handles `stats` differently, or not at all.
         return MemcachedServer(address, round_trips=trips, version=version, commands=commands)
     return MemcachedServer(
         address,
@@ -300,9 +297,9 @@ def _slab_bytes(link: _Link) -> int:
 
 
 def _ours(link: _Link) -> int | None:
-    """Return how many items are ours; None if the server does not list them.
+    """Count the items that belong to politics, or return None if the server cannot list them.
 
-    Those with which each connection looks for a proxy do not count: they are gone after ten seconds.
+    The items that each connection writes to detect proxies are excluded: they expire after ten seconds.
     """
     try:
         keys = link.ask_for_many(b"lru_crawler metadump all", b"key=")
@@ -312,9 +309,9 @@ def _ours(link: _Link) -> int | None:
 
 
 def _ticks(link: _Link, seconds: float, stop: threading.Event) -> Iterator[ClockTick]:
-    """Yield the moments at which the server's `uptime` changes, for `seconds` or until `stop` is set.
+    """Yield each change of the server's `uptime`, for `seconds` or until `stop` is set.
 
-    On a busy machine there may be fewer than two. Then go on for up to three times as long.
+    On a busy host this waits up to three times as long to see at least two changes.
     """
     begun, earlier, sent, seen = now(), None, 0.0, 0
     while not stop.wait(0.002) and (asked := now()) < begun + (seconds if seen > 1 else 3 * seconds):
@@ -326,22 +323,22 @@ def _ticks(link: _Link, seconds: float, stop: threading.Event) -> Iterator[Clock
 
 
 def _commands(link: _Link) -> str:
-    """Return what is wrong with the commands that leases use; empty if nothing is."""
+    """Describe what is wrong with the commands that leases use, or return "" if they work."""
     key = b"doctor-" + secrets.token_hex(8).encode()
     try:
         made = link.ask(b"add %b 0 10 1\r\n1" % key)
         found = link.ask_for_many(b"gets %b" % key, b"")
         version = int(found[0].split()[-1]) if found else 0
         if not version:
-            return f"an item has no version: create is answered {made[:40]!r}, read {b' '.join(found)[:80]!r}"
+            return f"items have no CAS token: add returned {made[:40]!r}, gets returned {b' '.join(found)[:80]!r}"
         steps = [
-            ("create again", link.ask(b"add %b 0 10 1\r\n2" % key), b"NOT_STORED"),
-            ("compare another version", link.ask(b"cas %b 0 10 1 %d\r\n3" % (key, version + 10**6)), b"EXISTS"),
-            ("compare and swap", link.ask(b"cas %b 0 10 1 %d\r\n4" % (key, version)), b"STORED"),
+            ("a second add", link.ask(b"add %b 0 10 1\r\n2" % key), b"NOT_STORED"),
+            ("cas with a wrong token", link.ask(b"cas %b 0 10 1 %d\r\n3" % (key, version + 10**6)), b"EXISTS"),
+            ("cas", link.ask(b"cas %b 0 10 1 %d\r\n4" % (key, version)), b"STORED"),
         ]
     except (OSError, ValueError, IndexError) as exc:
         return str(exc)
-    return "; ".join(f"{what} is answered {answer[:40]!r}" for what, answer, right in steps if answer != right)
+    return "; ".join(f"{what} returned {answer[:40]!r}" for what, answer, right in steps if answer != right)
 
 
 def _timed(action: Callable[[], object]) -> float:

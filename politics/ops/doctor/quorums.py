@@ -1,4 +1,4 @@
-"""What `politics doctor` says of a quorum of memcacheds. Pure: what each server has in its cells goes in."""
+"""Findings about a quorum of memcached servers. Pure."""
 
 import enum
 from collections import Counter
@@ -12,23 +12,26 @@ from politics.ops.doctor.findings import Finding, advice, danger, fine
 
 
 class Participation(enum.StrEnum):
-    """How far one server takes part in one cell."""
+    """The state of one server's replica of one key."""
 
     SYNCED = "synced"
     BEHIND = "behind"
     """The server counts in the quorum, but lacks the latest value."""
     FORGETFUL = "forgetful"
-    """The server has lost the cell. Perhaps it has got it back, but it does not count in the quorum yet."""
+    """The server lost the key. It may have a copy again, but does not count towards the quorum yet."""
     UNREACHABLE = "unreachable"
 
 
 @dataclass(frozen=True, slots=True)
 class Quorum:
-    """What was measured of a quorum.
+    """Measurements of a quorum.
 
-    `servers`: the address of each. `configuration`: names this list in the cells. `hosts`: the IP addresses of each, as
-    far as they could be looked up. `cells`: for each name, what each server says of its cell. `refusals`: for each
-    server why it cannot be used, or "".
+    Attributes:
+        servers: Each server's address.
+        configuration: The identifier of this server list, as stored with each key.
+        hosts: Each server's IP addresses, where they could be resolved.
+        cells: For each key, every server's response.
+        refusals: For each server, why it cannot be used; empty if it can.
     """
 
     servers: Sequence[str]
@@ -39,7 +42,7 @@ class Quorum:
 
 
 def standings(sights: Sequence[Answer], configuration: str) -> list[Participation]:
-    """Return for each server how far it takes part in this cell, by what the majority has chosen."""
+    """Return each server's participation in one key, relative to the value that the majority chose."""
     state = judge(sights, configuration)
     return [_standing(state.cells if isinstance(state, Choice) else {}, state, *each) for each in enumerate(sights)]
 
@@ -55,37 +58,37 @@ def _standing(members: Mapping[int, Sight], state: object, number: int, sight: A
 
 
 def check_quorum(quorum: Quorum) -> Iterator[Finding]:
-    """Yield the findings about the quorum as a whole, and how far each of its servers takes part."""
+    """Yield the findings about the quorum as a whole and about each server."""
     needed, size = majority(len(quorum.servers)), len(quorum.servers)
     states = {name: judge(sights, quorum.configuration) for name, sights in quorum.cells.items()}
     for state in states.values():
         if isinstance(state, Moved):
             yield danger(
                 f"quorum server {quorum.servers[state.server]}",
-                "keeps a lease for another list of servers, so nobody is elected with this one",
-                "name the same list everywhere; to change it, stop every worker, wait a lease, restart the memcacheds",
+                "holds a lease for a different server list, so no leader can be elected with this list",
+                "use the same list everywhere; to change it, stop all workers, wait one lease and restart the servers",
             )
             return
-    # A cell that was never written says nothing about the servers.
+    # A key that was never written reveals nothing about the servers.
     chosen = {name: quorum.cells[name] for name, state in states.items() if isinstance(state, Choice)}
     each = {name: standings(sights, quorum.configuration) for name, sights in chosen.items()}
     silent = {n for sights in quorum.cells.values() for n, sight in enumerate(sights) if not isinstance(sight, Sight)}
     if size - len(silent) < needed:
-        yield danger("quorum", f"{size - len(silent)} of {size} servers answer, and {needed} must", "start the others")
+        yield danger("quorum", f"{size - len(silent)} of {size} servers are reachable; {needed} are required", "start the others")
     else:
-        yield fine("quorum", f"{size - len(silent)} of {size} servers answer, and {needed} must")
+        yield fine("quorum", f"{size - len(silent)} of {size} servers are reachable; {needed} are required")
     for number, (address, refusal) in enumerate(zip_longest(quorum.servers, quorum.refusals, fillvalue="")):
         if refusal:
-            yield advice(f"quorum server {address}", f"is not used: {refusal}", "do so, or the others may not fail")
+            yield advice(f"quorum server {address}", f"is not used: {refusal}", "fix this to restore fault tolerance")
         else:
             yield _of_member(address, number in silent, [standing[number] for standing in each.values()])
     lost = [name for name, state in states.items() if isinstance(state, NoChoice) and _has_remains(quorum.cells[name])]
     if lost:
         yield advice(
             "quorum",
-            f"a majority has forgotten {len(lost)} of {len(states)} cells at once: their leaders put them back, "
+            f"a majority has lost {len(lost)} of {len(states)} keys at the same time: their leaders restore them, "
             "and a new election waits one lease",
-            "restart one server at a time, and wait until the doctor calls it complete",
+            "restart one server at a time, and wait until the doctor reports it as complete",
         )
     yield from _of_hosts(quorum)
 
@@ -95,20 +98,20 @@ def _of_member(address: str, silent: bool, standing: Sequence[Participation]) ->
     if silent:
         return advice(
             subject,
-            "does not answer; leaders go on as long as a majority does",
+            "is unreachable; leaders continue while a majority is reachable",
             "start it, or put another host behind the same address",
         )
     if missing := counts[Participation.FORGETFUL]:
         return advice(
             subject,
-            f"answers, but does not count yet for {missing} of {len(standing)} cells that were looked at",
+            f"is reachable, but does not count yet for {missing} of {len(standing)} checked keys",
             "wait for two or three renewals before you stop another server",
         )
     if behind := counts[Participation.BEHIND]:
-        return fine(subject, f"takes part; {behind} of {len(standing)} cells are being written")
+        return fine(subject, f"participates; {behind} of {len(standing)} keys are being written")
     if not standing:
-        return fine(subject, "answers; no cell was found by which to see whether it takes part")
-    return fine(subject, f"is complete: it has each of the {len(standing)} cells that were looked at")
+        return fine(subject, "is reachable; there are no keys yet to check its participation")
+    return fine(subject, f"is complete: it has all {len(standing)} checked keys")
 
 
 def _has_remains(sights: Sequence[Answer]) -> bool:
@@ -125,5 +128,5 @@ def _of_hosts(quorum: Quorum) -> Iterator[Finding]:
             yield advice(
                 "quorum",
                 f"{' and '.join(servers)} are on one host ({host}), so they fail together",
-                "give each server a host of its own",
+                "run each server on a separate host",
             )

@@ -1,4 +1,4 @@
-"""Findings of `politics doctor` about a store of any kind, by what its `Register` tells. Pure."""
+"""Generic findings about any store, measured through the `Register` interface. Pure."""
 
 import re
 import statistics
@@ -10,12 +10,16 @@ from politics.ops.doctor.findings import Finding, advice, danger, fine, to_reach
 
 @dataclass(frozen=True, slots=True)
 class StoreServer:
-    """What was measured of a store through `election.Register`.
+    """Measurements of a store.
 
-    `kind`: postgresql, for instance. `error`: why it cannot be used. `reads` and `swaps`: seconds that each of several
-    took; a swap is one that is refused, so that nothing changes. `generation`: the one of a cell, empty if unknown.
-    `leases`: how many it keeps, None if it cannot list them. `hints`: whether hints of changes arrive, None if it has
-    none.
+    Attributes:
+        kind: The kind of store, e.g. `postgresql`.
+        error: Why the store cannot be used; empty if it can.
+        generation: The generation of one of its keys; empty if unknown.
+        reads: Read times in seconds.
+        swaps: Times of deliberately failing compare-and-swap requests, in seconds.
+        leases: The number of stored leases; None if the store cannot list them.
+        hints: Whether change notifications work; None if the store does not support them.
     """
 
     kind: str
@@ -32,24 +36,24 @@ def of_any_server(server: StoreServer, ttl: float) -> Iterator[Finding]:
     """Yield the findings about a store, for leases of `ttl` seconds."""
     if server.error:
         reached = not re.search("refused|timed out", server.error)
-        remedy = "mend that, or correct the URL" if reached else to_reach(server.error, server.error)
-        yield danger(server.kind, server.error, f"{remedy}. Until then nobody can lead")
+        remedy = "fix this error, or correct the URL" if reached else to_reach(server.error, server.error)
+        yield danger(server.kind, server.error, f"{remedy}. No leader can be elected until then")
         return
-    for what, trips in (("a read", server.reads), ("a swap that is refused", server.swaps)):
+    for what, trips in (("a read", server.reads), ("a no-op write", server.swaps)):
         if trips:
             median = statistics.median(trips)
-            text = f"answers {what} in {median * 1000:.2f} ms (median of {len(trips)})"
+            text = f"completes {what} in {median * 1000:.2f} ms (median of {len(trips)})"
             if median > ttl / 30:
-                slow = f"{text}, much for a lease of {ttl:g} s"
-                yield advice(server.kind, slow, "use a nearer server or a longer lease")
+                slow = f"{text}, which is slow for a {ttl:g} s lease"
+                yield advice(server.kind, slow, "use a closer server or a longer lease")
             else:
                 yield fine(server.kind, text)
     generation = f", generation {server.generation}" if server.generation else ""
     yield fine(server.kind, f"is the store {server.identity}{generation}")
     if server.hints:
-        yield fine(server.kind, "sends hints of changes")
+        yield fine(server.kind, "sends change notifications")
     elif server.hints is not None:
-        missing = "its hints of changes do not arrive, so leases are polled for, and a handover takes longer"
-        yield advice(server.kind, missing, "name the server itself, if there is a pooler or proxy before it")
+        missing = "change notifications do not arrive, so workers poll and handovers are slower"
+        yield advice(server.kind, missing, "connect directly, bypassing any connection pooler or proxy")
     if server.leases is not None:
-        yield fine(server.kind, f"keeps {'1 lease' if server.leases == 1 else f'{server.leases} leases'}")
+        yield fine(server.kind, f"stores {'1 lease' if server.leases == 1 else f'{server.leases} leases'}")

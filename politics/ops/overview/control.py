@@ -1,7 +1,8 @@
-"""Orders of operators to a group: pause, go on, run at once.
+"""Operator commands for a group: pause, resume and run now.
 
-They are in the record of the group, and each leader carries them on. They take the lease from nobody. They are lost
-only if the store loses the record together with its holder. A pause survives even that while any worker remembers it.
+Commands are stored in the `orders` field of the group's record, and each leader inherits them. Writing one does not
+disturb the lease. They are lost only if the record and its holder are lost together, and a pause survives even that
+while any worker remembers it.
 """
 
 import difflib
@@ -21,23 +22,23 @@ from politics.worker.slots import read_note as read_slot
 
 
 class NoOrder(ElectionError):
-    """The group cannot be given an order; the message says why, and what to do."""
+    """Raised when an operator command cannot be delivered to a group."""
 
 
 def give_orders(
     register: Register, group: str, orders: Mapping[str, Any], *, scheduled: bool = False
 ) -> Mapping[str, Any]:
-    """Change the orders of a group, and return the earlier ones.
+    """Update a group's operator commands and return the previous ones.
 
     Args:
-        register: the store.
-        group: the name of the group.
-        orders: the orders to change. None takes one back.
-        scheduled: refuse a group that has no schedule.
+        register: The store.
+        group: The group name.
+        orders: The commands to set. A value of None removes one.
+        scheduled: Reject a group that has no schedule.
 
     Raises:
-        NoOrder: there is no record, or it is not that of a worker, or the group has no schedule, or the store did not
-            answer after the order was sent. The message says which.
+        CommandRejected: The group is unknown, is a plain lock or lacks a required schedule, or the store failed after
+            the command was sent.
     """
     before: Mapping[str, Any] | None = None
 
@@ -45,29 +46,29 @@ def give_orders(
         nonlocal before
         other = read_slot(record.note, 0.0, math.inf)
         if record.state is State.HELD and read_note(record.note) is None and not other:
-            raise NoOrder(f"{record} holds {group!r} and is no worker, so there is nothing that could heed the order")
+            raise NoOrder(f"{group!r} is held by {record}, which is not a worker and would ignore the command")
         if record.state is State.OPEN and read_note(record.note) is None and not other and any(orders.values()):
             raise NoOrder(
-                f"{group!r} is a lock, as of a line of cron, which no order changes. Hold it for as long as nothing is "
-                f"to run: politics lock {shlex.quote(group)} -- sleep 1d"
+                f"{group!r} is a lock, not a worker group, and ignores commands. To block its runs, hold it: "
+                f"politics lock {shlex.quote(group)} -- sleep 1d"
             )
         if scheduled and record.state is State.VACANT and not record.note:
             raise NoOrder(
-                f"nobody has led {group!r} yet, since its store is new or has lost its record: try again in "
+                f"{group!r} has had no leader yet, because its store is new or lost the record. Try again in "
                 f"{record.ttl:g} s"
             )
         if scheduled and read_note(record.note) is None:
             raise NoOrder(
-                f"{group!r} has no schedule: its workers run every iteration_length, which no order changes"
+                f"{group!r} has no schedule: its workers run every iteration_length and cannot be triggered"
                 if other
-                else f"the record of {group!r} tells of no schedule: either its workers have none, or nobody has led "
-                "yet; see `politics status`"
+                else f"{group!r} has no schedule in its record: its workers have none, or it has had no leader "
+                "yet. See `politics status`"
             )
         before = record.orders
         ordered = {name: order for name, order in {**before, **orders}.items() if order is not None}
         if PAUSED in orders and record.state is State.VACANT:
             ordered.setdefault(PAUSED, False)  # or a worker that remembers the pause would restore it
-        if orders.get(PAUSED):  # since when, in seconds since 1970: released versions take any such number for a yes
+        if orders.get(PAUSED):  # store the Unix time of the pause, which older versions treat as true
             ordered[PAUSED] = before.get(PAUSED) or round(time.time())
         return ordered
 
@@ -77,13 +78,13 @@ def give_orders(
         if before is None:
             raise
         raise NoOrder(
-            f"{exc}; the order may have been written before: `politics status` shows what became of it"
+            f"{exc}. The command may have been stored anyway; check `politics status`"
         ) from exc
     if record is None or before is None:
-        otherwise = (
-            "start a worker of it, or name its store. A job of a Scheduler has the name of both, as in shop/bill"
+        hint = meant(register, group) or (
+            ". Start a worker for it, or configure its store. Scheduler jobs are named SCHEDULER/JOB, e.g. shop/bill"
         )
-        raise NoOrder(f"there is no record of {group!r} in this store{meant(register, group) or f': {otherwise}'}")
+        raise NoOrder(f"There is no record of {group!r} in this store{hint}")
     return before
 
 
@@ -93,13 +94,13 @@ def retire(register: Register, group: str, fence: int) -> None:
 
 
 def meant(register: Register, group: str) -> str:
-    """Return a question that names a group like this one, which the store does not know; "" if there is none."""
+    """Return a ": did you mean ...?" suffix for an unknown group, or "" if no name is similar."""
     try:
         names = [
             name for name in register.names() or () if not (is_failure_record(name) or name.startswith(f"{group}/"))
         ]
     except StoreUnavailable:
         return ""
-    jobs = [name for name in names if name.endswith(f"/{group}")]  # that of a Scheduler was left out
+    jobs = [name for name in names if name.endswith(f"/{group}")]  # the Scheduler prefix was omitted
     near = jobs or difflib.get_close_matches(group, names, n=1, cutoff=0.8)
     return f": did you mean {near[0]!r}?" if near else ""

@@ -1,4 +1,4 @@
-"""The groups, as the store and the network know them: a plain dictionary for each."""
+"""Polls the store and the discovered peers, and builds one row per group."""
 
 import contextlib
 import difflib
@@ -18,38 +18,33 @@ from politics.sharding import ownership
 from politics.sharing.feeds.failure_store import is_failure_record
 
 ASKED_AGAIN = 30.0
-"""Seconds after which a leader that did not answer is asked again. A firewall may be in the way, and then each question
-costs `ANSWER` seconds."""
+"""How long to wait before querying an unreachable coordinator again. Behind a firewall, each query times out."""
 KEPT = 3600.0
-"""Seconds for which a known group is still looked for, if nobody announces it and the store does not list it."""
+"""How long a known group is still polled after it is no longer announced or listed."""
 FEW = 100
-"""If no group is named and there are at most so many, all are shown. So you find a lock that you have just used. But
-each lock leaves a record, and thousands of these would hide who leads. So if there are more groups, the free leases
-that nobody uses are only counted."""
+"""Up to this many groups, all are shown. Beyond it, unused leases are only counted: every lock leaves a record, and
+thousands of them would bury the active groups."""
 OLD = "Name one to see it, or remove the old ones: politics forget --unused-for 30d"
-"""What to do about them."""
 MOST = 1000
-"""If no group is named, at most so many are shown. Of groups that the store does not list, at most so many are looked
-for, since strangers may announce any number."""
+"""The row limit when no group is named. It also limits reads of unlisted groups, since anyone can announce names."""
 REST = 2.0
-"""After the store has listed many names, we wait this many times as long as that took before we ask for them again.
-Meanwhile we still look at the groups that are shown. So a page shows at once that a leader is gone, and a new lock a
-bit later."""
+"""After listing a large store, wait this many times as long as the listing took before listing it again. Visible groups
+are still polled meanwhile, so a lost leader shows up immediately and a new lock slightly later."""
 
 clock = SystemClock()
 
 
 class Rows:
-    """The groups, as the store and the network know them.
+    """Builds one row per group from the store and the discovered peers.
 
-    `politics status --json` prints these rows, without the keys in `TIMES`.
+    `politics status --json` prints these rows, without `INTERNAL_KEYS`.
 
     Args:
-        register: the store.
-        where: the store's address, as it may be shown.
-        groups: the groups to show; empty: all that are known.
-        heard: returns the members that were heard on the network.
-        few: if `groups` is empty and more than this are known, free leases that nobody uses are left out.
+        register: The store.
+        where: The store's address, safe to display.
+        groups: The groups to show; empty for all known groups.
+        discover: Returns the discovered peers.
+        few: If `groups` is empty and more groups than this are known, unused leases are omitted.
     """
 
     def __init__(
@@ -59,38 +54,35 @@ class Rows:
         self._few = few
         self.trouble, self.status = "", 0
         self.now = 0.0
-        """The wall clock in seconds, to which the times in the last rows refer."""
+        """The Unix time of the last poll."""
         self.unheard = ""
-        """What may be missing in the last rows because the store cannot list its groups; empty if it can."""
-        self._known: dict[str, float] = {}  # groups that have had a record, and when it was last there
-        self._free: set[str] = set()  # the free leases among the last rows that nobody uses
-        self._seen = Snapshot(register)  # what this look has read
-        self._unused: dict[str, Any] = {}  # unused leases, which are left out, and the version of each record
-        self._listed: set[str] = set()  # the groups that the store has listed last, without the unused ones
-        self._list_at = 0.0  # when to list them again, on the system's clock
-        self._count = 0  # how many groups this look has found, without the unused ones
-        self._written: dict[
-            str, tuple[float, float]
-        ] = {}  # when each leader has written last, on its clock and on ours
-        self._deaf: dict[str, float] = {}  # groups whose leader did not answer who has which bucket, and when that was
+        """A warning that groups may be missing because the store cannot list them; empty if it can."""
+        self._known: dict[str, float] = {}  # when each group last had a record
+        self._free: set[str] = set()  # unused leases among the last rows
+        self._seen = Snapshot(register)
+        self._unused: dict[str, Any] = {}  # the record version of each omitted lease
+        self._listed: set[str] = set()  # the last listing, without the omitted leases
+        self._list_at = 0.0  # when to list again, on `clock`
+        self._count = 0  # groups found by this poll, without the omitted leases
+        self._written: dict[str, tuple[float, float]] = {}  # each leader's last write, on its clock and on ours
+        self._deaf: dict[str, float] = {}  # when each group's coordinator last failed to respond
 
     @property
     def answered(self) -> float:
-        """When the store has last answered, on the system's clock. A look at thousands of records takes a while."""
+        """When the store last responded, on `SystemClock`. This advances during a long poll."""
         return self._seen.answered
 
     @property
     def hint(self) -> str:
-        """What may be missing in the last rows, and what to do; empty if nothing is."""
+        """A note about groups that may be missing from the last rows; empty if there are none."""
         if self._unused:
-            return f"{len(self._unused):,} free leases that nobody uses are not shown. {OLD}"
+            return f"{len(self._unused):,} unused leases are not shown. {OLD}"
         return self.unheard
 
     def look(self) -> list[dict[str, Any]]:
-        """Return a row for each group that was named. If none was, return one for each known group that matters."""
+        """Return a row for each named group, or for every relevant group if none was named."""
         self.trouble, self.status, self.unheard = "", 0, ""
-        # To read thousands of records takes a while, in which a lease may run out that is renewed all the time. So the
-        # rows tell of the moment before.
+        # Take the time first. Reading thousands of records is slow, and healthy leases would otherwise look expired.
         self.now, self._seen = time.time(), Snapshot(self._register)
         members: dict[str, list[Peer]] = {}
         for peer in self._heard():
@@ -116,7 +108,7 @@ class Rows:
         return {**row, "similar": similar[0]} if similar else row
 
     def _choose(self, heard: Set[str]) -> list[str]:
-        """Return the groups to look at, in alphabetical order: all but the leases that are known to be unused."""
+        """Return the sorted groups to poll: everything except leases that are known to be unused."""
         listed = self._list(heard) - self._unused.keys()
         others = (heard | self._known.keys()) - listed - self._unused.keys()
         if len(listed) + len(others) + len(self._unused) <= self._few:
@@ -134,7 +126,7 @@ class Rows:
         return [row for row in rows if row["group"] not in gone]
 
     def _sift(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Leave out the unused leases if there are many groups, and those that matter least if `MOST` others remain."""
+        """Drop unused leases if there are many groups, then keep the `MAX_ROWS` most important rows."""
         if self._count + len(self._unused) > self._few:
             unused = {row["group"] for row in rows if row["group"] in self._listed and not weight(row)}
             self._unused |= {name: cell.version for name in unused if (cell := self._seen.cells[name])}
@@ -142,11 +134,11 @@ class Rows:
             rows = sorted((row for row in rows if row["group"] not in unused), key=_rank)[:MOST]
             rows.sort(key=lambda row: row["group"])
         if self._count > len(rows) and not self.trouble:
-            self.trouble = f"{self._count} groups are known, and {len(rows)} are shown: name those that you want to see"
+            self.trouble = f"{self._count} groups are known, but only {len(rows)} are shown. Name the groups you need"
         return rows
 
     def _remember(self, rows: list[dict[str, Any]]) -> None:
-        """Remember the groups that have a record, since some stores list none, and dead members are not heard."""
+        """Remember groups that have a record: some stores cannot list them, and dead members announce nothing."""
         silent = {row["group"] for row in rows if row["state"] == "unreachable"}
         self._free = {row["group"] for row in rows if not weight(row)} | (self._free & silent)
         for row in rows:
@@ -157,7 +149,7 @@ class Rows:
         self._written = {group: times for group, times in self._written.items() if group in shown}
 
     def _list(self, heard: Set[str]) -> set[str]:
-        """Return the groups that the store lists. Those whose record has changed do not count as unused any more."""
+        """Return the groups that the store lists. A lease whose record has changed no longer counts as unused."""
         begun = clock.now()
         if begun < self._list_at:
             return self._listed
@@ -174,7 +166,7 @@ class Rows:
                 if self._seen.trouble:
                     raise StoreUnavailable(self._seen.trouble)
                 others = {name for name in others if self._seen.cells[name]}
-                if len(names) > self._few:  # otherwise none is left out
+                if len(names) > self._few:  # otherwise nothing is omitted
                     cells = self._seen.cells.items()
                     old = {name: cell.version for name, cell in cells if cell and is_old_lock(cell.data, self.now)}
                     self._unused |= {name: version for name, version in old.items() if name not in heard}
@@ -183,10 +175,10 @@ class Rows:
                     self._list_at = clock.now() + REST * (clock.now() - begun)
                 return self._listed
             if heard:
-                self.unheard = "Groups of which no member was heard are not shown: name them to see them."
+                self.unheard = "Groups without a discovered member are not shown. Name them to see them."
             else:
-                self.trouble = f"{self._where} cannot list its groups, and no member is heard: name the groups"
-                self._register.remembers(0.0)  # to learn whether it answers at all
+                self.trouble = f"{self._where} cannot list its groups, and no members were discovered. Name the groups"
+                self._register.remembers(0.0)  # raises if the store is unreachable
         except StoreUnavailable as exc:
             self._fail(str(exc), bool(heard))
         return set()
@@ -206,10 +198,10 @@ class Rows:
             record = self._seen.look(group) if row["state"] in ("led", "silent", "open") else None
             for peer, each in zip(members, told["members"], strict=True):
                 if record and row["leader"] and peer.id == record.holder:
-                    each |= {"leads": True, "fence": record.fence}  # members do not announce it in the store
-                    here = True  # whatever it announces: after a restart the store has another identity
+                    each |= {"leads": True, "fence": record.fence}  # presence entries in the store omit this
+                    here = True  # trust the record: a restarted store has a new identity
                 elif record and peer.store == identity and (peer.fence or 0) <= record.fence:
-                    each |= {"leads": False, "fence": None}  # it did when we heard of it, and has handed over since
+                    each |= {"leads": False, "fence": None}  # stale announcement: it has since handed over
             return {
                 **row,
                 **told,
@@ -220,7 +212,7 @@ class Rows:
             return {"group": group, **self._unreachable(), **told, "elsewhere": False}
 
     def _now(self, group: str) -> float:
-        """Return the wall clock of the machine that leads. We know it once we have seen how that renews its lease."""
+        """Estimate the leader's wall clock. The estimate corrects for skew once a renewal has been observed."""
         with contextlib.suppress(BadRecord, BadPolicy):
             if record := self._seen.look(group):
                 written = record.at_ms / 1000
@@ -238,7 +230,7 @@ class Rows:
         return row
 
     def _fail(self, trouble: str, heard: bool) -> None:
-        """Remember what failed. If peers were heard, the command has something to show, and does not fail."""
+        """Record a store error. The exit status stays 0 if there are discovered peers to show."""
         self.trouble, self.status = trouble, int(not heard)
 
     def _unreachable(self) -> dict[str, Any]:

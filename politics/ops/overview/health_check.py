@@ -1,7 +1,6 @@
-"""What `politics status --check` tells a monitoring system: a status and a sentence or more. Pure.
+"""The result of `politics status --check`: a monitoring plugin status and one line of text. Pure.
 
-Nagios, Icinga, Checkmk and others take the exit status of a plugin for the status, and show the first line that it
-prints.
+Nagios, Icinga and Checkmk use a plugin's exit code as its status, and display the first line of its output.
 """
 
 import enum
@@ -13,7 +12,7 @@ from politics.ops.overview.incidents import HOUR, Trouble
 
 
 class Status(enum.IntEnum):
-    """The exit statuses of a plugin."""
+    """The exit codes of a monitoring plugin."""
 
     OK = 0
     WARNING = 1
@@ -22,32 +21,26 @@ class Status(enum.IntEnum):
 
 
 WARNINGS = frozenset({"failed", "overdue", "paused"})
-"""The kinds of trouble that may pass by themselves, and a pause, which somebody has wanted and may have forgotten. All
-others are critical: nobody does the work, or two do."""
+"""Incident kinds that are only warnings: transient problems, and a pause that may have been forgotten. The others are
+critical, because the job is either not running or running twice."""
 MOST = 10
-"""How many troubles are told. The rest is counted."""
+"""Further incidents are only counted."""
 
 
 def ours(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the groups to check if none was named.
+    """Return the rows to check when no group was named.
 
-    All members of a group may use another store than the one looked at. Then they belong to somebody else on this
-    network.
+    A group whose members all use a different store belongs to another deployment on this network, and is skipped.
     """
     return [row for row in rows if row["split"] or not row["elsewhere"]]
 
 
 def verdict(troubles: Sequence[Trouble], rows: Sequence[Mapping[str, Any]]) -> tuple[Status, str]:
-    """Return the worst status of all groups, and why.
-
-    Args:
-        troubles: what is wrong, the most important first.
-        rows: the groups that were looked at.
-    """
+    """Return the worst status across the groups and its explanation. `incidents` is sorted most severe first."""
     if not troubles:
         groups = [row for row in rows if row["group"] is not None]
-        text = _what_is_fine(groups[0]) if len(groups) == 1 else f"{len(groups)} groups are in order."
-        return (Status.OK, text) if groups else (Status.UNKNOWN, "No group is known: name those to check.")
+        text = _what_is_fine(groups[0]) if len(groups) == 1 else f"{len(groups)} groups are healthy."
+        return (Status.OK, text) if groups else (Status.UNKNOWN, "No groups found. Name the groups to check.")
     minor = [trouble for trouble in troubles if trouble.kind in WARNINGS]
     worst = [trouble for trouble in troubles if trouble.kind not in WARNINGS]
     told = [_told(each) for each in (*worst, *minor)]
@@ -56,27 +49,27 @@ def verdict(troubles: Sequence[Trouble], rows: Sequence[Mapping[str, Any]]) -> t
 
 
 def verdict_on_runs(rows: Sequence[Mapping[str, Any]], within: float, now: float) -> tuple[Status, str]:
-    """Return whether each group has had a successful run that started in the last `within` seconds, and when.
+    """Check that each group started a successful run in the last `within` seconds. Return the status and details.
 
-    Workers and `politics lock` record that, but a restarted memcached forgets it. A group that works continuously must
-    have had a leader in that time. `now` is the wall clock, in seconds since 1970.
+    Workers and `politics lock` record their runs, but a restarted memcached loses that. A continuously running group
+    must instead have had a leader in that time. `now` is a Unix time.
     """
     told: dict[Status, list[str]] = {Status.CRITICAL: [], Status.UNKNOWN: [], Status.OK: []}
     for row in rows:
         status, text = _last_run(row, now - within)
         running = row["leader"] and (row.get("work") == "running" or not (row.get("work") or _is_continuous(row)))
-        told[status].append(f"{row['group']}: {text}{'. One runs now' if running else ''}.")
+        told[status].append(f"{row['group']}: {text}{'. A run is in progress' if running else ''}.")
     worst = next(status for status, texts in told.items() if texts)
     return worst, " ".join(told[worst])
 
 
 def _last_run(row: Mapping[str, Any], earliest: float) -> tuple[Status, str]:
-    """Return whether one group has run since `earliest`, in seconds since 1970, and why."""
+    """Check that one group has run since the Unix time `earliest`."""
     if ran := row.get("succeeded") or row.get("ran"):
         late = datetime.fromisoformat(ran).timestamp() < earliest
-        return Status.CRITICAL if late else Status.OK, f"The last run that ended well began at {ran}"
+        return Status.CRITICAL if late else Status.OK, f"The last successful run started at {ran}"
     if row["state"] == "unknown" or (row["state"] in ("vacant", "restored") and row["members"]):
-        return Status.UNKNOWN, "The store knows of no run. It may have been restarted since"
+        return Status.UNKNOWN, "The store has no record of a run. It may have been restarted"
     if "shards" in row:
         free = row["shards"]["free"]
         return (Status.CRITICAL, f"Shards without an owner: {free}") if free else (Status.OK, "Each shard has an owner")
@@ -85,10 +78,10 @@ def _last_run(row: Mapping[str, Any], earliest: float) -> tuple[Status, str]:
             return Status.CRITICAL, "It has had no leader in that time"
         return Status.OK, "It runs continuously, and has had a leader in that time"
     if row.get("work") in ("none", "running") and not row["failures"]:
-        elected = row["fence"] / 1000  # a fence is about the time of its election
+        elected = row["fence"] / 1000  # a fencing token approximates the election time
         if (elected if row["work"] == "none" else row["written"]) >= earliest:
             return Status.UNKNOWN, "No finished run is recorded yet"
-    return Status.CRITICAL, row.get("trouble") or "No run has ended well"
+    return Status.CRITICAL, row.get("trouble") or "No run has succeeded"
 
 
 def _is_continuous(row: Mapping[str, Any]) -> bool:
@@ -97,7 +90,7 @@ def _is_continuous(row: Mapping[str, Any]) -> bool:
 
 
 def _joined(*texts: str) -> str:
-    """Return these texts as one. Each is a sentence, but an error of the work may end without a full stop."""
+    """Join sentences, adding the full stop that a job's error message may lack."""
     return " ".join([*(text if text.endswith(".") else f"{text}." for text in texts[:-1]), texts[-1]])
 
 
@@ -117,5 +110,5 @@ def _what_is_fine(row: Mapping[str, Any]) -> str:
 
 
 def line(status: Status, text: str) -> str:
-    """Return the line to print. What follows a `|` would count as performance data, so there is none."""
+    """Format the plugin's output line. `|` is replaced, because it would start the performance data."""
     return f"{status.name} - {text}".replace("|", "/")

@@ -1,6 +1,6 @@
-"""What is wrong now, and what was wrong in the last hour. Pure.
+"""Tracks open incidents, and those resolved in the last hour. Pure.
 
-`politics status`, its `--check` and the live page all tell this, so that they never contradict each other.
+`politics status`, `status --check` and the dashboard share this model, so they always agree.
 """
 
 from collections import deque
@@ -9,22 +9,26 @@ from dataclasses import dataclass, field
 from typing import Any
 
 HOUR = 3600.0
-"""Seconds for which past troubles are remembered."""
+"""How long resolved incidents are kept, in seconds."""
 BRIEF = 3.0
-"""Seconds for which a trouble must last to be listed. An orderly handover takes less."""
+"""Shorter incidents are not listed. A graceful handover takes less than this."""
 MOST = 200
-"""How many troubles are listed, of those that last and of those that are over."""
+"""The limit for open incidents, and separately for resolved ones."""
 
 Found = Mapping[str, tuple[float | None, str]]
-"""What a look has found wrong, by kind of trouble: since when, or None if that is unknown, and a sentence."""
+"""The problems found by one poll: kind -> (start time, or None if unknown; description)."""
 
 
 @dataclass(slots=True)
 class Trouble:
-    """Something that is wrong, or was wrong until `until`. Times are seconds since 1970.
+    """An open or resolved problem. Times are Unix times.
 
-    `about` is the name of a group or a queue, or empty. `since` is None if the trouble began before our first look.
-    `seen` is when we first saw it. `minor` means that somebody may have wanted it, such as a pause.
+    Attributes:
+        about: The affected group or queue; empty for the store itself.
+        since: When it started; None if that was before the first poll.
+        seen: When it was first observed.
+        until: When it was resolved; None while it is open.
+        minor: Whether it may be intentional, like a pause.
     """
 
     about: str
@@ -36,30 +40,30 @@ class Trouble:
     kind: str = ""
 
     def told(self) -> dict[str, Any]:
-        """Return the trouble as JSON for the page."""
+        """Serialize the incident for the dashboard."""
         times = {"since": self.since and round(self.since, 3), "until": self.until and round(self.until, 3)}
         return {"about": self.about, "text": self.text, **times, "minor": self.minor, "kind": self.kind}
 
 
 @dataclass(slots=True)
 class Troubles:
-    """The troubles that one source has found.
+    """The incidents of one data source.
 
     Args:
-        kinds: the kinds of trouble, the most important first, each with the seconds that it must last to be listed.
-        minor: the kinds that somebody may have wanted.
+        kinds: The incident kinds, most severe first, each with the seconds it must last to be listed.
+        minor: The kinds that may be intentional.
     """
 
     kinds: Mapping[str, float]
     minor: tuple[str, ...] = ()
     lasting: dict[str, dict[str, Trouble]] = field(default_factory=dict)
-    """The troubles of now, by group or queue, and by kind."""
+    """Open incidents, by group or queue and then by kind."""
     past: deque[Trouble] = field(default_factory=lambda: deque(maxlen=MOST))
-    """The troubles that are over, in the order in which they ended."""
+    """Resolved incidents, oldest first."""
     _began: float | None = None
 
     def see(self, about: str, found: Found, now: float) -> None:
-        """Replace what is wrong with a group or a queue by what was `found` at `now`. The rest is over."""
+        """Record the current problems of a group or queue, and resolve its other incidents."""
         self._began = now if self._began is None else self._began
         before = self.lasting.pop(about, {})
         for kind, (since, text) in found.items():
@@ -74,15 +78,15 @@ class Troubles:
                 self.past.append(over)
 
     def add(self, about: str, text: str, since: float, until: float) -> None:
-        """Add a trouble that is over already."""
+        """Add an incident that is already resolved."""
         self.past.append(Trouble(about, text, since, since, until))
 
     def drop(self, about: str, kind: str) -> None:
-        """Forget a trouble that lasts, since another one says more about it."""
+        """Discard an open incident that a more specific one replaces."""
         self.lasting.get(about, {}).pop(kind, None)
 
     def wrong(self, now: float) -> list[Trouble]:
-        """Return what is wrong, the most important first."""
+        """Return the open incidents, most severe first."""
         ranks = {kind: rank for rank, kind in enumerate(self.kinds)}
         lasting = [
             trouble
@@ -93,7 +97,7 @@ class Troubles:
         return sorted(lasting, key=lambda trouble: (ranks[trouble.kind], trouble.about))
 
     def told(self, now: float) -> dict[str, list[dict[str, Any]]]:
-        """Return what is wrong, the most important first, and what ended in the last hour, the latest first."""
+        """Serialize the open incidents (most severe first) and the last hour's resolved ones (latest first)."""
         while self.past and (self.past[0].until or 0.0) < now - HOUR:
             self.past.popleft()
         return {

@@ -1,4 +1,4 @@
-"""What the store says of one group: a row, which is a plain dictionary. And how much it matters if there are many."""
+"""Converts a group's lease record into a row (a plain dictionary), and ranks rows by importance."""
 
 import math
 import re
@@ -21,30 +21,29 @@ from politics.worker.cron.schedule import YEAR_9999_MS
 from politics.worker.slots import read_failures, read_note
 
 ANSWER = 1.0
-"""Seconds that a leader has to answer who has which bucket."""
+"""How long to wait for a leader to report its bucket assignments."""
 DAY, WEEK = 86400.0, 7 * 86400.0
-"""If there are many groups, a lease whose holder fell silent is shown for a day, and a group that has lost its workers
-for a week. So you still find it after a weekend."""
+"""In a crowded store, an abandoned lease stays visible for a day. A group that lost its workers stays for a week, so
+that it is still there after a weekend."""
 TIMES = ("written", "ttl", "ends", "due", "succeeded", "continuous")
-"""Keys of a row that `politics status --json` leaves out: when the record was written, the seconds of its lease, and
-when its slot ends or its next tick comes due. `written`, `ends` and `due` are seconds since 1970, on the clock
-that wrote it. The last two are for `--ran-within`: see `of_runs`."""
+"""Row keys that `politics status --json` omits. `written` (the last write), `ends` (the end of the slot) and `due` (the
+next tick) are Unix times on the writer's clock. `describe_runs` documents the last two."""
 
 
 def describe(look: ownership.Look, group: str, where: str, now: float, answer: float = ANSWER) -> dict[str, Any]:
-    """Return what the store says of one group: a row.
+    """Return the row for one group.
 
     Args:
-        look: returns the record of a lease, as `election.look` does.
-        group: the name of the group.
-        where: the store's address, as it may be shown.
-        now: the wall clock in seconds.
-        answer: seconds in which a leader must say who has which bucket; 0: it is not asked.
+        look: Reads a lease record, like `election.look`.
+        group: The group name.
+        where: The store's address, safe to display.
+        now: The current Unix time.
+        timeout: Seconds to wait for the leader's bucket assignments; 0 skips the query.
     """
     row: dict[str, Any] = {"group": group, "state": "unknown", "leader": None, "store": where}
     try:
         record = look(group)
-    except (BadRecord, BadPolicy) as exc:  # the store may list what is no name of a group
+    except (BadRecord, BadPolicy) as exc:  # the store may list keys that are not valid group names
         return {**row, "state": "unreadable", "trouble": str(exc)}
     if record is None:
         records = ownership.read_shard_records(look, group)
@@ -83,35 +82,34 @@ def describe(look: ownership.Look, group: str, where: str, now: float, answer: f
 
 
 def weight(row: Mapping[str, Any]) -> int:
-    """Return how much a row matters if there are many.
+    """Rank a row, to decide what to show when there are too many.
 
-    2: something may be wrong. 1: the group is in use, or somebody may look for it. 0: the lease is free and not in use,
-    as that of an old lock. This stays so until its record changes or a member is heard.
+    2: something may be wrong. 1: in use, or recently used. 0: an unused lease, such as an old lock. A row stays at 0
+    until its record changes or a member is discovered.
     """
     if row["state"] in ("led", "unknown"):
         return 1
-    if "renewed" not in row:  # it is divided into shards, or cannot be read
+    if "renewed" not in row:  # sharded or unreadable
         return 2
     feed = row.get("feed", {"items": 0, "done": 0})
-    if row["slot"] is not None or "tick" in row or feed["items"] != feed["done"]:  # there is work, so it is no lock
+    if row["slot"] is not None or "tick" in row or feed["items"] != feed["done"]:  # a worker group, not a lock
         missed = min(row["renewed"], row["written"] + row["renewed"] - next_tick(row))
         return 2 if row["members"] or missed < DAY else int(missed < WEEK)
-    # A lease that was handed over stays in the list for as long as it was held: that of a service for days, but a lock
-    # around a payment for a moment, since thousands of these may be used in an hour. If its holder fell silent, it
-    # stays for a day at least.
-    held = row["written"] - row["fence"] / 1000 if row["fence"] else 0.0  # a fence is about the time of the election
+    # A released lease stays visible for as long as it was held: days for a service, but only a moment for a per-payment
+    # lock, of which there may be thousands an hour. An abandoned lease stays for at least a day.
+    held = row["written"] - row["fence"] / 1000 if row["fence"] else 0.0  # the token approximates the election time
     missed = min(WEEK, max(held, 0.0 if row["state"] == "open" else DAY))
     return int(bool(row["members"]) or row["paused"] or row["renewed"] < missed)
 
 
-# How a record begins and ends if its metadata are empty, as those of a lock are.
+# Matches a record with empty metadata, i.e. a plain lock.
 _LOCK = re.compile(rb'\{"v":1,"fence":(\d{1,16}),.*,"at_ms":(\d{1,16}),"asked":(?:false|true),"note":\{\}\}', re.S)
 
 
 def is_old_lock(data: bytes, now: float) -> bool:
-    """Return whether a record is certainly that of a lock whose row has the `weight` 0 if no member is heard.
+    """Return True only for a lock record whose `importance` is certainly 0 when no member is discovered.
 
-    To decode thousands of records takes longer than to read them.
+    This avoids decoding, which takes longer than reading when there are thousands of records.
     """
     found = _LOCK.fullmatch(data)
     if found is None or b'"orders":' in data:
@@ -121,31 +119,31 @@ def is_old_lock(data: bytes, now: float) -> bool:
 
 
 def state_of(record: Record, left: float) -> str:
-    """Return the state of a group in one word; `left`: the seconds that remain of its lease."""
+    """Return a row's `state`, given the seconds `left` on the lease."""
     if record.foreign:
         return "restored"
     return "led" if left else "silent" if record.state is State.HELD else record.state.value
 
 
 def silence(record: Record, now: float) -> float:
-    """Return for how many seconds its leader has written nothing, by the wall clocks of both machines."""
+    """Return the seconds since the last write. This compares the wall clocks of two hosts."""
     return max(0.0, now - record.at_ms / 1000)
 
 
 def lease_left(record: Record, now: float) -> float:
-    """Return the seconds that remain of the lease, by the wall clocks of both machines; 0.0 if nobody leads."""
+    """Return the seconds left on the lease, or 0.0 without a leader. This compares the wall clocks of two hosts."""
     return max(0.0, record.ttl - silence(record, now)) if record.state is State.HELD else 0.0
 
 
 def of_pause(order: object) -> dict[str, Any]:
-    """Return what a row says of a pause. Released versions have written down that there is one, and not since when."""
+    """Return the row keys for a pause. Older versions record no start time."""
     known = type(order) is int and 0 < order < YEAR_9999_MS // 1000
     since = {"paused_since": format_instant(order * 1000)} if known and isinstance(order, int) else {}
     return {"paused": bool(order), **since}
 
 
 def of_tick(tick: ticks.Tick, following: object) -> dict[str, Any]:
-    """Return what a row says of a schedule: its last tick, and the next one as its leader saw it."""
+    """Return the row keys for a schedule: the last tick, and the next one as computed by the leader."""
     usable = type(following) is int and 0 <= following < YEAR_9999_MS
     return {
         "tick": None if tick.work == ticks.NONE else format_instant(tick.at),

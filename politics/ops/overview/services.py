@@ -1,4 +1,4 @@
-"""The services on the network: a plain dictionary for each."""
+"""Converts registered services into plain dictionaries."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""The cells that one look at a store needs, read many at a time."""
+"""Batched, cached reads for one poll of a store."""
 
 import math
 from collections.abc import Iterable
@@ -11,7 +11,7 @@ from election.record import Record, check_name
 from election.register import Cell, FullRegister, with_default_methods
 
 PART = 1000
-"""How many cells are read before we note that the server answers."""
+"""Keys per batch. `responded_at` advances after each batch."""
 
 clock = SystemClock()
 
@@ -22,19 +22,19 @@ class _Server(NamedTuple):
 
 
 class Snapshot:
-    """What one look has read. It reads each cell once, and asks no server again that has not answered."""
+    """The reads of one poll. Each key is read once, and a server that has failed is not queried again."""
 
     def __init__(self, register: Register) -> None:
         self._register = register
         self.cells: dict[str, Cell | None] = {}
         self._identities: dict[int, str] = {}
         self._silent: dict[int, str] = {}
-        """The servers that did not answer, and their errors."""
+        """The error of each failed server."""
         self.answered = -math.inf
-        """When a server has answered last, on the system's clock."""
+        """When a server last responded, on `SystemClock`."""
 
     def fetch(self, names: Iterable[str]) -> None:
-        """Read the cells that are not known yet, with few questions. An error is kept for those who look at them."""
+        """Read uncached keys in batches. An error is stored, and raised when an affected key is accessed."""
         servers: dict[int, _Server] = {}
         for name in dict.fromkeys(names):
             if name not in self.cells:
@@ -51,7 +51,7 @@ class Snapshot:
                     self._silent[key] = str(exc)
 
     def look(self, name: str) -> Record | None:
-        """Return what `election.look` returns, and raise what it raises."""
+        """A cached equivalent of `election.look`."""
         self.fetch([check_name(name)])
         server = self._register.shard(name)
         self._refuse(server)
@@ -59,7 +59,7 @@ class Snapshot:
         return decode_cell(server, name, cell) if cell else None
 
     def identity(self, name: str) -> str:
-        """Return the identity of the server that keeps `name`."""
+        """Return the identity of the server that stores `name`."""
         server = self._register.shard(name)
         self._refuse(server)
         if id(server) not in self._identities:
@@ -72,7 +72,7 @@ class Snapshot:
 
     @property
     def trouble(self) -> str:
-        """Why a server did not answer; empty if all did."""
+        """The first server error; empty if there was none."""
         return next(iter(self._silent.values()), "")
 
     def _refuse(self, server: Register) -> None:

@@ -1,4 +1,4 @@
-"""Lines that tell people about a group, made from its row."""
+"""Human-readable detail lines for a group's row."""
 
 import math
 from collections.abc import Iterator, Mapping
@@ -9,14 +9,14 @@ from politics.peers.peer import normalize_hostname
 
 
 def on_which(what: str, items: list[int]) -> str:
-    """Return in words what a worker works on. Items of a feed are only counted, as their numbers mean nothing."""
+    """Describe a worker's assignment. Feed items are only counted, because their numbers mean nothing to users."""
     if what == "buckets":
         return f"bucket {', '.join(map(str, items))}"
     return "an item" if len(items) == 1 else f"{len(items)} items"
 
 
 def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
-    """Yield lines about a group, and then one for each member."""
+    """Yield the lines about a group, followed by one line per member."""
     if row.get("trouble"):
         yield row["trouble"]
     if "similar" in row:
@@ -25,35 +25,35 @@ def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
         yield "no member can reach its store"
     if row.get("paused"):
         since = f" since {row['paused_since']}" if "paused_since" in row else ""
-        yield f"paused{since}: what comes due is skipped"
+        yield f"paused{since}: scheduled runs are skipped"
     if "tick" in row:
         last = f"last tick {row['tick']} ({row['work']})" if row["tick"] else "no tick yet"
         yield f"{last}, next {row['next']}" if row["next"] else last
     if "ran" in row:
-        yield f"last run that ended well: {row['ran']}"
+        yield f"last successful run: {row['ran']}"
     shards = row.get("shards", {"owners": [], "free": ""})
     for owner in shards["owners"]:
         yield f"{owner['host']}:{owner['pid']} has {owner['count']}: {owner['shards']}"
     if shards["free"]:
-        yield f"nobody has {shards['free']}"
+        yield f"unowned: {shards['free']}"
     if row["split"]:
-        yield "SPLIT: each store has a leader of its own"
-        yield "if the store was restarted just now, look again in a minute: each member learns of it at another time"
+        yield "SPLIT BRAIN: each store has its own leader"
+        yield "if the store was just restarted, check again in a minute: members notice a restart at different times"
     elif row["elsewhere"]:
-        yield "they use another store than the one looked at"
+        yield "the members use a different store"
     what = "feed" if "feed" in row else "buckets"
     assigned = row.get(what, {"hands": {}})
     hands = {who: on_which(what, items) for who, items in assigned["hands"].items() if items}
     if what in row:
         count = f" of {assigned['items']}" if assigned["items"] else ""
-        aside = f", {assigned['aside']} of them set aside: see politics feeds" if assigned.get("aside") else ""
+        aside = f", {assigned['aside']} of them dead-lettered: see politics feeds" if assigned.get("aside") else ""
         yield f"{'items' if what == 'feed' else what}: {assigned['done']}{count} done{aside}"
     owners = {(normalize_hostname(owner["host"]), owner["pid"]) for owner in shards["owners"]}
     for member in sorted(row["members"], key=lambda member: not member["leads"]):
         bucket = hands.pop(f"{member['host']}:{member['pid']}", None)
         owns = (member["host"], member["pid"]) in owners
         if owns and not (wide or row["split"] or row["elsewhere"]):
-            continue  # the lines above say all
+            continue  # already listed as a shard owner
         leads = "led last" if row["state"] == "silent" else "leads"
         idle = "is running" if row["state"] == "running" else "stands by"  # announcements do not mention shards
         says = leads if member["leads"] else "owns shards" if owns else "works" if bucket else idle
@@ -69,14 +69,14 @@ def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
 
 
 def work_of(row: Mapping[str, Any]) -> str | None:
-    """Return what became of the last slot or tick. A slot that is not done again counts as done when it has failed."""
+    """Return the outcome of the last slot or tick. A failed slot that is not retried is stored as `done`."""
     return "failed" if row.get("work") == "done" and row.get("failures") else row.get("work")
 
 
 def next_tick(row: Mapping[str, Any]) -> float:
-    """Return when the next tick is due, in seconds since 1970; minus infinity if that is not known.
+    """Return the Unix time of the next tick, or -inf if it is unknown.
 
-    Until then the group needs no leader: a job of a `Scheduler` has none between two ticks, and announces no members.
+    The group needs no leader until then: between ticks, a `Scheduler` job holds no lease and announces no members.
     """
     if "due" in row:
         return float(row["due"])

@@ -1,9 +1,9 @@
-"""What looks at the groups have shown: their leaders of the last hour, the times without one, and what is wrong. Pure.
+"""Derives each group's leadership history and incidents from successive polls. Pure.
 
-The live page looks for as long as it runs, and `politics status` once or a few times. All times are seconds since 1970
-on the clock of whoever looks. A record says when it was written, and a fence begins as
-the time of the election in milliseconds. So one look a second is enough to show a gap to the millisecond. But these are
-clocks of other machines. So a change is always placed between the two looks that show it, whatever the record says.
+The dashboard polls continuously; `politics status` polls once or a few times. All times are Unix times on the
+observer's clock. Records carry their write time and fencing tokens start from the election time, so one poll per second
+can measure a gap to the millisecond. Those timestamps come from other hosts' clocks, though, so each change is clamped
+to lie between the two polls that revealed it.
 """
 
 import math
@@ -18,43 +18,43 @@ from politics.ops.overview.summaries import next_tick, remarks, work_of
 from politics.worker.slots import FAILURES_BEFORE_YIELDING
 
 MOST = 100
-"""How many leaderships are kept for one group."""
+"""The history limit per group."""
 RETIRED = 24 * HOUR
-"""Seconds without a leader after which a group is not in use, if no member is heard."""
+"""A group with no members is considered unused after this long without a leader."""
 FAR = 1e11
-"""Browsers cannot show times from here on, in seconds since 1970. No real slot ends there."""
+"""Browsers cannot display Unix times beyond this. No real slot ends that late."""
 SETTLED = 15.0
-"""Seconds that members may take to elect a first leader, and to announce which store they use after it restarted."""
+"""Time allowed for the first election, and for members to announce the new identity of a restarted store."""
 LATE = 60.0
-"""Seconds after which it counts that work is late, since wall clocks may differ by so much."""
+"""Grace period before a run counts as late, to allow for clock skew."""
 HANGS = 3600.0
-"""Seconds after which work that is late is taken for work that hangs."""
+"""A run that is overdue for this long is considered hung."""
 KINDS = {
     "store": BRIEF, "split": SETTLED, "leaderless": BRIEF, "unreadable": BRIEF, "shards": BRIEF, "late": LATE,
     "hanging": LATE, "failing": 0.0, "failed": 0.0, "overdue": LATE, "elsewhere": SETTLED, "newborn": SETTLED,
     "paused": 0.0,
 }  # fmt: skip
-"""The kinds of trouble, as for `Troubles`."""
+"""The incident kinds; see `IncidentLog`."""
 SILENT, HANDED_OVER, RELEASED, UNSEEN = "fell silent", "handed over", "released", "ended unseen"
-"""How a leadership ends. It is `RELEASED` if nobody has to follow, as with a lock, and `UNSEEN` if the dashboard could
-not look for as long as a lease."""
+"""How a leadership ended. `RELEASED`: no successor is needed, as with a lock. `UNSEEN`: polling stalled for at least one
+lease. These are JSON values."""
 
 
 @dataclass(slots=True)
 class Leadership:
-    """A time for which one process led, in one term or in several that followed each other at once.
+    """A period in which one process was the leader, over one term or several consecutive terms.
 
-    Args:
-        leader: the host and the pid of the process.
-        fence: the fence of the last term.
-        since: when the process was elected.
-        ttl: the length of the lease, in seconds.
-        sign: the last sign of life.
-        written: the last sign of life on the clock of the process.
-        until: when the leadership ended; None while it lasts.
-        end: how it ended: `SILENT`, `HANDED_OVER`, `RELEASED` or `UNSEEN`; empty while it lasts.
-        over: whether the process has handed over, or another one has led since.
-        terms: how many terms were seen.
+    Attributes:
+        leader: The process, as `host:pid`.
+        fence: The fencing token of the latest term.
+        since: When the process was elected.
+        ttl: The lease duration in seconds.
+        renewed_at: The last observed renewal.
+        written: The same renewal on the leader's clock.
+        until: When the leadership ended; None while it lasts.
+        end: `SILENT`, `HANDED_OVER`, `RELEASED` or `UNSEEN`; empty while it lasts.
+        over: Whether the end is final: the process handed over, or another has been elected.
+        terms: The number of observed terms.
     """
 
     leader: str
@@ -69,37 +69,37 @@ class Leadership:
     terms: int = 1
 
     def look(self, now: float) -> None:
-        """Update `until` and `end`: the process leads for one lease after its last sign of life."""
+        """Update `until` and `end`. The process counts as the leader for one lease after its last renewal."""
         if not self.over:
             silent = now - self.sign >= self.ttl
             self.until, self.end = (self.sign, SILENT) if silent else (None, "")
 
     def told(self) -> dict[str, Any]:
-        """Return the leadership as JSON for the page."""
+        """Serialize the leadership for the dashboard."""
         times = {"since": round(self.since, 3), "until": self.until and round(self.until, 3)}
         return {"leader": self.leader, "fence": self.fence, **times, "end": self.end, "terms": self.terms}
 
 
 class GroupHistory:
-    """The last hour of one group. `wanted`: it must have a leader, even if it looks like a lock or like given up."""
+    """The last hour of one group. A `required` group must have a leader even if it looks unused or like a lock."""
 
     def __init__(self, group: str, troubles: Troubles, *, wanted: bool = False) -> None:
         self.group, self._wanted = group, wanted
         self.led: deque[Leadership] = deque(maxlen=MOST)
         self._troubles = troubles
         self._row: dict[str, Any] = {}
-        self._looked: float | None = None  # when the store last answered
-        self._stale = False  # whether the store did not answer the last look
-        self._cut = -math.inf  # when it last stopped answering
-        self._ended: float | None = None  # when a leader handed over that we have never seen
-        self._works = False  # whether workers use this lease; a lock without a holder is no trouble
+        self._looked: float | None = None  # the last successful poll
+        self._stale = False  # whether the last poll failed
+        self._cut = -math.inf  # when the store last became unreachable
+        self._ended: float | None = None  # the last handover, even by a leader that was never observed
+        self._works = False  # whether workers use this lease; a free lock is not an incident
 
     def see(self, row: dict[str, Any], now: float) -> None:
-        """Update the history from what a look at `now` has found: a row of `Rows.look`."""
+        """Update the history with a row from `GroupPoller.poll`."""
         if row["state"] == "unreachable" and not self._stale:
             self._cut = now
         self._stale = row["state"] == "unreachable"
-        if self._stale:  # keep what we knew
+        if self._stale:  # keep the last known state
             heard = {key: row[key] for key in ("members", "split", "elsewhere")}
             self._row = {**self._row, **heard} if self._looked else row
             return
@@ -112,7 +112,7 @@ class GroupHistory:
             if last.written != row["written"]:
                 last.written, last.sign = row["written"], self._when(row["written"], now)
         elif row["state"] == "open":
-            # Only if the record has changed since the last look: otherwise we would place its time too late.
+            # Only when the record has changed: clamping the same time again would move it forward.
             if (before.get("state"), before.get("written")) != ("open", row["written"]):
                 self._ended = self._when(row["written"], now)
             if last and not last.over:
@@ -126,21 +126,21 @@ class GroupHistory:
         self._troubles.see(self.group, dict(self._find(now)), now)
 
     def _free_since(self) -> float | None:
-        """Return when the last leadership ended, even if it began and ended between two looks."""
+        """Return when the last leadership ended, even if it started and ended between two polls."""
         last = self.led[-1] if self.led else None
         if last is None or (self._row["state"] == "open" and self._row["fence"] > last.fence):
             return self._ended
         return last.until
 
     def _when(self, moment: float, now: float) -> float:
-        """Return `moment`, which is on another machine's clock, but not before the last look and not after `now`."""
+        """Clamp another host's timestamp to the interval between the last poll and `now`."""
         return min(now, moment if self._looked is None else max(self._looked, moment))
 
     def _elect(self, last: Leadership | None, before: dict[str, Any], now: float) -> Leadership:
-        """Return the leadership of a new leader, and conclude the `last` one. `before` is the row before this one."""
+        """Close the `last` leadership and return the new one. `before` is the previous row."""
         row = self._row
         who = "{host}:{pid}".format_map(row["leader"])
-        # The fence is later than the election if an earlier fence was ahead of the clocks.
+        # The fencing token is later than the election if an earlier token was ahead of the clocks.
         since = self._when(min(row["fence"] / 1000, row["written"]), now)
         if last and not last.over:
             self._end(last, since)
@@ -163,18 +163,17 @@ class GroupHistory:
         return self.led[-1]
 
     def _silence(self, last: Leadership, during: str = "") -> str:
-        """Return in words why a leader has not renewed. If the store did not answer us either, that is the reason."""
+        """Explain a missed renewal. If the store was unreachable for us too, blame the store."""
         if 0 <= self._cut - last.sign < last.ttl:
-            return f"{last.leader} could not renew{during}, since the store did not answer"
-        return f"{last.leader} fell silent{during}"
+            return f"{last.leader} could not renew{during} because the store was unreachable"
+        return f"{last.leader} stopped responding{during}"
 
     def _end(self, last: Leadership, since: float) -> None:
-        """Conclude how a leadership ended, after which another process was elected at `since`.
+        """Decide how a leadership ended, given that a successor was elected at `since`.
 
-        A living leader renews its lease after a third of its length. Another process can take the lease of a silent one
-        only after the whole length. The limit is in the middle: if the last sign of life was less than 2/3 of a lease
-        before the election, the leader has handed over. A sign of life may seem earlier or later than it was by the
-        time between two looks. So we must look at least four times in a lease.
+        A live leader renews after a third of the lease, and an unresponsive one is replaced after a whole lease. The
+        threshold is halfway between: a renewal less than 2/3 of a lease before the election means a handover. Renewal
+        times are uncertain by one poll interval, so this needs at least four polls per lease.
         """
         last.over = True
         if since - (self._looked or since) >= last.ttl:
@@ -185,20 +184,20 @@ class GroupHistory:
             last.until, last.end = since, HANDED_OVER
 
     def _find(self, now: float) -> Iterator[tuple[str, tuple[float | None, str]]]:
-        """Yield what is wrong with the group, as items of a `Found`."""
+        """Yield the group's current problems, as items of `Problems`."""
         row, state = self._row, self.state(now)
         standing = len(row["members"])
-        if state == "not in use":  # a missing leader, a free shard or a failed tick is no trouble any more
+        if state == "not in use":  # an unused group has no incidents
             return
-        who = f" {standing} stand by." if standing > 1 else " One stands by." if standing else " No member is heard."
+        who = f" {standing} on standby." if standing else " No members discovered."
         if state == "unreadable":
             yield "unreadable", (None, row["trouble"])
         elif state == "elsewhere":
-            yield "elsewhere", (None, "Its members use another store than the one looked at.")
+            yield "elsewhere", (None, "Its members use a different store.")
         elif state == "unknown":
             yield (
                 "newborn",
-                (None, "The store does not know it, and no member is heard. Are its name and the store right?"),
+                (None, "Not found in the store, and no members discovered. Check the group name and the store."),
             )
         elif state == "new":
             yield "newborn", (None, f"No leader yet.{who}")
@@ -208,19 +207,19 @@ class GroupHistory:
             if last and last.end == SILENT:
                 why = self._silence(last)
             elif row["state"] in ("unknown", "vacant"):
-                why = "the store has lost its record, as after a restart"
+                why = "the store has lost its record, e.g. in a restart"
             yield "leaderless", (self._free_since(), f"No leader: {why}.{who}")
         if "shards" in row and row["shards"]["free"]:
             yield "shards", (None, f"Shards without an owner: {row['shards']['free']}.")
         if row["split"]:
-            yield "split", (None, "Its members use different stores, and each store may have a leader of its own.")
+            yield "split", (None, "Its members use different stores, so there may be several leaders (split brain).")
         yield from wrong_with_work(row, now, led=state == "led")
         if row.get("paused"):
             since = datetime.fromisoformat(row["paused_since"]).timestamp() if "paused_since" in row else None
-            yield "paused", (since, "Paused: what comes due is skipped.")
+            yield "paused", (since, "Paused: scheduled runs are skipped.")
 
     def state(self, now: float) -> str:
-        """Return the state of the group, in a word or two."""
+        """Return the group's state, as a JSON value for the dashboard."""
         row, last = self._row, self.led[-1] if self.led else None
         if row["state"] == "sharded" and not row["shards"]["owners"] and not row["members"]:
             return "sharded" if self._wanted or now - row["written"] < RETIRED else "not in use"
@@ -244,7 +243,7 @@ class GroupHistory:
         return "no leader" if self._wanted or row["members"] or now - ended < RETIRED else "not in use"
 
     def told(self, now: float) -> dict[str, Any]:
-        """Return the group as JSON for the page."""
+        """Serialize the group for the dashboard."""
         row, state = self._row, self.state(now)
         last = self.led[-1] if self.led else None
         since = last.since if last and state == "led" else self._free_since()
@@ -270,11 +269,11 @@ class GroupHistory:
 
 
 def wrong_with_work(row: dict[str, Any], now: float, *, led: bool) -> Iterator[tuple[str, tuple[float | None, str]]]:
-    """Yield what is wrong with the work of a group, as items of a `Found`. `led`: somebody leads, and should do it."""
+    """Yield the problems with a group's job, as items of `Problems`. `led` is whether the group has a leader."""
     what, work, failures = "tick" if "tick" in row else "slot", row.get("work"), row.get("failures", 0)
     why = f": {row['error']}" if row.get("error") else "."
     if failures >= FAILURES_BEFORE_YIELDING:
-        yield "failing", (None, f"The work has failed {failures} times in a row{why}")
+        yield "failing", (None, f"The job has failed {failures} times in a row{why}")
     elif work == "failed" or (failures and work != "running"):
         yield "failed", (None, f"A {what} failed{why}")
     elif work == "running" and row.get("crashes", 0) > 1:  # a single crash is an ordinary failover
@@ -286,13 +285,13 @@ def wrong_with_work(row: dict[str, Any], now: float, *, led: bool) -> Iterator[t
         return
     if work == "running":
         kind = "hanging" if now - due >= HANGS else "overdue"
-        yield kind, (due, f"The work still runs, although the next {what} is due: it may hang.")
+        yield kind, (due, f"The job is still running although the next {what} is due. It may be hung.")
     elif not row["paused"]:
-        yield "late", (due, f"The next {what} is due, and its work has not begun.")
+        yield "late", (due, f"The next {what} is due, but the job has not started.")
 
 
 class History:
-    """The last hour of all groups. Those in `wanted` must have a leader: see `GroupHistory`."""
+    """The last hour of all groups. The groups in `required` must have a leader; see `GroupHistory`."""
 
     def __init__(self, wanted: Collection[str] = ()) -> None:
         self._wanted = frozenset(wanted)
@@ -302,22 +301,22 @@ class History:
     def _forget(self) -> None:
         self.groups: dict[str, GroupHistory] = {}
         self._troubles = Troubles(KINDS, minor=("newborn", "paused"))
-        self._answered: float | None = None  # when all servers of the store last answered
+        self._answered: float | None = None  # the last poll in which every server responded
 
     @property
     def shortest(self) -> float:
-        """The length of the shortest lease, in seconds. Look at least four times in it: see `GroupHistory._end`."""
+        """The shortest lease in seconds. Poll at least four times per lease; see `GroupHistory._close`."""
         return min((group.led[-1].ttl for group in self.groups.values() if group.led), default=math.inf)
 
     def see(self, rows: Sequence[dict[str, Any]], now: float) -> None:
-        """Update the history from what `Rows.look` has returned at `now`."""
-        if now < self._looked - BRIEF:  # the clock was set back, and all that was seen would be in the future
+        """Update the history with the rows from `GroupPoller.poll`."""
+        if now < self._looked - BRIEF:  # the clock was set back, so the history would lie in the future
             self._forget()
             self._looked = now
         now = self._looked = max(now, self._looked)
         silent = [row["trouble"] for row in rows if row["state"] == "unreachable"]
         self._troubles.see(
-            "", {"store": (self._answered, f"No answer from the store: {silent[0]}")} if silent else {}, now
+            "", {"store": (self._answered, f"The store is unreachable: {silent[0]}")} if silent else {}, now
         )
         self._answered = self._answered if silent else now
         found = {row["group"]: row for row in rows if row["group"] is not None}
@@ -330,10 +329,10 @@ class History:
             self._troubles.see(group, {}, now)
 
     def wrong(self, now: float) -> list[Trouble]:
-        """Return what is wrong, the most important first."""
+        """Return the open incidents, most severe first."""
         return self._troubles.wrong(now)
 
     def told(self, now: float) -> dict[str, Any]:
-        """Return the parts of the page that are about groups, as JSON."""
+        """Serialize the groups and incidents for the dashboard."""
         groups = {f"group {group}": self.groups[group].told(now) for group in self.groups}
         return {"groups": sorted(self.groups), **self._troubles.told(now), **groups}

@@ -1,4 +1,4 @@
-// The actions. The operator confirms each one. It is sent with the token, which this tab remembers until it is closed.
+// The confirmation dialog for actions. The token is kept in sessionStorage until the tab is closed.
 
 import { make, write } from "./text.js";
 
@@ -6,11 +6,11 @@ const dialog = document.getElementById("ask");
 const form = dialog.querySelector("form");
 const label = dialog.querySelector("label");
 const token = label.querySelector("input");
-const [no, yes] = form.querySelectorAll("button");
+const [cancelButton, confirmButton] = form.querySelectorAll("button");
 const answer = document.getElementById("answer");
-let order = null;
+let request = null;
 
-/** A button that does `what` to the group or queue `name`, after a question. */
+/** Return a button that asks `question`, then applies the action `what` to the group or queue `name`. */
 export function action(text, what, name, question) {
   const button = make("button", "", text);
   button.type = "button";
@@ -18,46 +18,46 @@ export function action(text, what, name, question) {
   return button;
 }
 
-function ask(wanted, question) {
-  order = wanted;
+function ask(nextRequest, question) {
+  request = nextRequest;
   write(document.getElementById("question"), question);
   write(answer, "");
-  show(false);
+  setSent(false);
   label.hidden = Boolean(sessionStorage.getItem("token"));
   dialog.showModal();
 }
 
-/** Remove the button that confirms once the action was sent. It is disabled too, or the Enter key would press it. */
-function show(sent) {
-  yes.hidden = yes.disabled = sent;
-  write(no, sent ? "Close" : "Cancel");
+/** Hide the confirm button once the request is sent. It is also disabled, or Enter would still press it. */
+function setSent(sent) {
+  confirmButton.hidden = confirmButton.disabled = sent;
+  write(cancelButton, sent ? "Close" : "Cancel");
 }
 
-no.addEventListener("click", () => dialog.close());
+cancelButton.addEventListener("click", () => dialog.close());
 form.addEventListener("submit", async (event) => {
   event.preventDefault();
   if (token.value) sessionStorage.setItem("token", token.value);
   token.value = "";
   label.hidden = true;
   write(answer, "…");
-  show(true);
-  const sent = order;
-  const tell = (text, done) => {
-    if (order !== sent) return; // the dialog is about another action by now
+  setSent(true);
+  const sent = request;
+  const showResult = (text, done) => {
+    if (request !== sent) return; // the dialog now shows another action
     write(answer, text);
-    show(done);
-    (label.hidden ? no : token).focus();
+    setSent(done);
+    (label.hidden ? cancelButton : token).focus();
   };
   const headers = { "Politics-Token": sessionStorage.getItem("token") ?? "" };
   try {
-    const response = await fetch("act", { method: "POST", headers, body: JSON.stringify(order) });
+    const response = await fetch("act", { method: "POST", headers, body: JSON.stringify(request) });
     const { said } = await response.json();
     if (response.status === 403) {
       sessionStorage.removeItem("token");
       label.hidden = false;
     }
-    tell(said, response.ok);
+    showResult(said, response.ok);
   } catch {
-    tell("No answer came. It may have been done: look at the page before you try again.", false);
+    showResult("No response. The action may have succeeded, so check the page before retrying.", false);
   }
 });

@@ -1,7 +1,7 @@
-// The groups, with one line for each. An open line also shows the members, the past leaders and the actions.
+// The group list. Expanding a row shows the members, the past leaders and the actions.
 
 import { action } from "./ask.js";
-import { arrange, fill, make, roughly, time, write } from "./text.js";
+import { arrange, fill, label, make, roughly, time, write } from "./text.js";
 import { draw, move, scale, table, timeline } from "./timeline.js";
 
 const list = document.querySelector("#groups .list");
@@ -12,7 +12,7 @@ class Row {
   constructor(name) {
     this.name = name;
     this.state = make("small", "state");
-    this.trouble = make("small", "trouble");
+    this.incident = make("small", "incident");
     this.leader = make("span", "who");
     this.since = make("small");
     this.work = make("span");
@@ -25,7 +25,7 @@ class Row {
     this.summary = make(
       "summary",
       "",
-      make("span", "name", make("b", "", name), this.state, this.trouble),
+      make("span", "name", make("b", "", name), this.state, this.incident),
       make("span", "leader", this.leader, this.since),
       make("span", "work", this.work, this.next),
       this.timeline,
@@ -34,20 +34,20 @@ class Row {
     this.element.addEventListener("toggle", () => this.open());
   }
 
-  /** Show this state of the group. */
-  take(group, now, acts) {
+  /** Render a new state of the group. */
+  update(group, now, canAct) {
     this.group = group;
-    this.acts = acts;
+    this.canAct = canAct;
     this.element.classList.toggle("old", group.seen !== null);
-    write(this.state, group.paused ? `${group.state}, paused` : group.state);
-    write(this.leader, group.leader ?? (group.shards === null ? "nobody" : `${group.owners} owners`));
-    write(this.work, doing(group));
+    write(this.state, label(group.state) + (group.paused ? ", paused" : ""));
+    write(this.leader, group.leader ?? (group.shards === null ? "none" : `${group.owners} owners`));
+    write(this.work, describeJob(group));
     draw(this.timeline, group.led, now);
     this.tick(now);
     this.open();
   }
 
-  /** Update what depends on the time. */
+  /** Update the relative times. */
   tick(now) {
     const { since, seen, next } = this.group;
     write(this.since, seen !== null ? `as of ${time(seen)}` : since === null ? "" : `since ${time(since)}`);
@@ -56,20 +56,20 @@ class Row {
     write(this.next, seconds > 0 ? `next ${time(next)}, in ${roughly(seconds)}` : `next was due ${time(next)}`);
   }
 
-  /** Write what is below the line, if the line is open. */
+  /** Render the details if the row is expanded. */
   open() {
     if (!this.element.open) return;
     const { group, name } = this;
     fill(this.lines, group.lines, (line) => make("li", "", line));
     fill(this.terms, group.led.length ? [group.led] : [], table);
-    const orders = [];
-    if (this.acts) {
-      if (group.leader) orders.push(["Hand over", "resign", name, `Ask ${group.leader} to hand over ${name}?`]);
-      if (group.scheduled) orders.push(["Run now", "run", name, `Run the work of ${name} now, once?`]);
-      if (group.paused) orders.push(["Resume", "resume", name, `Let ${name} go on?`]);
-      else if (group.work !== null) orders.push(["Pause", "pause", name, `Let ${name} skip what comes due?`]);
+    const actions = [];
+    if (this.canAct) {
+      if (group.leader) actions.push(["Hand over", "resign", name, `Ask ${group.leader} to hand over ${name}?`]);
+      if (group.scheduled) actions.push(["Run now", "run", name, `Run ${name} once now?`]);
+      if (group.paused) actions.push(["Resume", "resume", name, `Resume ${name}?`]);
+      else if (group.work !== null) actions.push(["Pause", "pause", name, `Pause the runs of ${name}?`]);
     }
-    fill(this.buttons, orders, (order) => action(...order));
+    fill(this.buttons, actions, (spec) => action(...spec));
   }
 
   matches(text) {
@@ -77,38 +77,38 @@ class Row {
   }
 }
 
-function doing({ slot, tick, work, scheduled, shards, ran }) {
+function describeJob({ slot, tick, work, scheduled, shards, ran }) {
   if (scheduled) return tick === null ? "no tick yet" : `tick ${time(tick)} ${work}`;
   if (shards !== null) return `${shards} shards`;
   if (ran !== null) return `last ran ${time(ran)}`;
   return slot === null ? "" : `slot ${slot} ${work}`;
 }
 
-/** Show the groups with these names. `changed` has the new state of those that have changed. */
-export function showGroups(names, changed, now, acts) {
+/** Show the named groups. `changed` maps a name to its new state. */
+export function showGroups(names, changed, now, canAct) {
   for (const name of rows.keys()) if (!names.includes(name)) rows.delete(name);
   for (const name of names) {
     if (!rows.has(name)) rows.set(name, new Row(name));
-    if (changed.has(name)) rows.get(name).take(changed.get(name), now, acts);
+    if (changed.has(name)) rows.get(name).update(changed.get(name), now, canAct);
   }
   arrange(list, names.map((name) => rows.get(name).element));
   document.getElementById("groups").hidden = !names.length;
   filter.hidden = names.length < 8;
-  choose();
+  applyFilter();
 }
 
-/** Let each group with a trouble look like it. `troubles` has the most important one of each. */
-export function mark(troubles) {
+/** Highlight the groups that have an incident. `incidents` maps a name to its most severe one. */
+export function highlight(incidents) {
   for (const [name, row] of rows) {
-    const text = troubles.get(name) ?? "";
+    const text = incidents.get(name) ?? "";
     row.element.classList.toggle("bad", text !== "" || row.group.state === "no leader");
-    write(row.trouble, row.group.state === "no leader" ? "" : text); // the list of troubles says why there is none
+    write(row.incident, row.group.state === "no leader" ? "" : text); // the incident list gives the reason
   }
 }
 
-/** Update what depends on the time. Drawings move by less than a pixel in a second, so do it for them now and then. */
-export function passTime(now, drawings) {
-  if (drawings) {
+/** Update the times. Timelines move less than a pixel per second, so they are updated only on request. */
+export function updateTimes(now, moveTimelines) {
+  if (moveTimelines) {
     const minutes = scale(Math.min(...[...rows.values()].map((row) => row.group.led[0]?.since ?? now)), now);
     const [begin, middle] = document.querySelectorAll(".axis span");
     write(begin, `${minutes} min ago`);
@@ -116,21 +116,21 @@ export function passTime(now, drawings) {
   }
   for (const row of rows.values()) {
     row.tick(now);
-    if (drawings) move(row.timeline, now);
+    if (moveTimelines) move(row.timeline, now);
   }
 }
 
-/** Open the line of a group, and move the focus there. */
+/** Expand a group's row and focus it. */
 export function goTo(name) {
   const row = rows.get(name);
   if (!row) return;
   filter.value = "";
-  choose();
+  applyFilter();
   row.element.open = true;
   row.summary.focus();
 }
 
-function choose() {
+function applyFilter() {
   const text = filter.hidden ? "" : filter.value.trim().toLowerCase();
   let shown = 0;
   for (const row of rows.values()) {
@@ -140,7 +140,7 @@ function choose() {
   document.querySelector("#groups .none").hidden = shown > 0;
 }
 
-filter.addEventListener("input", choose);
+filter.addEventListener("input", applyFilter);
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
   const typing = event.target.matches("input");
@@ -148,7 +148,7 @@ document.addEventListener("keydown", (event) => {
     filter.focus();
   } else if (event.key === "Escape" && typing) {
     filter.value = "";
-    choose();
+    applyFilter();
   } else if (event.key === "ArrowDown" || event.key === "ArrowUp") {
     const lines = [...list.querySelectorAll(".group:not([hidden]) > summary")];
     const at = lines.indexOf(document.activeElement);

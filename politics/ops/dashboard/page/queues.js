@@ -1,9 +1,9 @@
-// The queues of jobs, and the latest jobs that have failed for good.
+// The job queues and their latest dead letters.
 
 import { action } from "./ask.js";
 import { arrange, fill, make, roughly, time, write } from "./text.js";
 
-const SILENT = 60; // seconds without an answer from the database; a slow one is asked only twice a minute
+const STALE_SECONDS = 60; // a slow database is polled only twice a minute
 const section = document.getElementById("queues");
 const rows = new Map();
 
@@ -15,37 +15,37 @@ class Row {
     this.element = make("tr", "", this.name, ...this.cells, this.buttons);
   }
 
-  take({ queue, waiting, later, running, done, dead, oldest, paused }, now, acts) {
+  update({ queue, waiting, later, running, done, dead, oldest, paused }, now, canAct) {
     write(this.name, paused ? `${queue} (paused)` : queue);
     const age = oldest === null ? "" : roughly(now - oldest);
-    [dead, waiting, running, later, done, age].forEach((each, at) => write(this.cells[at], String(each)));
+    [dead, waiting, running, later, done, age].forEach((entry, at) => write(this.cells[at], String(entry)));
     this.element.className = dead ? "bad" : "";
-    const orders = [];
-    if (acts && dead) orders.push(["Retry dead", "retry jobs", queue, `Try all dead letters of ${queue} again?`]);
-    if (acts && paused) orders.push(["Resume", "resume jobs", queue, `Let the jobs of ${queue} be done again?`]);
-    else if (acts) orders.push(["Pause", "pause jobs", queue, `Let nobody begin jobs of ${queue}?`]);
-    fill(this.buttons, orders, (order) => action(...order));
+    const actions = [];
+    if (canAct && dead) actions.push(["Retry dead", "retry jobs", queue, `Retry all dead letters in ${queue}?`]);
+    if (canAct && paused) actions.push(["Resume", "resume jobs", queue, `Resume the queue ${queue}?`]);
+    else if (canAct) actions.push(["Pause", "pause jobs", queue, `Pause the queue ${queue}?`]);
+    fill(this.buttons, actions, (spec) => action(...spec));
   }
 }
 
-/** Show these queues and dead letters, as the database had them at the time `looked`. */
-export function showQueues(queues, letters, looked, now, acts) {
+/** Show the queues and dead letters that were read at `polledAt`. */
+export function showQueues(queues, letters, polledAt, now, canAct) {
   section.hidden = !queues.length;
-  write(section.querySelector("h2"), `Queues of jobs${now - looked > SILENT ? `, as of ${time(looked)}` : ""}`);
-  for (const each of queues) {
-    if (!rows.has(each.queue)) rows.set(each.queue, new Row());
-    rows.get(each.queue).take(each, now, acts);
+  write(section.querySelector("h2"), `Job queues${now - polledAt > STALE_SECONDS ? `, as of ${time(polledAt)}` : ""}`);
+  for (const entry of queues) {
+    if (!rows.has(entry.queue)) rows.set(entry.queue, new Row());
+    rows.get(entry.queue).update(entry, now, canAct);
   }
   arrange(section.querySelector("tbody"), queues.map(({ queue }) => rows.get(queue).element));
   section.querySelector("h3").hidden = !letters.length;
-  fill(section.querySelector(".letters"), alike(letters), ({ jobs, queue, ended, error }) => {
+  fill(section.querySelector(".letters"), mergeByError(letters), ({ jobs, queue, ended, error }) => {
     const which = make("b", "", make("bdi", "", queue), ` ${jobs.join(", ")}`);
     return make("li", "", which, " ", make("span", "error", error), " ", make("small", "", time(ended)));
   });
 }
 
-/** Put the letters of a queue together that have the same error, since one cause often ends many. */
-function alike(letters) {
+/** Merge a queue's dead letters that have the same error, since one cause often fails many jobs. */
+function mergeByError(letters) {
   const found = new Map();
   for (const { job, queue, ended, error } of letters) {
     const key = JSON.stringify([queue, error]);

@@ -1,9 +1,21 @@
-// Times, lengths of time and elements. Texts are never taken for markup, since strangers choose some of the names.
+// DOM and formatting helpers. Strings are never parsed as markup, because some names come from untrusted peers.
 
 const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const day = new Intl.DateTimeFormat("en-GB", { weekday: "short", day: "numeric", month: "short" });
 
-/** Return a new element with a class, and texts or elements in it. */
+const LABELS = new Map([
+  ["led", "active"],
+  ["elsewhere", "different store"],
+  ["fell silent", "stopped responding"],
+  ["ended unseen", "not observed"],
+]);
+
+/** Return the display text for a group state or the end of a leadership. */
+export function label(value) {
+  return LABELS.get(value) ?? value;
+}
+
+/** Create an element with a class and children (strings or elements). */
 export function make(tag, className = "", ...children) {
   const element = document.createElement(tag);
   if (className) element.className = className;
@@ -11,35 +23,35 @@ export function make(tag, className = "", ...children) {
   return element;
 }
 
-/** Set the text of an element if it has changed. Otherwise browsers would draw it, or read it aloud, for no reason. */
+/** Set an element's text only if it changed, to avoid needless repaints and screen reader announcements. */
 export function write(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
 const built = new WeakMap();
 
-/** Show one element for each item, made by `build`. Elements of unchanged items stay, and keep the focus. */
+/** Render one element per item with `build`. Unchanged items keep their element, and so their focus. */
 export function fill(parent, items, build) {
   const before = built.get(parent) ?? new Map();
-  const today = new Date().toDateString(); // from tomorrow on, times of today are written with their date
+  const today = new Date().toDateString(); // rebuild at midnight, when today's times need a date
   const after = new Map(items.map((item) => [today + JSON.stringify(item), item]));
   for (const [key, item] of after) after.set(key, before.get(key) ?? build(item));
   built.set(parent, after);
   arrange(parent, [...after.values()]);
 }
 
-/** Make these elements the children of `parent`, in this order. Elements in the right place are not touched. */
+/** Make `elements` the children of `parent`, moving only those that are out of place. */
 export function arrange(parent, elements) {
   const focused = document.activeElement;
-  const kept = new Set(elements);
-  for (const each of [...parent.children]) if (!kept.has(each)) each.remove();
-  elements.forEach((each, at) => {
-    if (parent.children[at] !== each) parent.insertBefore(each, parent.children[at] ?? null);
+  const wanted = new Set(elements);
+  for (const entry of [...parent.children]) if (!wanted.has(entry)) entry.remove();
+  elements.forEach((entry, at) => {
+    if (parent.children[at] !== entry) parent.insertBefore(entry, parent.children[at] ?? null);
   });
   if (parent.contains(focused)) focused.focus({ preventScroll: true });
 }
 
-/** Return a time of day as text, with the date if that is not today. Takes seconds since 1970, or an ISO date. */
+/** Format a Unix time or an ISO date as a time of day, with the date unless it is today. */
 export function time(seconds) {
   const date = new Date(typeof seconds === "string" ? seconds : seconds * 1000);
   if (Number.isNaN(date.getTime())) return String(seconds);
@@ -47,14 +59,14 @@ export function time(seconds) {
   return today ? clock.format(date) : `${day.format(date)} ${clock.format(date)}`;
 }
 
-/** Return the same as an element, which also has the milliseconds for programs. */
+/** Like `time`, but return a <time> element with millisecond precision. */
 export function moment(seconds) {
   const element = make("time", "", time(seconds));
   element.dateTime = new Date(seconds * 1000).toISOString();
   return element;
 }
 
-/** Return a length of time as text, in its two largest units. */
+/** Format a duration in its two largest units. */
 export function span(seconds) {
   if (seconds < 9.95) return `${Math.max(0, seconds).toFixed(1)} s`;
   const whole = Math.round(seconds);
@@ -65,8 +77,8 @@ export function span(seconds) {
   return `${Math.floor(minutes / 1440)} d ${Math.floor((minutes % 1440) / 60)} h`;
 }
 
-/** Return a length of time that grows or shrinks, as text. It has a single unit, so that it does not flicker. */
+/** Format a changing duration in a single unit, so that it does not flicker. */
 export function roughly(seconds) {
-  const size = [86400, 3600, 60].find((each) => seconds >= each) ?? 1;
+  const size = [86400, 3600, 60].find((entry) => seconds >= entry) ?? 1;
   return `${Math.floor(Math.max(0, seconds) / size)} ${{ 86400: "d", 3600: "h", 60: "min", 1: "s" }[size]}`;
 }

@@ -1,4 +1,4 @@
-"""`politics doctor` in front of real stores, and of things that only look like one."""
+"""`politics doctor` against real stores, and against servers that only look like memcached."""
 
 import contextlib
 import json
@@ -26,7 +26,7 @@ from tests.support.overview import leave_locks
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
+pytestmark = pytest.mark.one_process("network")  # some tests flood mDNS while others query it
 
 Finding = dict[str, str]
 
@@ -35,30 +35,29 @@ SOUND = dict.fromkeys(("pid", "uptime", "curr_items", "total_items"), "100") | d
 
 @pytest.fixture(autouse=True)
 def _(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No test but one compares clocks, which takes seconds; and nobody names a store for all."""
+    """Skip the slow clock comparison, and ignore any store configured in the environment."""
     monkeypatch.setattr(checks, "WATCHED", 0.0)
     monkeypatch.delenv("POLITICS_STORE", raising=False)
 
 
 def run(*options: str, **environment: str) -> Result:
-    """Run the doctor; by default nobody on the network is heard, so that other tests are not."""
+    """Run the doctor on an absent interface, so that it does not discover the workers of other tests."""
     return politics("doctor", *options, **{"POLITICS_INTERFACES": "203.0.113.1"} | environment)
 
 
 def doctor(*options: str, **environment: str) -> tuple[int, list[Finding]]:
-    """Exit status and findings."""
+    """Return the exit status and the findings."""
     ended = run("--json", *options, **environment)
     assert ended.out, ended.err
     return ended.status, json.loads(ended.out)
 
 
 def of_level(level: str, findings: list[Finding], about: str = "") -> str:
-    """The texts of that level, of those that are about this."""
+    """Join the texts of the findings with this level whose subject contains `about`."""
     return "\n".join(each["text"] for each in findings if each["level"] == level and about in each["subject"])
 
 
-def test_ctrl_c_ends_the_measurements(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An interrupted doctor does not wait for the servers that it still measures."""
+def test_ctrl_c_aborts_the_measurements(monkeypatch: pytest.MonkeyPatch) -> None:
     stopped, begun = [], threading.Event()
 
     def server(register: MemcachedRegister, _seconds: float, stop: threading.Event) -> None:
@@ -73,35 +72,32 @@ def test_ctrl_c_ends_the_measurements(monkeypatch: pytest.MonkeyPatch) -> None:
     assert stopped == [True]
 
 
-def test_a_sound_server_and_one_that_is_not_there(memcached: Memcached, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two servers: of one it says how fast it is and what is ours in it, of the other that nobody can lead."""
+def test_healthy_and_unreachable_servers_are_reported_separately(memcached: Memcached, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checks, "WATCHED", 3.2)
     with (
         contextlib.closing(open_register(memcached.url)) as register,
         Candidate(register, "doctor", LeasePolicy(ttl=0.5)).campaign(),
     ):
-        # memcached does not list an item that is just being replaced, as that of the leader often is.
+        # memcached does not list an item while it is being replaced, and the leader's often is.
         register.swap("still", b"", None)
         status, findings = doctor("--store", f"{memcached.url},127.0.0.1:1?timeout=20")
     fine = of_level("fine", findings, memcached.address)
-    for text in ("answers in", "is version 1.", "items of ours: ", "runs as fast as ours, within"):
+    for text in ("responds in", "version 1.", "politics items: ", "local rate"):
         assert text in fine
     assert "; 0 of its" not in fine
-    assert "does not answer" in of_level("danger", findings, "127.0.0.1:1")
+    assert "unreachable" in of_level("danger", findings, "127.0.0.1:1")
     assert of_level("danger", findings, memcached.address) == ""
     assert status == 1
 
 
-def test_a_busy_server_has_no_wrong_clock() -> None:
-    """One second that it noticed late is no danger, and a clock that runs too slowly in each second is."""
+def test_one_late_tick_is_tolerated_but_a_slow_clock_is_not() -> None:
     for moments, levels in (((0.0, 1.0, 2.2, 3.2), {Level.FINE}), ((0.0, 1.1, 2.2, 3.3), {Level.DANGER, Level.FINE})):
         ticks = tuple(ClockTick(second, at, at + 0.01) for second, at in enumerate(moments))
         server = MemcachedServer("a:1", round_trips=(0.001,), version="1.6.18", stats=SOUND, ticks=ticks)
         assert {each.level for each in check_memcached_server(server, 10.0)} == levels
 
 
-def test_a_server_with_a_past(own_memcached: Memcached) -> None:
-    """Evictions and flushes cost time and no safety; counters that were set back hide losses."""
+def test_evictions_and_flushes_are_advice_but_stats_reset_is_a_danger(own_memcached: Memcached) -> None:
     own_memcached.fill()
     own_memcached.ask("flush_all")
     store = f"{own_memcached.url}?timeout=20"
@@ -118,40 +114,37 @@ def test_a_server_with_a_past(own_memcached: Memcached) -> None:
     assert "stats reset" in of_level("danger", findings)
 
 
-def test_an_sqlite_file_old_and_new(tmp_path: Path) -> None:
-    """A file that is just made is fine and says that a first election waits; one that cannot be made is not."""
+def test_new_sqlite_file_is_advice_and_an_unusable_path_is_a_danger(tmp_path: Path) -> None:
     status, findings = doctor("--store", f"sqlite:///{tmp_path}/leases.db")
     assert status == 0
-    assert "can be written" in of_level("fine", findings, "sqlite")
-    assert "younger than a lease of 10 s" in of_level("advice", findings, "sqlite")
+    assert "writable" in of_level("fine", findings, "sqlite")
+    assert "one lease (10 s)" in of_level("advice", findings, "sqlite")
     (tmp_path / "file").touch()
     status, findings = doctor("--store", f"sqlite:///{tmp_path}/file/leases.db")
     assert status == 1
     assert "cannot be used" in of_level("danger", findings)
 
 
-def test_a_store_that_nobody_named(tmp_path: Path) -> None:
-    """The default elects a leader of each machine; a variable is a name."""
+def test_default_store_is_advice_and_memory_store_is_a_danger(tmp_path: Path) -> None:
     status, findings = doctor(XDG_STATE_HOME=str(tmp_path))
     assert status == 0
-    assert "each machine has its own leader" in of_level("advice", findings, "store")
+    assert "its own leader" in of_level("advice", findings, "store")
     status, findings = doctor(POLITICS_STORE="memory://")
     assert status == 1
     assert "each process leads" in of_level("danger", findings, "store")
 
 
-def test_lines_for_people(tmp_path: Path) -> None:
-    """One line for each finding, with its remedy."""
+def test_text_output_has_one_line_per_finding_with_its_remedy(tmp_path: Path) -> None:
     ended = run("--store", f"sqlite:///{tmp_path}/leases.db")
     assert ended.status == 0
     lines = ended.out.splitlines()
     assert all(line.startswith(("fine    ", "advice  ")) for line in lines)
-    assert any(line.endswith("-> nothing: it passes") for line in lines)
+    assert any("-> no action needed" in line for line in lines)
 
 
 @pytest.fixture
 def pretend() -> Iterator[Callable[[dict[str, Any]], str]]:
-    """Listen, and answer each command as a dictionary says; what is not in it closes the connection."""
+    """Start a fake server with a canned response per command. Other commands close the connection."""
     servers = []
 
     def listen(answers: dict[str, Any]) -> str:
@@ -179,29 +172,26 @@ def pretend() -> Iterator[Callable[[dict[str, Any]], str]]:
     ("answers", "text"),
     [
         ({}, "closed the connection"),
-        ({"version": "ERROR", "stats": "ERROR", "ms": "ERROR", "1": "ERROR"}, "calls itself 'ERROR'"),
+        ({"version": "ERROR", "stats": "ERROR", "ms": "ERROR", "1": "ERROR"}, "identifies as 'ERROR'"),
         ({"version": "VERSION mcrouter 41.0", "stats": "STAT cmd_get 7\r\nEND", "ms": "ERROR"}, "'mcrouter 41.0'"),
-        ({"version": "VERSION 1.6.18", "stats": "ERROR", "ms": "ERROR"}, "is not memcached itself"),
+        ({"version": "VERSION 1.6.18", "stats": "ERROR", "ms": "ERROR"}, "is not memcached"),
     ],
 )
-def test_a_proxy_in_the_way(pretend: Callable[[dict[str, Any]], str], answers: dict[str, Any], text: str) -> None:
-    """What answers oddly is not trusted with leases."""
+def test_proxy_is_a_danger(pretend: Callable[[dict[str, Any]], str], answers: dict[str, Any], text: str) -> None:
     status, findings = doctor("--store", f"memcached://{pretend(answers)}?timeout=20")
     assert status == 1
     assert text in of_level("danger", findings)
 
 
-def test_a_busy_server_is_not_called_a_proxy(pretend: Callable[[dict[str, Any]], str]) -> None:
-    """Where the end of an answer does not come in time, that is what is said."""
+def test_slow_server_is_not_mistaken_for_a_proxy(pretend: Callable[[dict[str, Any]], str]) -> None:
     address = pretend({"version": "VERSION 1.6.18", "stats": "STAT pid 1", "ms": "ERROR"})
     status, findings = doctor("--store", f"memcached://{address}?timeout=0.2")
     assert status == 1
     assert "timed out" in of_level("danger", findings)
-    assert "itself" not in of_level("danger", findings)
+    assert "is not memcached" not in of_level("danger", findings)
 
 
-def test_a_balancer_in_the_way(memcached: Memcached, own_memcached: Memcached) -> None:
-    """One address with two servers behind it would have two leaders."""
+def test_load_balancer_over_two_servers_is_a_danger(memcached: Memcached, own_memcached: Memcached) -> None:
     ports = [memcached.port, own_memcached.port]
 
     def serve(listener: socket.socket) -> None:
@@ -228,8 +218,7 @@ def test_a_balancer_in_the_way(memcached: Memcached, own_memcached: Memcached) -
     assert "2 different servers behind one address" in of_level("danger", findings)
 
 
-def test_a_leader_with_a_schedule_and_a_wrong_clock(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A wall clock that is more than a minute ahead of ours is a danger, with exit status 1."""
+def test_clock_skew_of_a_scheduled_leader_is_a_danger(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("election.cell.wall_ms", lambda: wall_ms() + 90_000)
     options: dict[str, Any] = {"group": "bills", "store": old_store, "lease_ttl": 15.0, "announce": False}
     worker = TokenWorker(schedule="@yearly", **options)
@@ -239,18 +228,16 @@ def test_a_leader_with_a_schedule_and_a_wrong_clock(old_store: str, monkeypatch:
     status, findings = doctor("--store", old_store)
     worker.stop()
     assert status == 1
-    assert re.search(r"leader \S+ is (8\d|90) s ahead of ours", of_level("danger", findings, "wall clock of bills"))
+    assert re.search(r"leader \S+ is (8\d|90) s ahead", of_level("danger", findings, "wall clock of bills"))
 
 
-def test_old_locks_hide_no_leader_whose_clock_may_be_wrong(tmp_path: Path) -> None:
-    """However many a store lists before it."""
+def test_old_locks_do_not_crowd_out_the_clock_comparison(tmp_path: Path) -> None:
     with contextlib.closing(open_register(f"memory://{tmp_path.name}")) as register:
         leave_locks(register, [f"order {number:03}" for number in range(MAX_COMPARED)])
         with Candidate(register, "zebra").campaign():
             assert [look.group for look in looks(register, [])] == ["zebra"]
 
 
-def test_only_the_chosen_interfaces_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What `$POLITICS_INTERFACES` leaves out is not used, as by workers."""
+def test_only_configured_interfaces_are_probed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("POLITICS_INTERFACES", "127.0.0.1")
     assert network().links == {"lo": True}

@@ -1,4 +1,4 @@
-"""What a browser is sent: all parts at first, and then those that have changed."""
+"""Incremental updates of the dashboard's data."""
 
 import json
 from types import SimpleNamespace
@@ -10,8 +10,7 @@ from politics.ops.dashboard import sources
 from politics.ops.dashboard.parts import PageParts
 
 
-def test_only_what_has_changed_is_sent() -> None:
-    """With the time, and when each source looked, so that a browser knows how old all this is."""
+def test_only_changed_parts_are_sent() -> None:
     parts = PageParts()
     parts.publish("store", {"groups": ["a", "b"], "group a": 1, "group b": 1}, 10.0)
     parts.publish("jobs", {"queues": []}, 11.0)
@@ -23,12 +22,11 @@ def test_only_what_has_changed_is_sent() -> None:
     number, text = parts.since(number)
     assert json.loads(text)["parts"] == {"store group b": 2}
     parts.publish("store", {"groups": ["a", "b"], "group a": 1, "group b": 2}, 13.0)
-    assert parts.number == number, "nobody is woken for nothing"
+    assert parts.number == number, "an unchanged poll does not wake the streams"
     assert json.loads(parts.since(number)[1])["looked"]["store"] == 13.0
 
 
-def test_what_a_source_tells_no_more_is_forgotten() -> None:
-    """Of that source alone."""
+def test_publishing_replaces_only_the_parts_of_that_source() -> None:
     parts = PageParts()
     parts.publish("store", {"groups": ["a"], "group a": 1}, 10.0)
     parts.publish("jobs", {"queues": []}, 10.0)
@@ -36,8 +34,7 @@ def test_what_a_source_tells_no_more_is_forgotten() -> None:
     assert json.loads(parts.since(0)[1])["parts"] == {"store groups": [], "jobs queues": []}
 
 
-def test_a_database_that_answers_late_is_soon_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Counting jobs must not be all that it does; but nobody waits ten minutes to see that it is back."""
+def test_slow_database_is_polled_less_often_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     seconds = iter((0.0, 0.5, 0.0, 30.0))
     monkeypatch.setattr(sources, "now", lambda: next(seconds))
     admin: Any = SimpleNamespace(stats=list)

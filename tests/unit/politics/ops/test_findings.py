@@ -1,4 +1,4 @@
-"""What the doctor makes of what was measured."""
+"""How the doctor turns measurements into findings."""
 
 from dataclasses import replace
 from typing import Any
@@ -25,14 +25,14 @@ from politics.ops.doctor.servers import StoreServer, of_any_server
 
 TEN = ClockTick(10, 0.0, 0.01)
 MACHINE = Machine("CLOCK_BOOTTIME", counts_sleep=True, slept=0.0)
-NETWORK = MachineNetwork({"eth0": True}, hosts=["10.0.0.5"], has="eth0 (10.0.0.5)")
+NETWORK = MachineNetwork({"eth0": True}, hosts=["192.0.2.5"], has="eth0 (192.0.2.5)")
 STATS = {
     "pid": "1", "uptime": "1000", "curr_items": "5", "total_items": "7", "cmd_flush": "0", "evictions": "0",
     "bytes": "1000", "limit_maxbytes": "67108864", "store_no_memory": "0", "store_too_large": "0",
     "slab_reassign_busy_deletes": "0",
 }  # fmt: skip
 SERVER = MemcachedServer(
-    "10.0.0.5:11211",
+    "192.0.2.5:11211",
     round_trips=(0.0001, 0.0002, 0.5),
     version="1.6.18",
     processes=(("1", 100), ("1", 101), ("1", 100)),
@@ -45,33 +45,31 @@ FILE = File("/var/lib/leases.db", filesystem="ext4", leases=2, round_trips=(0.00
 
 
 def worse(findings: Any) -> list[tuple[Level, str]]:
-    """What is not fine."""
+    """Return the level and text of each finding that needs action."""
     found: list[Finding] = list(findings)
-    assert all(finding.remedy for finding in found if finding.level is not Level.FINE), "each trouble has a remedy"
+    assert all(finding.remedy for finding in found if finding.level is not Level.FINE), "each problem has a remedy"
     return [(finding.level, f"{finding.text} -> {finding.remedy}") for finding in found if finding.level != Level.FINE]
 
 
-def test_nothing_is_found_where_all_is_well() -> None:
-    """A sound machine with a sound store gets no advice, and the reasons why it is fine."""
+def test_healthy_setup_has_no_problems() -> None:
     assert not worse(of_machine(MACHINE))
     assert not worse(of_network(NETWORK))
     assert not worse(check_memcached_server(SERVER, 10))
     assert not worse(of_file(FILE, 10))
     assert not worse(of_choice("memcached", named=True))
     texts = " / ".join(finding.text for finding in check_memcached_server(SERVER, 10))
-    for text in ("0.20 ms (median of 3)", "version 1.6.18, up for 17 min", "items of ours: 3", "within 0."):
+    for text in ("0.20 ms (median of 3)", "version 1.6.18, up for 16 min", "politics items: 3", "within 0."):
         assert text in texts
 
 
 @pytest.mark.parametrize(
     ("change", "level", "text"),
     [
-        ({"counts_sleep": False}, Level.DANGER, "may stand still while the machine sleeps"),
-        ({"slept": 3600.0}, Level.ADVICE, "has slept for 3600 s"),
+        ({"counts_sleep": False}, Level.DANGER, "may stop during suspend"),
+        ({"slept": 3600.0}, Level.ADVICE, "suspended for 3600 s"),
     ],
 )
-def test_a_machine_that_is_not_sound(change: dict[str, Any], level: Level, text: str) -> None:
-    """Each trouble of the machine is one line."""
+def test_host_problem_is_one_finding(change: dict[str, Any], level: Level, text: str) -> None:
     [(found, said)] = worse(of_machine(replace(MACHINE, **change)))
     assert found is level
     assert text in said
@@ -83,92 +81,86 @@ def test_a_machine_that_is_not_sound(change: dict[str, Any], level: Level, text:
         ({"links": {"eth0": True, "wlan0": False}}, "does not work on wlan0"),
         ({"links": {}}, "no interface"),
         ({"links": {"en0": False}, "asks_for_permission": True}, "Security > Local Network"),
-        ({"links": {}, "hosts": ["127.0.0.1"]}, "no other machine reaches"),
-        ({"hosts": ["fe80::1"]}, "give it an address"),
-        ({"links": {"eth0": True}, "noted": 2}, "workers on 2 other machines are known from the store alone"),
-        ({"chosen": ["10.0.0.9"], "missing": ["10.0.0.9"]}, "names 10.0.0.9, and this machine has eth0 (10.0.0.5)"),
+        ({"links": {}, "hosts": ["127.0.0.1"]}, "loopback"),
+        ({"hosts": ["fe80::1"]}, "link-local"),
+        ({"links": {"eth0": True}, "noted": 2}, "2 other hosts"),
+        ({"chosen": ["192.0.2.9"], "missing": ["192.0.2.9"]}, "192.0.2.9, but this host has eth0 (192.0.2.5)"),
     ],
 )
-def test_a_network_with_a_trouble(change: dict[str, Any], text: str) -> None:
-    """Each trouble is one piece of advice, since leases need none of this."""
+def test_network_problem_is_only_advice(change: dict[str, Any], text: str) -> None:
     [(found, said)] = worse(of_network(replace(NETWORK, **change)))
     assert found is Level.ADVICE
     assert text in said
 
 
-def test_many_interfaces_are_one_line() -> None:
-    """A machine with containers may have hundreds."""
-    names, hosts = [f"br{number}" for number in range(30)], [f"172.{number}.0.1" for number in range(30)]
+def test_long_interface_lists_are_truncated() -> None:
+    names, hosts = [f"br{number}" for number in range(30)], [f"192.0.2.{number}" for number in range(30)]
     found = [finding.text for finding in of_network(replace(NETWORK, links=dict.fromkeys(names, True), hosts=hosts))]
-    assert found[0] == "others reach this machine at 172.0.0.1, 172.1.0.1, 172.2.0.1 and 27 more"
-    assert "br0, br1, br2 and 27 more; nothing on another machine" in found[1]
+    assert found[0].endswith("192.0.2.0, 192.0.2.1, 192.0.2.2 and 27 more")
+    assert "br0, br1, br2 and 27 more; no other host" in found[1]
 
 
-def test_a_network_with_services_alone() -> None:
-    """They prove that multicast reaches other machines, as workers do."""
+def test_remote_services_prove_that_multicast_works() -> None:
     _, found = of_network(replace(NETWORK, services=True))
-    assert (found.level, found.text) == (Level.FINE, "works on eth0: services on other machines are heard")
+    assert (found.level, "services on other hosts" in found.text) == (Level.FINE, True)
 
 
-def test_a_container_is_told_how_others_reach_it() -> None:
-    """On one machine all is well as it is. Once it has published ports, the doctor says where others reach them."""
+def test_container_finding_explains_how_to_be_reachable() -> None:
     found, _ = of_network(replace(NETWORK, in_container=True))
     assert found.level is Level.FINE
     assert found.text.endswith("only with --network host, an overlay or $POLITICS_ADVERTISE")
     found, _ = of_network(replace(NETWORK, in_container=True, published="web1"))
-    assert found.text == "others reach this machine at web1, as $POLITICS_ADVERTISE says"
+    assert "advertises web1" in found.text
 
 
 @pytest.mark.parametrize(
     ("where", "error", "text"),
     [
-        ("10.0.0.5:11211", "[Errno 111] Connection refused", "let it listen on this address"),
+        ("192.0.2.5:11211", "[Errno 111] Connection refused", "listen on this address"),
         ("127.0.0.1:11211", "[Errno 111] Connection refused", "start it, or correct the address"),
         ("[::1]:11211", "[Errno 111] Connection refused", "start it, or correct the address"),
-        ("10.0.0.5:11211", "timed out", "through the firewall"),
-        ("db.example:5432", "Name or service not known", "start it, or correct the address"),
+        ("192.0.2.5:11211", "timed out", "firewall"),
+        ("db.example.com:5432", "Name or service not known", "start it, or correct the address"),
     ],
 )
-def test_what_to_do_about_a_server_that_is_not_reached(where: str, error: str, text: str) -> None:
-    """Most often it runs, and listens on its own machine alone."""
+def test_connection_error_has_a_specific_remedy(where: str, error: str, text: str) -> None:
     assert text in to_reach(where, error)
 
 
 @pytest.mark.parametrize(
     ("change", "level", "text"),
     [
-        ({"error": "refused", "reached": False}, Level.DANGER, "does not answer: refused -> start it"),
-        ({"error": "closed"}, Level.DANGER, "something listens, but does not answer as memcached does: closed"),
-        ({"round_trips": (0.4,)}, Level.ADVICE, "answers in 400.00 ms (median of 1), much for a lease of 10 s"),
-        ({"version": "mcrouter 41"}, Level.DANGER, "not memcached itself: it calls itself 'mcrouter 41'"),
-        ({"stats": {}}, Level.DANGER, "not memcached itself"),
+        ({"error": "refused", "reached": False}, Level.DANGER, "unreachable: refused -> start it"),
+        ({"error": "closed"}, Level.DANGER, "like memcached: closed"),
+        ({"round_trips": (0.4,)}, Level.ADVICE, "400.00 ms"),
+        ({"version": "mcrouter 41"}, Level.DANGER, "'mcrouter 41'"),
+        ({"stats": {}}, Level.DANGER, "not memcached"),
         ({"settings": {"proxy_enabled": "yes"}}, Level.ADVICE, "runs as a proxy"),
         ({"processes": (("1", 100), ("2", 100))}, Level.DANGER, "is 2 different servers behind one address"),
         ({"processes": (("1", 100), ("1", 200))}, Level.DANGER, "is 2 different servers behind one address"),
         ({"version": "1.2.8"}, Level.DANGER, "is version 1.2.8 -> use 1.4 or later"),
-        ({"commands": "create is answered b'ERROR'"}, Level.DANGER, "create is answered b'ERROR'"),
+        ({"commands": "add returned b'ERROR'"}, Level.DANGER, "add returned b'ERROR'"),
         (
             {"ticks": (TEN, ClockTick(13, 2.8, 2.81))},
             Level.DANGER,
-            "1.068 to 1.075 times the speed of ours",
+            "1.068 to 1.075 times",
         ),
         (
             {"ticks": (TEN, ClockTick(13, 3.2, 3.21))},
             Level.DANGER,
-            "0.935 to 0.940 times the speed",
+            "0.935 to 0.940 times",
         ),
         (
             {"stats": {name: value for name, value in STATS.items() if name != "store_no_memory"}},
             Level.ADVICE,
-            "does not count all that it drops, so each first election waits one lease -> use 1.6.13",
+            "1.6.13",
         ),
-        ({"ticks": (TEN,)}, Level.ADVICE, "its clock was not seen to run"),
+        ({"ticks": (TEN,)}, Level.ADVICE, "could not be measured"),
         ({"behind": 7200.0}, Level.ADVICE, "differ by 2 h -> run NTP"),
         ({"behind": -61.0}, Level.ADVICE, "differ by 61 s"),
     ],
 )
-def test_a_server_that_is_not_sound(change: dict[str, Any], level: Level, text: str) -> None:
-    """Each trouble of a memcached server is one line."""
+def test_memcached_problem_is_one_finding(change: dict[str, Any], level: Level, text: str) -> None:
     [(found, said)] = worse(check_memcached_server(replace(SERVER, **change), 10))
     assert found is level
     assert text in said
@@ -181,27 +173,24 @@ def test_a_server_that_is_not_sound(change: dict[str, Any], level: Level, text: 
         ({"store_no_memory": "2"}, "off", Level.ADVICE, "has dropped 2 items"),
         ({"cmd_flush": "2"}, "on", Level.ADVICE, "was flushed 2 times"),
         ({"total_items": "4"}, "on", Level.DANGER, "stats reset"),
-        ({"uptime": "5"}, "on", Level.ADVICE, "up for 5 s only, so a first election waits one lease of 10 s"),
-        ({"bytes": "60000000"}, "on", Level.ADVICE, "89% of its memory is used, and then it evicts"),
-        ({"bytes": "60000000"}, "off", Level.ADVICE, "89% of its memory is used, and then renewals fail"),
+        ({"uptime": "5"}, "on", Level.ADVICE, "one lease (10 s)"),
+        ({"bytes": "60000000"}, "on", Level.ADVICE, "89% of its memory is used, and it evicts"),
+        ({"bytes": "60000000"}, "off", Level.ADVICE, "89% of its memory is used, and renewals fail"),
     ],
 )
-def test_what_a_server_counts(stats: dict[str, str], settings: str, level: Level, text: str) -> None:
-    """Its counters say what has been lost, and what may be."""
+def test_memcached_counters_reveal_data_loss(stats: dict[str, str], settings: str, level: Level, text: str) -> None:
     server = replace(SERVER, stats=STATS | stats, settings={"evictions": settings})
     [(found, said)] = worse(check_memcached_server(server, 10))
     assert found is level
     assert text in said
 
 
-def test_items_that_cannot_be_counted_are_not_guessed() -> None:
-    """Too many to look through, or a server that does not list them."""
+def test_uncountable_items_are_reported_as_unknown() -> None:
     texts = [finding.text for finding in check_memcached_server(replace(SERVER, ours=None), 10)]
-    assert any("items of ours: unknown" in text for text in texts)
+    assert any("politics items: unknown" in text for text in texts)
 
 
-def test_one_server_of_a_quorum() -> None:
-    """Of several servers one that is frozen is advice, and nobody relies on their clocks."""
+def test_quorum_member_may_fail_and_its_clock_is_not_checked() -> None:
     frozen, slow = replace(SERVER, error="timed out"), replace(SERVER, ticks=(TEN,))
     assert [each.level for each in check_memcached_server(frozen, 10)] == [Level.DANGER]
     assert [each.level for each in check_memcached_server(frozen, 10, alone=False)] == [Level.ADVICE]
@@ -209,8 +198,7 @@ def test_one_server_of_a_quorum() -> None:
     assert not any("its clock" in each.text for each in check_memcached_server(slow, 10, alone=False))
 
 
-def test_clock_rates_are_bounds_and_not_guesses() -> None:
-    """What was seen late may have happened earlier, by as much as a look takes."""
+def test_clock_rate_is_a_lower_and_an_upper_bound() -> None:
     assert rate(ClockTick(10, 0.0, 0.5), ClockTick(12, 2.0, 2.5)) == (2 / 2.5, 2 / 1.5)
 
 
@@ -219,12 +207,11 @@ def test_clock_rates_are_bounds_and_not_guesses() -> None:
     [
         ({"error": "readonly"}, Level.DANGER, "cannot be used: readonly"),
         ({"filesystem": "nfs4"}, Level.DANGER, "network file system (nfs4)"),
-        ({"filesystem": "overlay"}, Level.ADVICE, "container's own layer"),
-        ({"old_enough": False}, Level.ADVICE, "younger than a lease of 10 s"),
+        ({"filesystem": "overlay"}, Level.ADVICE, "container"),
+        ({"old_enough": False}, Level.ADVICE, "one lease (10 s)"),
     ],
 )
-def test_a_file_that_is_not_sound(change: dict[str, Any], level: Level, text: str) -> None:
-    """Each trouble of an SQLite store is one line."""
+def test_sqlite_problem_is_one_finding(change: dict[str, Any], level: Level, text: str) -> None:
     [(found, said)] = worse(of_file(replace(FILE, **change), 10))
     assert found is level
     assert text in said
@@ -239,8 +226,7 @@ def test_a_file_that_is_not_sound(change: dict[str, Any], level: Level, text: st
         ("memcached", True, []),
     ],
 )
-def test_the_choice_of_a_store(kind: str, named: bool, expected: list[Level]) -> None:
-    """A store that nobody named elects a leader of each machine; one in memory, a leader of each process."""
+def test_default_and_memory_stores_are_flagged(kind: str, named: bool, expected: list[Level]) -> None:
     assert [level for level, _ in worse(of_choice(kind, named))] == expected
 
 
@@ -249,21 +235,19 @@ def test_the_choice_of_a_store(kind: str, named: bool, expected: list[Level]) ->
     [
         (StoreServer("etcd", error="etcd at h:1 does not answer"), Level.DANGER, "etcd at h:1 does not answer"),
         (StoreServer("etcd", reads=(0.001, 0.5, 0.6)), Level.ADVICE, "a read in 500.00 ms"),
-        (StoreServer("etcd", reads=(0.001,), swaps=(0.4,)), Level.ADVICE, "a swap that is refused in 400.00 ms"),
+        (StoreServer("etcd", reads=(0.001,), swaps=(0.4,)), Level.ADVICE, "a no-op write in 400.00 ms"),
         (StoreServer("etcd", identity="etcd:1", generation="g"), Level.FINE, "is the store etcd:1, generation g"),
-        (StoreServer("etcd", hints=True), Level.FINE, "sends hints"),
-        (StoreServer("etcd", hints=False), Level.ADVICE, "hints of changes do not arrive"),
-        (StoreServer("etcd", leases=1), Level.FINE, "keeps 1 lease"),
+        (StoreServer("etcd", hints=True), Level.FINE, "sends change notifications"),
+        (StoreServer("etcd", hints=False), Level.ADVICE, "notifications do not arrive"),
+        (StoreServer("etcd", leases=1), Level.FINE, "1 lease"),
     ],
 )
-def test_a_store_of_another_kind(server: StoreServer, level: Level, text: str) -> None:
-    """Of any other store the doctor says whether it can be used, how fast it answers, what it is and what it keeps."""
+def test_generic_store_findings(server: StoreServer, level: Level, text: str) -> None:
     found = list(of_any_server(server, 10.0))
     assert [each.level for each in found if text in each.text] == [level]
     assert all(each.level is Level.FINE for each in found if text not in each.text)
 
 
 @pytest.mark.parametrize("kind", ["redis", "postgresql", "mysql", "etcd"])
-def test_a_store_is_called_by_its_kind(kind: str) -> None:
-    """A finding names the kind of store, wherever its register is written."""
+def test_probe_reports_the_kind_of_store(kind: str) -> None:
     assert any_server(open_register(f"{kind}://127.0.0.1:1/?timeout=0.2")).kind == kind

@@ -1,4 +1,4 @@
-"""What `politics status --check` concludes from one look, which is what `status` and the live page show, too."""
+"""The result of `politics status --check` for a single poll."""
 
 import math
 from datetime import datetime
@@ -20,7 +20,7 @@ NEXT = datetime.fromisoformat(TICK["next"] or "").timestamp() - NOON
 
 
 def check(*rows: Any, after: float = 1.0, named: bool = True) -> tuple[Status, str]:
-    """The verdict of one look, so many seconds after noon, at groups that were named or not."""
+    """Check the rows `after` seconds past noon, and assert that the dashboard shows the same incidents."""
     history = History(wanted=[each["group"] for each in rows] if named else ())
     history.see(rows, NOON + after)
     troubles = history.wrong(NOON + after)
@@ -31,19 +31,18 @@ def check(*rows: Any, after: float = 1.0, named: bool = True) -> tuple[Status, s
 @pytest.mark.parametrize(
     ("ran", "status", "text"),
     [
-        ("2027-01-15T07:30:00Z", "OK", "The last run that ended well began at 2027-01-15T07:30:00Z."),
-        ("2027-01-15T06:30:00Z", "CRITICAL", "The last run that ended well began at 2027-01-15T06:30:00Z."),
-        (None, "CRITICAL", "No run has ended well."),
+        ("2027-01-15T07:30:00Z", "OK", "The last successful run started at 2027-01-15T07:30:00Z."),
+        ("2027-01-15T06:30:00Z", "CRITICAL", "The last successful run started at 2027-01-15T06:30:00Z."),
+        (None, "CRITICAL", "No run has succeeded."),
     ],
 )
-def test_a_lock_must_have_run_in_time(ran: str | None, status: str, text: str) -> None:
-    """It needs no leader: it is free between two nights. Of several, those that are late are told."""
+def test_ran_within_checks_the_last_successful_run(ran: str | None, status: str, text: str) -> None:
     found, fine = row("report", **LOCK, **({"ran": ran} if ran else {})), row("sync", ran="2027-01-15T07:59:00Z")
     verdict = verdict_on_runs([found], 3600.0, NOON)
     assert verdict == (Status[status], f"report: {text}")
     if status == "CRITICAL":
         runs = row("report", **{**LOCK, "leader": {"host": "web", "pid": 1}}, **({"ran": ran} if ran else {}))
-        assert verdict_on_runs([runs], 3600.0, NOON)[1] == f"report: {text} One runs now."
+        assert verdict_on_runs([runs], 3600.0, NOON)[1] == f"report: {text} A run is in progress."
         lost = row("lost", None, state="unknown")
         assert verdict_on_runs([fine, lost], 3600.0, NOON)[0] is Status.UNKNOWN
         assert verdict_on_runs([fine, lost, found], 3600.0, NOON) == verdict
@@ -53,62 +52,60 @@ def test_a_lock_must_have_run_in_time(ran: str | None, status: str, text: str) -
     ("found", "after", "status", "text"),
     [
         (row(), 1, "OK", "mailer: web:1 leads."),
-        (row(**DEAD), 60, "CRITICAL", "mailer: No leader: web:1 fell silent. No member is heard."),
-        (row(**DEAD), RETIRED + 60, "CRITICAL", "mailer: No leader: web:1 fell silent. No member is heard."),
-        (row(**FREE), 60, "CRITICAL", "mailer: No leader: the last leader has handed over. No member is heard."),
-        (row(**LOCK), 60, "CRITICAL", "mailer: No leader: the last leader has handed over. No member is heard."),
-        (row(pid=None), 1, "CRITICAL", "mailer: No leader yet. One stands by."),
-        (row(pid=None, members=[]), 1, "CRITICAL", "mailer: The store does not know it"),
-        (silent(), 1, "CRITICAL", "No answer from the store: memcached at a:11211 did not answer"),
+        (row(**DEAD), 60, "CRITICAL", "mailer: No leader: web:1"),
+        (row(**DEAD), RETIRED + 60, "CRITICAL", "mailer: No leader: web:1"),
+        (row(**FREE), 60, "CRITICAL", "mailer: No leader: the last leader has handed over"),
+        (row(**LOCK), 60, "CRITICAL", "mailer: No leader: the last leader has handed over"),
+        (row(pid=None), 1, "CRITICAL", "mailer: No leader yet. 1 on standby."),
+        (row(pid=None, members=[]), 1, "CRITICAL", "mailer: Not found"),
+        (silent(), 1, "CRITICAL", "The store is unreachable: memcached at a:11211 did not answer"),
         (row(split=True), 1, "CRITICAL", "mailer: Its members use different stores"),
-        (row(elsewhere=True, **FREE), 1, "CRITICAL", "mailer: Its members use another store"),
+        (row(elsewhere=True, **FREE), 1, "CRITICAL", "mailer: Its members use a different store"),
         (row(failures=1), 1, "OK", "mailer: web:1 leads."),
         (row(failures=1, work="done"), 1, "WARNING", "mailer: A slot failed."),
-        (row(failures=3), 1, "CRITICAL", "mailer: The work has failed 3 times in a row."),
+        (row(failures=3), 1, "CRITICAL", "mailer: The job has failed 3 times in a row."),
         (row(failures=1, error="ValueError: no", work="done"), 1, "WARNING", "mailer: A slot failed: ValueError: no"),
         (row(**FREE, **TICK, work="failed", failures=1), 1, "WARNING", "mailer: A tick failed."),
         (row(**FREE, **TICK, work="ran"), NEXT - 1, "OK", "mailer: the next tick is due at 2027-01-15T09:00:00Z."),
         (row(**FREE, **TICK, work="ran"), NEXT + 60, "CRITICAL", "mailer: No leader: the last leader has handed over."),
         (row(**FREE, **TICK, work="ran", due=NOON + NEXT + 600), NEXT + 60, "OK", "mailer: the next tick is due at"),
-        (row(paused=True), 1, "WARNING", "mailer: Paused: what comes due is skipped."),
-        (row(paused=True, **DEAD), 60, "CRITICAL", "mailer: No leader: web:1 fell silent."),
-        (row(paused=True, **FREE), 60, "WARNING", "mailer: Paused: what comes due is skipped."),
+        (row(paused=True), 1, "WARNING", "mailer: Paused: scheduled runs are skipped."),
+        (row(paused=True, **DEAD), 60, "CRITICAL", "mailer: No leader: web:1 stopped responding."),
+        (row(paused=True, **FREE), 60, "WARNING", "mailer: Paused: scheduled runs are skipped."),
         (
             row(paused=True, paused_since="2027-01-08T08:00:00Z"),
             1,
             "WARNING",
-            "mailer: Paused: what comes due is skipped. Since 2027-01-08T08:00:00Z.",
+            "mailer: Paused: scheduled runs are skipped. Since 2027-01-08T08:00:00Z.",
         ),
     ],
 )
-def test_a_named_group_must_have_a_leader_and_do_its_work(found: Any, after: float, status: str, text: str) -> None:
-    """Nobody, two, or work that fails again and again is critical; what may pass, or was wanted, is a warning."""
+def test_named_group_needs_a_leader_and_a_healthy_job(found: Any, after: float, status: str, text: str) -> None:
     assert check(found, after=after)[0] is Status[status]
     assert check(found, after=after)[1].startswith(text)
 
 
 @pytest.mark.parametrize("what", ["slot", "tick"])
-def test_work_that_is_late_is_told_from_another_machine(what: str) -> None:
-    """By the record alone: a minute later, since clocks differ; after an hour it hangs. A pause excuses no work."""
+def test_late_job_escalates_from_warning_to_critical(what: str) -> None:
+    """There is a grace period for clock skew, and a paused group is never late."""
 
     def at(after: float, work: str, **more: Any) -> tuple[Status, str]:
         due, now = NOON + 60, NOON + 60 + after
         times = {"ends": due} if what == "slot" else {**TICK, "due": due}
         return check(row(sign=now, work=work, **times, **more), after=60 + after)
 
-    text = f"mailer: The work still runs, although the next {what} is due: it may hang."
+    text = f"mailer: The job is still running although the next {what} is due. It may be hung."
     assert [at(after, "running")[0] for after in (-1, LATE - 1)] == [Status.OK] * 2
-    assert at(LATE + 1, "running") == at(LATE + 1, "running") == (Status.WARNING, text)
+    assert at(LATE + 1, "running") == (Status.WARNING, text)
     assert at(HANGS + 1, "running") == (Status.CRITICAL, f"{text} Since 2027-01-15T08:01:00Z.")
     assert at(LATE + 1, "done") == (
         Status.CRITICAL,
-        f"mailer: The next {what} is due, and its work has not begun.",
+        f"mailer: The next {what} is due, but the job has not started.",
     )
-    assert at(LATE + 1, "done", paused=True) == (Status.WARNING, "mailer: Paused: what comes due is skipped.")
+    assert at(LATE + 1, "done", paused=True) == (Status.WARNING, "mailer: Paused: scheduled runs are skipped.")
 
 
-def test_the_worst_state_wins_and_comes_first() -> None:
-    """Of many troubles some are told, and the rest is counted."""
+def test_worst_incident_comes_first_and_the_list_is_truncated() -> None:
     status, text = check(row("a", paused=True), row("b"), row("c", **DEAD), after=5 * 60)
     assert status is Status.CRITICAL
     assert text.index("c: No leader") < text.index("a: Paused")
@@ -116,19 +113,17 @@ def test_the_worst_state_wins_and_comes_first() -> None:
     assert ": OSError: disk full. b: Paused: " in check(failing, row("b", paused=True))[1]
     many = [row(f"group {number}", paused=True) for number in range(MOST + 3)]
     assert check(*many)[1].endswith(" And 3 more.")
-    assert check(row("a"), row("b")) == (Status.OK, "2 groups are in order.")
+    assert check(row("a"), row("b")) == (Status.OK, "2 groups are healthy.")
 
 
-def test_without_names_nobody_misses_a_lock_nor_what_was_given_up() -> None:
-    """But if there is nothing to look at, that is not in order."""
+def test_unnamed_locks_and_abandoned_groups_need_no_leader() -> None:
     assert check(row(**LOCK), after=60, named=False) == (Status.OK, "mailer: free.")
     assert check(row(**FREE), after=RETIRED + 60, named=False)[0] is Status.OK
     assert check(row(**FREE), after=60, named=False)[0] is Status.CRITICAL
     assert check()[0] is Status.UNKNOWN
 
 
-def test_without_names_the_groups_of_other_stores_are_left_to_others() -> None:
-    """Another program on the network may have a store of its own; but no group should have two."""
+def test_unnamed_groups_on_other_stores_are_skipped_unless_split() -> None:
     others = row("theirs", pid=None, elsewhere=True)
     assert [each["group"] for each in ours([row(), others, row("both", split=True, elsewhere=True)])] == [
         "mailer",
@@ -136,24 +131,21 @@ def test_without_names_the_groups_of_other_stores_are_left_to_others() -> None:
     ]
 
 
-def test_a_group_cannot_pretend_to_be_performance_data() -> None:
-    """That begins with the first bar."""
+def test_group_name_cannot_inject_performance_data() -> None:
     assert line(Status.OK, "a|b=1: free.") == "OK - a/b=1: free."
 
 
-def test_status_shows_the_same_troubles() -> None:
-    """Below the group."""
+def test_status_shows_the_same_incidents() -> None:
     history, found = History(), row(failures=4, **DEAD)
     history.see([found], NOON + 60)
     shown = picture([found], troubles=history.wrong(NOON + 60)).plain.splitlines()
     assert shown[2:4] == [
-        "  No leader: web:1 fell silent. No member is heard.",
-        "  The work has failed 4 times in a row.",
+        "  No leader: web:1 stopped responding. No members discovered.",
+        "  The job has failed 4 times in a row.",
     ]
 
 
-def test_failures_in_a_row_are_counted_across_leaders() -> None:
-    """The next leader reads how many there were, and so do slots that follow."""
+def test_consecutive_failures_are_counted_across_leaders() -> None:
     failures = Failures(1, "OSError").after("ValueError: no\nmore")
     note = Slot(7, 60.0, done=True, failures=failures).note(0.0)
     known = read_note(note, 0.0, 60.0)

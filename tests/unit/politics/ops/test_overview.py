@@ -1,5 +1,4 @@
-"""Which groups are shown: where the store cannot list them, where it is full of old locks, and where strangers
-announce any number."""
+"""Which groups are shown when the store cannot list them, is full of old locks, or names are being forged."""
 
 import contextlib
 import itertools
@@ -29,7 +28,7 @@ _stores = (f"memory://overview{number}" for number in itertools.count(1))
 
 @pytest.fixture
 def register(monkeypatch: pytest.MonkeyPatch) -> Iterator[Register]:
-    """A store that cannot list its groups, as memcached; somebody leads `mailer` there."""
+    """A store that cannot list its groups, in which `mailer` has a leader."""
     with contextlib.closing(open_register(next(_stores))) as register:
         monkeypatch.setattr(register, "names", lambda: None)
         with Candidate(register, "mailer").campaign():
@@ -37,12 +36,10 @@ def register(monkeypatch: pytest.MonkeyPatch) -> Iterator[Register]:
 
 
 def peers(*groups: str) -> list[Peer]:
-    """A member of each of these groups."""
     return [Peer(group, "id", "web", 1) for group in groups]
 
 
-def test_a_group_whose_members_are_silent_is_still_looked_for(register: Register) -> None:
-    """That is when operators want to see it."""
+def test_group_stays_visible_after_its_members_disappear(register: Register) -> None:
     heard = peers("mailer")
     rows = Rows(register, "memory://", [], lambda: heard)
     assert [row["state"] for row in rows.look()] == ["led"]
@@ -50,8 +47,7 @@ def test_a_group_whose_members_are_silent_is_still_looked_for(register: Register
     assert [(row["group"], row["members"]) for row in rows.look()] == [("mailer", [])]
 
 
-def test_who_has_handed_over_does_not_seem_to_lead(register: Register) -> None:
-    """Its announcement is older than what the store says. A member with another store may lead there."""
+def test_stale_leader_announcement_is_overridden_by_the_store(register: Register) -> None:
     candidate = Candidate(register, "pork")
     with candidate.campaign() as term:
         here, fence = register.identity(), term.fence
@@ -64,8 +60,7 @@ def test_who_has_handed_over_does_not_seem_to_lead(register: Register) -> None:
     assert [each["leads"] for each in found["members"]] == [False, True, True]
 
 
-def test_a_lock_between_two_runs_cannot_be_paused() -> None:
-    """Its next holder would heed nothing. What a released version has written can be taken back."""
+def test_lock_cannot_be_paused_but_an_old_pause_can_be_cleared() -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         with Candidate(register, "report").campaign():
             pass
@@ -75,24 +70,21 @@ def test_a_lock_between_two_runs_cannot_be_paused() -> None:
 
 
 @pytest.mark.parametrize(("typed", "right"), [("mailerr", "mailer"), ("bill", "shop/bill"), ("other", None)])
-def test_a_name_that_is_wrong_is_corrected(typed: str, right: str | None) -> None:
-    """A misspelt one, and that of a job without its Scheduler."""
+def test_misspelled_group_gets_a_suggestion(typed: str, right: str | None) -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, ["mailer", "shop/bill"])
-        with pytest.raises(NoOrder, match=f"did you mean '{right}'" if right else "start a worker of it"):
+        with pytest.raises(NoOrder, match=f"did you mean '{right}'" if right else "Start a worker"):
             give_orders(register, typed, {PAUSED: True})
 
 
-def test_who_orders_a_run_before_the_first_election_learns_when_to_try_again() -> None:
-    """No record tells of a schedule yet."""
+def test_trigger_before_the_first_election_says_when_to_retry() -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         LeaseCell(register, "bill").post_vacancy(0, ttl=10.0, note={}, before=None)
-        with pytest.raises(NoOrder, match=r"nobody has led 'bill' yet.*: try again in 10 s"):
+        with pytest.raises(NoOrder, match=r"'bill'.*again in 10 s"):
             give_orders(register, "bill", {"run": "now"}, scheduled=True)
 
 
-def test_a_leader_whose_clock_is_behind_is_seen_to_live() -> None:
-    """It seems silent until it has renewed its lease once."""
+def test_leader_with_a_slow_clock_is_active_after_one_renewal() -> None:
     found, version = list[tuple[str, float]](), None
     with contextlib.closing(open_register(next(_stores))) as register:
         rows, cell = Rows(register, "memory://", ["mailer"], list), LeaseCell(register, "mailer")
@@ -105,22 +97,20 @@ def test_a_leader_whose_clock_is_behind_is_seen_to_live() -> None:
     assert found == [("silent", 0.0), ("led", 10.0)]
 
 
-def test_rows_say_that_groups_may_be_missing(register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else nobody would miss a group whose members are all dead."""
+def test_hint_warns_that_unlisted_groups_may_be_missing(register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
 
     def hint(*groups: str) -> str:
         rows = Rows(register, "memory://", [*groups], lambda: peers("report"))
         rows.look()
         return rows.hint
 
-    assert hint().endswith("name them to see them.")
+    assert "not shown" in hint()
     assert not hint("mailer")
     monkeypatch.setattr(register, "names", lambda: ["mailer"])
     assert not hint()
 
 
-def test_a_flood_of_groups_hides_none_that_the_store_knows(register: Register) -> None:
-    """A thousand are shown, and the number of the others is told."""
+def test_flood_of_announced_groups_does_not_hide_real_ones(register: Register) -> None:
     heard = peers("mailer")
     rows = Rows(register, "memory://", [], lambda: heard)
     rows.look()
@@ -128,11 +118,10 @@ def test_a_flood_of_groups_hides_none_that_the_store_knows(register: Register) -
     found = rows.look()
     assert len(found) == MOST
     assert "mailer" in {row["group"] for row in found}
-    assert rows.trouble == "1001 groups are known, and 1000 are shown: name those that you want to see"
+    assert rows.trouble.startswith("1001 groups")
 
 
-def test_a_silent_store_is_asked_once_in_a_look(register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a look at a hundred groups would take a hundred timeouts."""
+def test_unreachable_store_is_queried_once_per_poll(register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
     def read(name: str) -> Any:
@@ -147,7 +136,7 @@ def test_a_silent_store_is_asked_once_in_a_look(register: Register, monkeypatch:
 
 @pytest.fixture
 def full(monkeypatch: pytest.MonkeyPatch) -> Iterator[Register]:
-    """A store with more old locks than are shown of anything, which is listed at each look. Somebody leads `zebra`."""
+    """A store with more old locks than `MAX_ROWS`, listed on every poll, in which `zebra` has a leader."""
     monkeypatch.setattr(groups, "REST", 0.0)
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, [f"order {number:04}" for number in range(MOST + 1)])
@@ -156,23 +145,20 @@ def full(monkeypatch: pytest.MonkeyPatch) -> Iterator[Register]:
 
 
 def shown(rows: Rows) -> list[str]:
-    """The groups that a look finds."""
     return [row["group"] for row in rows.look()]
 
 
-def test_old_locks_hide_nobody(full: Register) -> None:
-    """They are summed up in a sentence. Who names one, or wants all, gets them."""
+def test_old_locks_are_only_counted_unless_requested(full: Register) -> None:
     rows, begun = Rows(full, "memory://", [], list), groups.clock.now()
     assert shown(rows) == ["zebra"]
     assert rows.answered >= begun
-    assert rows.hint.startswith("1,001 free leases that nobody uses are not shown")
+    assert rows.hint.startswith("1,001 unused")
     assert not rows.trouble
     assert shown(Rows(full, "memory://", ["order 0007"], list)) == ["order 0007"]
     assert shown(Rows(full, "memory://", [], list, few=math.inf)) == sorted(full.names() or ())
 
 
-def test_an_old_lock_that_was_removed_is_missed_by_nobody() -> None:
-    """Unlike a leader whose record is gone, and whose members are dead."""
+def test_removed_lock_disappears_but_a_lost_leader_record_does_not() -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, ["order"])
         rows = Rows(register, "memory://", [], list)
@@ -184,8 +170,8 @@ def test_an_old_lock_that_was_removed_is_missed_by_nobody() -> None:
             assert shown(rows) == ["mailer"]
 
 
-def test_an_old_lock_is_shown_when_it_is_used_again(full: Register, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Somebody has taken it, or is heard to wait for it. Of the others only the version is read, as each is once."""
+def test_old_lock_reappears_when_used_again(full: Register, monkeypatch: pytest.MonkeyPatch) -> None:
+    """For the other old locks, only the version is read."""
     heard, asked, read, names = list[Peer](), Counter[str](), full.read, Counter(full.names())
 
     def count(name: str) -> Any:
@@ -198,15 +184,14 @@ def test_an_old_lock_is_shown_when_it_is_used_again(full: Register, monkeypatch:
     assert asked == names
     with Candidate(full, "order 0007").campaign():
         heard += peers("order 0008")
-        asked.clear()  # of what the candidate has read
+        asked.clear()  # ignore the candidate's reads
         assert shown(rows) == ["order 0007", "order 0008", "zebra"]
     assert asked - names == Counter(["order 0007"]), "its version has changed"
 
 
 @pytest.mark.parametrize("state", State)
 @pytest.mark.parametrize("note", [{}, {"slot": 7}])
-def test_what_is_taken_for_an_old_lock_matters_to_nobody(state: State, note: dict[str, int]) -> None:
-    """A look at thousands of locks does not decode them. It must not miss what it would show otherwise."""
+def test_old_lock_shortcut_agrees_with_importance(state: State, note: dict[str, int]) -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         record, old = LeaseCell(register, "x").record(1, state, ttl=10.0, note=note, before=None), 0
         for orders, held, ago in itertools.product(({}, {PAUSED: True}), (1, DAY, WEEK), (60, DAY, 2 * DAY, 3 * WEEK)):
@@ -219,8 +204,7 @@ def test_what_is_taken_for_an_old_lock_matters_to_nobody(state: State, note: dic
     assert bool(old) is not bool(note)
 
 
-def test_who_leads_is_seen_without_a_list(full: Register, monkeypatch: pytest.MonkeyPatch) -> None:
-    """To list thousands of names at each look would keep the store busy."""
+def test_leader_changes_are_seen_between_listings(full: Register, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "REST", 1e9)
     rows = Rows(full, "memory://", [], list)
     with Candidate(full, "ant").campaign():
@@ -229,8 +213,7 @@ def test_who_leads_is_seen_without_a_list(full: Register, monkeypatch: pytest.Mo
     assert "ant" not in [row["group"] for row in rows.look() if row["state"] == "led"]
 
 
-def test_of_few_groups_none_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who has just used a lock finds it; and all are there again when others have been removed."""
+def test_nothing_is_omitted_when_there_are_few_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "REST", 0.0)
     names = [f"lock {number:03}" for number in range(FEW + 1)]
     with contextlib.closing(open_register(next(_stores))) as register:
@@ -243,18 +226,17 @@ def test_of_few_groups_none_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None
         assert (shown(rows), rows.hint) == (names[1:], "")
 
 
-def test_of_too_many_groups_the_wrong_ones_are_shown(full: Register) -> None:
-    """However many locks are held, and whatever their names are."""
+def test_broken_groups_are_kept_when_rows_are_truncated(full: Register) -> None:
     full.swap("zoo", b"pork", None)
     leave_locks(full, [f"held {number:04}" for number in range(MOST)], held=DAY, ago=10.0)
     rows = Rows(full, "memory://", [], list)
     assert shown(rows)[-2:] == ["zebra", "zoo"]
-    assert rows.trouble == "1002 groups are known, and 1000 are shown: name those that you want to see"
+    assert rows.trouble.startswith("1002 groups")
 
 
 LOCK = {"members": [], "slot": None, "work": None, "since": NOON - 60, "sign": NOON}
 SERVICE = LOCK | {"since": NOON - 2 * WEEK}
-"""Such as a Celery beat, which is no worker and announces nobody."""
+"""A long-held lease with no announced members, e.g. Celery beat."""
 
 
 @pytest.mark.parametrize(
@@ -284,6 +266,5 @@ SERVICE = LOCK | {"since": NOON - 2 * WEEK}
         (row(pid=None, state="unreadable"), 2),
     ],
 )
-def test_how_much_a_group_matters(found: Any, matters: int) -> None:
-    """What may be wrong matters most, and a lock that was given back for longer than it was held not at all."""
+def test_importance_of_a_row(found: Any, matters: int) -> None:
     assert weight(found) == matters

@@ -1,4 +1,4 @@
-"""What the doctor says of a quorum, from what each server was seen to have."""
+"""Findings about a quorum of memcached servers."""
 
 from election.stores.quorum.cells import SILENT, Acceptor, Answer, Ballot, Sight
 from politics.ops.doctor.findings import Level
@@ -15,13 +15,12 @@ BEHIND = Sight((7, b"7"), CELLS[2]._replace(accepted=Ballot(3, "me")))
 
 
 def told(*sights: Answer, hosts: tuple[frozenset[str], ...] = ()) -> list[tuple[Level, str, str]]:
-    """What is said of a quorum in which one cell was seen so."""
+    """Return the findings for one key, given each server's response."""
     found = check_quorum(Quorum(SERVERS, "conf", hosts, {"pork": sights}))
     return [(each.level, each.subject, each.text) for each in found]
 
 
-def test_standings() -> None:
-    """A server is synced, behind, forgetful with or without a cell that does not count yet, or unreachable."""
+def test_participation_of_each_server() -> None:
     for third, standing in [
         (SYNCED[2], Participation.SYNCED),
         (BEHIND, Participation.BEHIND),
@@ -33,50 +32,43 @@ def test_standings() -> None:
         assert standings([*SYNCED[:2], third], "conf") == [Participation.SYNCED, Participation.SYNCED, standing]
 
 
-def test_all_is_well() -> None:
-    """Three servers that have each cell are complete."""
+def test_synced_servers_are_complete() -> None:
     assert {level for level, *_ in told(*SYNCED)} == {Level.FINE}
     assert sum("is complete" in text for *_, text in told(*SYNCED)) == 3
 
 
-def test_one_is_missing() -> None:
-    """One that is silent, or does not count yet, is advice: leaders go on. The others are still complete."""
-    for third, words in ((SILENT, "does not answer"), (BLANK, "does not count yet"), (FORGOT, "does not count yet")):
+def test_one_unreachable_or_restarted_server_is_advice() -> None:
+    for third, words in ((SILENT, "unreachable"), (BLANK, "does not count yet"), (FORGOT, "does not count yet")):
         found = told(*SYNCED[:2], third)
         (said,) = [each for each in found if each[0] is not Level.FINE]
         assert said[:2] == (Level.ADVICE, "quorum server c:1")
         assert words in said[2]
 
 
-def test_one_is_refused() -> None:
-    """The reason is told, which says what to do."""
+def test_rejected_server_is_reported_with_the_reason() -> None:
     quorum = Quorum(SERVERS, "conf", (), {"pork": [*SYNCED[:2], SILENT]}, ["", "", "it is a proxy"])
     assert [each.text for each in check_quorum(quorum) if each.subject == "quorum server c:1"] == [
         "is not used: it is a proxy"
     ]
 
 
-def test_too_few_answer() -> None:
-    """Without a majority nobody can lead, which is a danger."""
-    assert (Level.DANGER, "quorum", "1 of 3 servers answer, and 2 must") in told(SYNCED[0], SILENT, SILENT)
+def test_missing_majority_is_a_danger() -> None:
+    assert (Level.DANGER, "quorum", "1 of 3 servers are reachable; 2 are required") in told(SYNCED[0], SILENT, SILENT)
 
 
-def test_a_majority_has_forgotten() -> None:
-    """If only one has anything left, the cell was lost; if none has, nobody has ever written it."""
-    assert any("has forgotten 1 of 1 cells" in text for *_, text in told(SYNCED[0], BLANK, BLANK))
-    assert not any("forgotten" in text for *_, text in told(BLANK, BLANK, BLANK))
+def test_key_lost_by_a_majority_differs_from_one_never_written() -> None:
+    assert any("has lost 1 of 1" in text for *_, text in told(SYNCED[0], BLANK, BLANK))
+    assert not any("has lost" in text for *_, text in told(BLANK, BLANK, BLANK))
 
 
-def test_another_list() -> None:
-    """A cell of another list is a danger that names the server."""
+def test_different_server_list_is_a_danger() -> None:
     other = Sight((7, b"7"), CELLS[1]._replace(configuration="other"))
     ((level, subject, text),) = told(SYNCED[0], other, SYNCED[2])
     assert (level, subject) == (Level.DANGER, "quorum server b:1")
-    assert "another list" in text
+    assert "different server list" in text
 
 
-def test_two_on_one_host() -> None:
-    """Two servers on one host fail together."""
-    one, other = frozenset({"10.0.0.1"}), frozenset({"10.0.0.2"})
+def test_two_servers_on_one_host_are_advice() -> None:
+    one, other = frozenset({"192.0.2.1"}), frozenset({"192.0.2.2"})
     (said,) = [each for each in told(*SYNCED, hosts=(one, other, one)) if each[0] is not Level.FINE]
-    assert said == (Level.ADVICE, "quorum", "a:1 and c:1 are on one host (10.0.0.1), so they fail together")
+    assert said == (Level.ADVICE, "quorum", "a:1 and c:1 are on one host (192.0.2.1), so they fail together")
