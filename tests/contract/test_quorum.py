@@ -339,7 +339,7 @@ def test_a_proxy_is_refused(three: Three, proxies: int) -> None:
         if proxies == 1:
             write_to_two(register)
             reason = "it is a proxy: name the memcached itself"
-            said = {each.subject: each.text for each in check_quorum(probe.quorum(register, []))}
+            said = {each.subject: each.text for each in check_quorum(probe.measure_quorum(register, []))}
             assert said[f"quorum server {behind[0].address}"] == f"is not used: {reason}"
         else:
             with pytest.raises(StoreUnavailable, match="it is a proxy: name the memcached itself") as raised:

@@ -95,7 +95,7 @@ def test_the_doctor_is_not_held_up_by_an_answer_without_an_end(
     impostor: Impostor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It says that something listens which is no memcached."""
-    monkeypatch.setattr(probe, "LONGEST", 0.2)
+    monkeypatch.setattr(probe, "RESPONSE_TIMEOUT_SECONDS", 0.2)
     begun = time.monotonic()
     found = probe.server(MemcachedRegister("127.0.0.1", impostor.port, 0.2), 0.1, threading.Event())
     assert time.monotonic() - begun < 2 * SOON

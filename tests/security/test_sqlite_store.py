@@ -98,7 +98,7 @@ def test_the_doctor_says_who_else_may_use_the_file(
     """Permissions that others have are named, with what they can do with them; those of ours are fine."""
     path.chmod(of_file)
     path.parent.chmod(of_folder)
-    found = list(findings.of_file(probe.file(register, 0.0), 0.0))
+    found = list(findings.check_sqlite_file(probe.measure_sqlite(register, 0.0), 0.0))
     assert any(each.level == level and said in each.text for each in found), found
     assert {each.level for each in found} <= {"fine", level}
 

@@ -26,12 +26,12 @@ from election.record import Record, State
 
 SLACK = 0.1
 """Fraction of `--once-per` by which a run may be early. Without it, `--once-per 1d` would skip a daily job whenever
-cron fires a second early or the day has 23 hours. For the same reason, the period is measured from the start of a run."""
+cron fires a second early or the day has 23 hours. For the same reason, the period counts from the start of a run."""
 
-FOR_THE_NEXT = 1 / 3
+LATE_RUN_FRACTION = 1 / 3
 """Fraction of `--once-per` for which a run blocks an on-time run, so that a late run cannot displace the next one."""
 
-ALIKE = 0.01
+ON_TIME_TOLERANCE = 0.01
 """Fraction of `--once-per` by which an on-time run may deviate: about 15 minutes for a daily job."""
 
 ON_TIME = "on_time_ms"
@@ -61,15 +61,15 @@ def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
         or record.unknown
     ):
         return False
-    ran = max(inherited_metadata(record).values(), default=0)
-    return max(record.at_ms, record.fence) < wall_ms - 1000 * seconds and ran < wall_ms - 1000 * LONGEST
+    last_run_ms = max(inherited_metadata(record).values(), default=0)
+    return max(record.at_ms, record.fence) < wall_ms - 1000 * seconds and last_run_ms < wall_ms - 1000 * LONGEST
 
 
 def carried_on(record: Record | None) -> dict[str, Any]:
     """Return the last-run metadata that the next `politics lock` inherits from `record`."""
-    found = inherited_metadata(record)
-    on_time = record.note.get(ON_TIME) if record and LAST_SUCCESS_KEY in found else None
-    return found | ({ON_TIME: on_time} if type(on_time) is int and 0 < on_time < 2**53 else {})
+    metadata = inherited_metadata(record)
+    on_time = record.note.get(ON_TIME) if record and LAST_SUCCESS_KEY in metadata else None
+    return metadata | ({ON_TIME: on_time} if type(on_time) is int and 0 < on_time < 2**53 else {})
 
 
 def _utc(_unix_time: float) -> float:
@@ -87,14 +87,14 @@ def ran_within(
     This compares the wall clocks of two hosts. A timestamp in the future is treated as equally far in the past, so even
     a wrong clock cannot block runs for more than twice the period.
     """
-    found = carried_on(record)
-    if LAST_SUCCESS_KEY not in found or once_per is None:
+    metadata = carried_on(record)
+    if LAST_SUCCESS_KEY not in metadata or once_per is None:
         return ""
-    ago, asked = wall_ms - found[LAST_SUCCESS_KEY], wall_ms - 1000 * waited
-    counts_for = _counts_for(found, once_per, found[LAST_SUCCESS_KEY], asked, utc_offset)
-    if asked - found[LAST_SUCCESS_KEY] >= counts_for or -ago >= 1000 * once_per * (1 - SLACK):
+    age_ms, requested_ms = wall_ms - metadata[LAST_SUCCESS_KEY], wall_ms - 1000 * waited
+    blocking_ms = _blocking_ms(metadata, once_per, metadata[LAST_SUCCESS_KEY], requested_ms, utc_offset)
+    if requested_ms - metadata[LAST_SUCCESS_KEY] >= blocking_ms or -age_ms >= 1000 * once_per * (1 - SLACK):
         return ""
-    return f"{abs(ago) / 1000:.0f} s {'ago' if ago >= 0 else 'ahead of this clock'}"
+    return f"{abs(age_ms) / 1000:.0f} s {'ago' if age_ms >= 0 else 'ahead of this clock'}"
 
 
 def held_since(
@@ -112,14 +112,14 @@ def held_since(
     """
     if record is None or record.state is not State.HELD or not (once_per or hold):
         return 0.0
-    asked = wall_ms - 1000 * waited
-    same = 1000 * (hold or 0.0)
+    requested_ms = wall_ms - 1000 * waited
+    period_ms = 1000 * (hold or 0.0)
     if once_per:
-        same = _counts_for(carried_on(record), once_per, record.fence, asked, utc_offset)
-    return (wall_ms - record.fence) / 1000 if asked - record.fence >= same else 0.0
+        period_ms = _blocking_ms(carried_on(record), once_per, record.fence, requested_ms, utc_offset)
+    return (wall_ms - record.fence) / 1000 if requested_ms - record.fence >= period_ms else 0.0
 
 
-def after_success(before: Mapping[str, Any], once_per: float, began: int, waited: float) -> dict[str, Any]:
+def after_success(before: Mapping[str, Any], once_per: float, started_ms: int, waited: float) -> dict[str, Any]:
     """Return the metadata to store after a successful run.
 
     The crontab is unknown, so a run counts as on time if it starts a whole number of periods after an earlier run.
@@ -132,29 +132,38 @@ def after_success(before: Mapping[str, Any], once_per: float, began: int, waited
         began: When the run started, as Unix time in milliseconds.
         waited: How many seconds the process waited for the lock.
     """
-    asked = began - round(1000 * waited)
-    if any(abs(_off(before.get(key), once_per, asked)) <= ALIKE for key in (ON_TIME, LAST_SUCCESS_KEY)):
-        return {**before, LAST_SUCCESS_KEY: began, ON_TIME: asked}
-    early = -SLACK <= _off(before.get(ON_TIME), once_per, asked) < 0
-    return {key: value for key, value in before.items() if not (early and key == ON_TIME)} | {LAST_SUCCESS_KEY: began}
+    requested_ms = started_ms - round(1000 * waited)
+    if any(
+        abs(_period_offset(before.get(key), once_per, requested_ms)) <= ON_TIME_TOLERANCE
+        for key in (ON_TIME, LAST_SUCCESS_KEY)
+    ):
+        return {**before, LAST_SUCCESS_KEY: started_ms, ON_TIME: requested_ms}
+    early = -SLACK <= _period_offset(before.get(ON_TIME), once_per, requested_ms) < 0
+    return {key: value for key, value in before.items() if not (early and key == ON_TIME)} | {
+        LAST_SUCCESS_KEY: started_ms
+    }
 
 
-def _counts_for(found: Mapping[str, Any], once_per: float, began: int, asked: float, utc_offset: UtcOffset) -> float:
+def _blocking_ms(
+    metadata: Mapping[str, Any], once_per: float, started_ms: int, requested_ms: float, utc_offset: UtcOffset
+) -> float:
     """Return how many milliseconds an earlier run blocks a run that is requested at `requested_ms`.
 
     When DST moves the clocks forward, the gap between two cron starts shrinks by as much, and so does this time. It
     never drops below a tenth of the period, so the other hosts of the same cron start are still skipped.
     """
-    shift = max(0.0, utc_offset(asked / 1000) - utc_offset(min(began, asked) / 1000 - CATCH_UP_SECONDS))
+    shift = max(
+        0.0, utc_offset(requested_ms / 1000) - utc_offset(min(started_ms, requested_ms) / 1000 - CATCH_UP_SECONDS)
+    )
     usual = max(once_per * (1 - SLACK) - shift, once_per * SLACK)
-    on_time = abs(_off(found.get(ON_TIME), once_per, asked)) <= ALIKE
-    return 1000 * (min(usual, once_per * FOR_THE_NEXT) if on_time else usual)
+    on_time = abs(_period_offset(metadata.get(ON_TIME), once_per, requested_ms)) <= ON_TIME_TOLERANCE
+    return 1000 * (min(usual, once_per * LATE_RUN_FRACTION) if on_time else usual)
 
 
-def _off(earlier: int | None, once_per: float, asked: float) -> float:
+def _period_offset(earlier: int | None, once_per: float, requested_ms: float) -> float:
     """Return how far a request is from a whole number of periods after `earlier`, as a fraction of the period.
 
     The result is negative for an early request, and infinite if no more than half a period has passed.
     """
-    periods = (asked - earlier) / (1000 * once_per) if earlier else 0.0
+    periods = (requested_ms - earlier) / (1000 * once_per) if earlier else 0.0
     return periods - round(periods) if periods > 0.5 else math.inf

@@ -16,12 +16,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from election.clock import CLOCK_NAME, SystemClock
 from politics.ops.command import watchdog
 
-_WATCHDOG = "import sys; sys.path.append(sys.argv.pop(1)); import watchdog; watchdog.main()"
+_WATCHDOG_SCRIPT = "import sys; sys.path.append(sys.argv.pop(1)); import watchdog; watchdog.main()"
 """The watchdog's `python -c` script. Importing the module this way also works from a zip file."""
-_OF_A_SHELL = {"cd", "export", "source", ".", "ulimit", "umask", "set", "exec", "if", "for", "while", "(", "{"}
-CLEARING = {"SIGTERM": 1.0, "SIGKILL": 0.1}
+_SHELL_BUILTINS = {"cd", "export", "source", ".", "ulimit", "umask", "set", "exec", "if", "for", "while", "(", "{"}
+CLEANUP_SIGNALS = {"SIGTERM": 1.0, "SIGKILL": 0.1}
 """Signals for processes that the command leaves behind, and the seconds to wait after each."""
-_FOR_ALL = {"SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGKILL", "SIGCONT"}
+_BROADCAST_SIGNALS = {"SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGKILL", "SIGCONT"}
 """Signals that also go to process groups created by the command. Other signals go to its main group only."""
 
 
@@ -51,12 +51,14 @@ class RunningCommand:
         # watchdog before it leaves our process group, and we would wait for it forever.
         self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU, signal.SIGTSTP})
         self._terminal = _open_terminal()
-        self._added = {os.fsencode(f"{key}={value}") for key, value in environment.items() - os.environ.items()}
-        folder = os.path.dirname(watchdog.__file__)
-        words = [sys.executable, "-I", "-S", "-c", _WATCHDOG, folder, str(os.getpid()), CLOCK_NAME]
-        pipe, nothing = subprocess.PIPE, subprocess.DEVNULL
+        self._marker_variables = {
+            os.fsencode(f"{key}={value}") for key, value in environment.items() - os.environ.items()
+        }
+        directory = os.path.dirname(watchdog.__file__)
+        argv = [sys.executable, "-I", "-S", "-c", _WATCHDOG_SCRIPT, directory, str(os.getpid()), CLOCK_NAME]
+        pipe, devnull = subprocess.PIPE, subprocess.DEVNULL
         try:
-            self._watchdog = subprocess.Popen(words, stdin=pipe, stdout=nothing, stderr=nothing, start_new_session=True)
+            self._watchdog = subprocess.Popen(argv, stdin=pipe, stdout=devnull, stderr=devnull, start_new_session=True)
         except OSError as exc:  # the interpreter may have been replaced while we waited for the lock
             text = f"its watchdog ({sys.executable}) cannot be started: {exc.strerror}"
             raise PermissionError(exc.errno, text) from exc
@@ -65,21 +67,21 @@ class RunningCommand:
         os.set_blocking(self._pipe, False)
         # The command is not in the foreground yet, so Ctrl-Z would stop us. Defer it until the watchdog is armed.
         stops: list[int] = []
-        stopping = signal.signal(signal.SIGTSTP, lambda number, _: stops.append(number))
+        previous_handler = signal.signal(signal.SIGTSTP, lambda signum, _: stops.append(signum))
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTSTP} - self._mask)
         try:
             if SystemClock().now() >= until:  # this process or the host was paused
                 raise TimeoutError("The deadline passed before the command could start")
             self.group = _start(command, environment, self._mask)
-            self._groups, self._ended, self._next_look = {self.group}, False, 0.0
+            self._groups, self._exited, self._next_scan = {self.group}, False, 0.0
         except OSError:
-            self._end()
+            self._close()
             raise
         else:
             self.until(until)
             self._hand_terminal(os.getpgrp(), self.group)
         finally:
-            signal.signal(signal.SIGTSTP, stopping)
+            signal.signal(signal.SIGTSTP, previous_handler)
         self._early_stop = bool(stops)
         if stops:
             self.send(signal.SIGTSTP)
@@ -91,33 +93,33 @@ class RunningCommand:
         except OSError:  # the watchdog is gone
             self.send(signal.SIGKILL)
 
-    def send(self, number: int) -> bool:
+    def send(self, signum: int) -> bool:
         """Send a signal to the command. Return False if none of its processes remain."""
-        to_all = signal.Signals(number).name in _FOR_ALL
+        to_all = signal.Signals(signum).name in _BROADCAST_SIGNALS
         self._find_groups(all_users=to_all)
-        reached = [_signal(group, number) for group in self._groups if to_all or group == self.group]
+        reached = [_signal(group, signum) for group in self._groups if to_all or group == self.group]
         return any(reached)
 
     def _find_groups(self, all_users: bool = False) -> None:
         """Refresh the command's process groups, dropping those that have exited because their IDs may be reused."""
-        found = _groups_with(self._added) if self._ended else watchdog.groups_under(self.group, all_users)
+        found = _groups_with(self._marker_variables) if self._exited else watchdog.groups_under(self.group, all_users)
         self._groups = {group for group in self._groups | found if _signal(group, 0)}
 
     def poll(self) -> int | None:
         """Return the exit status as a shell does (128 + n after signal n), or None while the command runs."""
-        if time.monotonic() >= self._next_look:  # scanning a process with 500 threads takes 10 ms
+        if time.monotonic() >= self._next_scan:  # scanning a process with 500 threads takes 10 ms
             self._find_groups()
-            self._next_look = time.monotonic() + 2.0
+            self._next_scan = time.monotonic() + 2.0
         pid, status = os.waitpid(self.group, os.WNOHANG | os.WUNTRACED)
         if pid and os.WIFSTOPPED(status):
-            self._stopped(os.WSTOPSIG(status))
+            self._on_stop(os.WSTOPSIG(status))
         elif pid:
-            self._ended = True
+            self._exited = True
             code = os.waitstatus_to_exitcode(status)
             return 128 - code if code < 0 else code
         return None
 
-    def has_left_something(self) -> bool:
+    def has_leftovers(self) -> bool:
         """Return whether the command has left any process running.
 
         Zombies do not count: many containers have no init process to reap them.
@@ -137,45 +139,45 @@ class RunningCommand:
     def clear(self) -> None:
         """Take the terminal back and kill any process that the command left running."""
         self._hand_terminal(self.group, os.getpgrp())
-        for name, seconds in CLEARING.items():
+        for name, seconds in CLEANUP_SIGNALS.items():
             self.send(signal.Signals[name])
             end = time.monotonic() + seconds
-            while self.has_left_something() and time.monotonic() < end:
+            while self.has_leftovers() and time.monotonic() < end:
                 threading.Event().wait(0.01)
-        self._end()
+        self._close()
 
-    def _stopped(self, number: int) -> None:
+    def _on_stop(self, signum: int) -> None:
         """Stop this process too, which returns the terminal to the shell, and resume the command when resumed."""
         if self._terminal is None:
             return
         # If the command used the terminal just before we handed it over, it only needs SIGCONT.
         early = (
             not self._early_stop
-            and number in (signal.SIGTTIN, signal.SIGTTOU)
-            and self._owner() in (self.group, os.getpgrp())
+            and signum in (signal.SIGTTIN, signal.SIGTTOU)
+            and self._foreground_group() in (self.group, os.getpgrp())
         )
         self._early_stop = False
         # Without a shell, or after a hangup, nothing would resume us.
-        if not early and os.getsid(0) != os.getpid() and self._owner():
+        if not early and os.getsid(0) != os.getpid() and self._foreground_group():
             self._hand_terminal(self.group, os.getpgrp())
             os.killpg(os.getpgrp(), signal.SIGSTOP)
         self._hand_terminal(os.getpgrp(), self.group)
         self.send(signal.SIGCONT)
 
-    def _owner(self) -> int:
+    def _foreground_group(self) -> int:
         """Return the terminal's foreground process group, or 0 after a hangup."""
         try:
             return os.tcgetpgrp(self._terminal) if self._terminal is not None else 0
         except OSError:
             return 0
 
-    def _hand_terminal(self, owner: int, heir: int) -> None:
+    def _hand_terminal(self, from_group: int, to_group: int) -> None:
         """Give the terminal to the process group `to_group` if `from_group` has it."""
-        if self._terminal is not None and self._owner() == owner:
+        if self._terminal is not None and self._foreground_group() == from_group:
             with contextlib.suppress(OSError):
-                os.tcsetpgrp(self._terminal, heir)
+                os.tcsetpgrp(self._terminal, to_group)
 
-    def _end(self) -> None:
+    def _close(self) -> None:
         """Stop the watchdog and restore the signal mask."""
         with contextlib.suppress(OSError):
             os.write(self._pipe, watchdog.MESSAGE.pack(0, 0.0))
@@ -203,10 +205,10 @@ def _groups_with(variables: set[bytes]) -> set[int]:
     return found
 
 
-def _signal(group: int, number: int) -> bool:
+def _signal(group: int, signum: int) -> bool:
     """Send a signal to a process group. Return False if that fails."""
     try:
-        os.killpg(group, number)
+        os.killpg(group, signum)
     except OSError:
         return False
     return True
@@ -218,10 +220,10 @@ def _start(command: Sequence[str], environment: Mapping[str, str], mask: Iterabl
     As with flock(1), a script without a shebang runs under `sh`.
     """
 
-    def spawn(program: str, words: list[str]) -> int:
+    def spawn(program: str, argv: list[str]) -> int:
         # Python ignores these two signals, which other programs do not expect.
         defaults = [signal.SIGPIPE, signal.SIGXFSZ]
-        return os.posix_spawnp(program, words, environment, setpgroup=0, setsigmask=mask, setsigdef=defaults)
+        return os.posix_spawnp(program, argv, environment, setpgroup=0, setsigmask=mask, setsigdef=defaults)
 
     if not command[0]:
         raise FileNotFoundError(errno.ENOENT, "its name is empty. Check for an unset shell variable")
@@ -232,23 +234,23 @@ def _start(command: Sequence[str], environment: Mapping[str, str], mask: Iterabl
         if path is None or exc.errno not in (errno.ENOENT, errno.ENOEXEC):
             raise
         with open(path, "rb") as file:
-            begin = file.read(256)
-        if exc.errno == errno.ENOENT and begin.startswith(b"#!"):
-            missing = os.fsdecode(begin[2:].partition(b"\n")[0].strip(b" ").partition(b" ")[0])
+            header = file.read(256)
+        if exc.errno == errno.ENOENT and header.startswith(b"#!"):
+            missing = os.fsdecode(header[2:].partition(b"\n")[0].strip(b" ").partition(b" ")[0])
             raise FileNotFoundError(exc.errno, f"the interpreter {missing!r} in its first line was not found") from exc
-        if exc.errno == errno.ENOENT or b"\0" in begin:  # a binary for another platform
+        if exc.errno == errno.ENOENT or b"\0" in header:  # a binary for another platform
             raise
         return spawn("/bin/sh", ["sh", path, *command[1:]])
 
 
-def why_it_cannot_run(word: str, exc: OSError) -> str:
+def why_it_cannot_run(program: str, exc: OSError) -> str:
     """Explain why the command named `program` could not be started.
 
     The usual causes are shell syntax, and cron's `PATH` being shorter than that of a login shell.
     """
-    if word in _OF_A_SHELL or re.search(r"^\w+=|\s", word):
+    if program in _SHELL_BUILTINS or re.search(r"^\w+=|\s", program):
         return f"{exc.strerror}. To run it in a shell, use: -- sh -c 'COMMAND'"
-    if isinstance(exc, FileNotFoundError) and word and "/" not in word:
+    if isinstance(exc, FileNotFoundError) and program and "/" not in program:
         return f"not found in $PATH: {':'.join(os.get_exec_path())}"
     return str(exc.strerror)
 

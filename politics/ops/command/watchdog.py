@@ -25,16 +25,16 @@ def groups_under(leader: int, all_users: bool = True) -> set[int]:
     Processes that left the session, such as daemons, are excluded. su(1) also creates a session but waits for it, so
     `all_users` includes children that run as another user. Without /proc, only the first group is found.
     """
-    found, waiting = {leader}, [leader]
-    while waiting:
-        pid = waiting.pop()
+    found, pending = {leader}, [leader]
+    while pending:
+        pid = pending.pop()
         with contextlib.suppress(OSError):
             if os.getpgid(pid) == pid:
                 found.add(pid)
             for child in children_of(pid):
                 with contextlib.suppress(OSError):
                     if os.getsid(child) == os.getsid(pid) or (all_users and _user_of(child) != _user_of(pid)):
-                        waiting.append(child)
+                        pending.append(child)
     return found
 
 
@@ -66,21 +66,21 @@ def continue_siblings(parent: int) -> None:
 
 def main() -> None:
     """Wait for the deadline, then kill the process group unless the parent has disarmed the watchdog."""
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)
-    parent, clock, group, moment = int(sys.argv[1]), getattr(time, sys.argv[2]), 0, float("inf")
-    while (left := moment - time.clock_gettime(clock)) > 0:
+    for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(signum, signal.SIG_IGN)
+    parent, clock, group, deadline = int(sys.argv[1]), getattr(time, sys.argv[2]), 0, float("inf")
+    while (left := deadline - time.clock_gettime(clock)) > 0:
         # Wait in short steps, because select() does not count time spent in suspend.
         if select.select([0], [], [], min(left, 0.25 if group else 0.02))[0]:
             data = os.read(0, MESSAGE.size)
             if not data:
                 break
-            group, moment = MESSAGE.unpack(data)
+            group, deadline = MESSAGE.unpack(data)
         elif not group:
             continue_siblings(parent)
-    for each in groups_under(group) if group else ():
+    for pgid in groups_under(group) if group else ():
         with contextlib.suppress(OSError):
-            os.killpg(each, signal.SIGKILL)
+            os.killpg(pgid, signal.SIGKILL)
 
 
 if __name__ == "__main__":

@@ -20,16 +20,16 @@ class Actions:
     def __init__(self, register: Register, admin: JobAdmin | None = None) -> None:
         self._register, self._admin = register, admin
 
-    def do(self, what: str, name: str) -> str:
+    def do(self, action: str, name: str) -> str:
         """Apply `action` to the group or queue `name`, and return a confirmation for the operator.
 
         Raises:
             ElectionError: The action is invalid, or the store or database is unreachable.
         """
-        match what:
+        match action:
             case "resign":
-                asked = ask_to_resign(self._register, name)
-                return f"Asked {asked} to hand over." if asked else "The group has no leader."
+                leader = ask_to_resign(self._register, name)
+                return f"Asked {leader} to hand over." if leader else "The group has no leader."
             case "run":
                 give_orders(self._register, name, {TRIGGER: secrets.token_hex(4)}, scheduled=True)
                 return "Triggered. The leader runs the job once, after any current run."
@@ -40,12 +40,12 @@ class Actions:
                 give_orders(self._register, name, {PAUSED: None})
                 return "Resumed. The job continues with its next scheduled run."
             case "retry jobs" | "pause jobs" | "resume jobs" if self._admin:
-                return self._do_to_jobs(self._admin, what, name)
-        raise BadPolicy(f"Unknown action {what!r}")
+                return self._do_on_queue(self._admin, action, name)
+        raise BadPolicy(f"Unknown action {action!r}")
 
-    def _do_to_jobs(self, admin: JobAdmin, what: str, queue: str) -> str:
-        if what == "retry jobs":
+    def _do_on_queue(self, admin: JobAdmin, action: str, queue: str) -> str:
+        if action == "retry jobs":
             count = sum(admin.retry_dead(queue))
             return f"Requeued {count} job{'' if count == 1 else 's'}."
-        admin.pause(queue, what == "pause jobs")
-        return "Paused. Workers will not start jobs from this queue." if what == "pause jobs" else "Resumed."
+        admin.pause(queue, action == "pause jobs")
+        return "Paused. Workers will not start jobs from this queue." if action == "pause jobs" else "Resumed."

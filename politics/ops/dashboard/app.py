@@ -35,11 +35,11 @@ from politics.ops.dashboard.parts import PageParts
 
 log = logging.getLogger("politics")
 
-TICK = 0.1
+CHANGE_POLL_SECONDS = 0.1
 """How often each stream checks for changes."""
-ALIVE = 1.0
+KEEPALIVE_SECONDS = 1.0
 """How often an idle stream sends the time. After five silent seconds, the page shows a stale warning and reconnects."""
-RETRY = 500
+RECONNECT_MS = 500
 """How long a browser waits before reconnecting."""
 
 
@@ -59,7 +59,7 @@ class Dashboard:
         self.closing = False
         """Set this to close the event streams."""
         self._parts, self._actions, self._token = parts, actions, token
-        self._wrong = LogThrottle(log, SystemClock())
+        self._log_throttle = LogThrottle(log, SystemClock())
         parts.publish("page", {"acts": bool(actions and token), "since": time.time()}, time.time())
         routes = [
             Route("/events", self._events),
@@ -70,22 +70,22 @@ class Dashboard:
         mimetypes.add_type("text/javascript", ".js")
         mimetypes.add_type("text/css", ".css")
         known = frozenset(name.lower() for name in ("localhost", socket.gethostname(), *names))
-        self.app = Starlette(routes=routes, middleware=[Middleware(Guard, names=known)])
+        self.app = Starlette(routes=routes, middleware=[Middleware(SameOriginGuard, names=known)])
 
     async def _events(self, _request: Request) -> StreamingResponse:
-        return StreamingResponse(self._tell(), media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
+        return StreamingResponse(self._stream(), media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
 
-    async def _tell(self) -> AsyncIterator[str]:
+    async def _stream(self) -> AsyncIterator[str]:
         """Yield every part of the page, then each change."""
-        yield f"retry: {RETRY}\n\n"
-        number, told = 0, 0.0
+        yield f"retry: {RECONNECT_MS}\n\n"
+        version, sent_at = 0, 0.0
         clock = asyncio.get_running_loop().time
         while not self.closing:
-            if self._parts.number != number or clock() - told >= ALIVE:
-                number, text = self._parts.since(number)
-                told = clock()
+            if self._parts.version != version or clock() - sent_at >= KEEPALIVE_SECONDS:
+                version, text = self._parts.since(version)
+                sent_at = clock()
                 yield f"data: {text}\n\n"
-            await asyncio.sleep(TICK)
+            await asyncio.sleep(CHANGE_POLL_SECONDS)
 
     async def _act(self, request: Request) -> JSONResponse:
         """Check the token and run the action in the body, e.g. `{"what": "pause", "name": "billing"}`."""
@@ -93,25 +93,25 @@ class Dashboard:
         headers = request.headers
         given = headers.get("politics-token") or headers.get("authorization", "").removeprefix("Bearer ")
         if not self._actions or not self._token or not hmac.compare_digest(given.encode(), self._token.encode()):
-            if self._wrong.due("token"):
+            if self._log_throttle.due("token"):
                 log.warning("dashboard: rejected an action with an invalid token")
             return JSONResponse({"said": "Invalid token. Use the token that the dashboard was started with."}, 403)
         try:
-            order = await request.json()
-            what, name = str(order["what"]), str(order["name"])
+            body = await request.json()
+            what, name = str(body["what"]), str(body["name"])
         except (ValueError, KeyError, TypeError, RecursionError):
             return JSONResponse({"said": 'Invalid request. Expected {"what": …, "name": …}.'}, 400)
-        client = who_asks(request)
+        client = describe_client(request)
         try:
-            said = await run_in_threadpool(self._actions.do, what, name)
+            message = await run_in_threadpool(self._actions.do, what, name)
         except ElectionError as exc:
             log.warning("dashboard: %r of %r, by %s: %s", what, name, client, exc)
             return JSONResponse({"said": str(exc)}, 409)
-        log.info("dashboard: %r of %r, by %s: %s", what, name, client, said)
-        return JSONResponse({"said": said})
+        log.info("dashboard: %r of %r, by %s: %s", what, name, client, message)
+        return JSONResponse({"said": message})
 
 
-def who_asks(request: Request) -> str:
+def describe_client(request: Request) -> str:
     """Identify the client for the log, including the Basic auth user if a proxy forwards one."""
     client = request.client.host if request.client else "unknown"
     scheme, _, given = request.headers.get("authorization", "").partition(" ")
@@ -122,7 +122,7 @@ def who_asks(request: Request) -> str:
     return f"{user!r} at {client}" if user else client
 
 
-class Guard:
+class SameOriginGuard:
     """Middleware that rejects cross-site requests.
 
     It also rejects unknown `Host` names. With DNS rebinding, another site can point its own name at this host, and the
@@ -136,17 +136,17 @@ class Guard:
         """Reject the request, or pass it to the application."""
         headers = Headers(scope=scope)
         name = host_name(headers.get("host", ""))
-        answer: ASGIApp = self._app
-        front = scope["path"] == "/"
-        if front and scope["method"] == "OPTIONS":  # HAProxy's health check
-            answer = PlainTextResponse("", headers={"Allow": "GET, HEAD, OPTIONS"})
-        elif front and "host" not in headers:
+        handler: ASGIApp = self._app
+        is_root = scope["path"] == "/"
+        if is_root and scope["method"] == "OPTIONS":  # HAProxy's health check
+            handler = PlainTextResponse("", headers={"Allow": "GET, HEAD, OPTIONS"})
+        elif is_root and "host" not in headers:
             pass  # a load balancer (browsers always send Host), and this path exposes no data
         elif name not in self._names and not is_address(name):
-            answer = PlainTextResponse(f"Unknown host name {name!r}. To allow it, use: --name {name}", 403)
-        elif not front and headers.get("sec-fetch-site", "none") not in ("same-origin", "none"):
-            answer = PlainTextResponse("Cross-site requests are not allowed.", 403)
-        await answer(scope, receive, send)
+            handler = PlainTextResponse(f"Unknown host name {name!r}. To allow it, use: --name {name}", 403)
+        elif not is_root and headers.get("sec-fetch-site", "none") not in ("same-origin", "none"):
+            handler = PlainTextResponse("Cross-site requests are not allowed.", 403)
+        await handler(scope, receive, send)
 
 
 def host_name(host: str) -> str:

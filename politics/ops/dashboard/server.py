@@ -17,7 +17,7 @@ from politics.ops.dashboard.app import Dashboard
 
 MAX_CONNECTIONS = 64
 """An evicted browser reconnects automatically."""
-LAST_WORD = 2.0
+SHUTDOWN_TIMEOUT_SECONDS = 2.0
 HEADERS = {
     "Cache-Control": "no-cache",
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -33,13 +33,13 @@ HEADERS = {
 class _Connection(H11Protocol):
     """A connection that evicts the oldest one when the limit is exceeded."""
 
-    made = 0.0
+    opened_at = 0.0
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self.made = self.loop.time()
+        self.opened_at = self.loop.time()
         if len(self.connections) > MAX_CONNECTIONS:
-            oldest = min(self.connections, key=lambda each: getattr(each, "made", 0.0))
+            oldest = min(self.connections, key=lambda connection: getattr(connection, "opened_at", 0.0))
             self.connections.discard(oldest)
             oldest.transport.abort()
 
@@ -79,4 +79,4 @@ def serving(dashboard: Dashboard, host: str, port: int) -> Iterator[int]:
         yield listener.getsockname()[1]
     finally:
         dashboard.closing = server.should_exit = True
-        thread.join(LAST_WORD)
+        thread.join(SHUTDOWN_TIMEOUT_SECONDS)

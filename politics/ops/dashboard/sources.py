@@ -21,7 +21,7 @@ from election.clock import SystemClock
 from election.retries import LogThrottle
 from politics.ops.dashboard.parts import PageParts
 from politics.ops.overview.groups import Rows
-from politics.ops.overview.incidents import BRIEF, Troubles
+from politics.ops.overview.incidents import MIN_INCIDENT_SECONDS, IncidentLog
 from politics.ops.overview.services import describe_service
 from politics.ops.overview.timeline import History
 from politics.peers.directory import MULTICAST_RETRY_SECONDS, listening
@@ -33,24 +33,24 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("politics")
 
-LOOK = 1.0
-SHORTEST = 0.2
+POLL_SECONDS = 1.0
+MIN_POLL_SECONDS = 0.2
 """The lower limit when leases are short."""
-LONGEST = 30.0
+MAX_POLL_SECONDS = 30.0
 """The upper limit when the job database is slow."""
-LETTERS = 20
+MAX_DEAD_LETTERS = 20
 
 now = SystemClock().now
 
-Look = Callable[[], float]
+Poller = Callable[[], float]
 """Polls a source once and returns the seconds until the next poll."""
 
 
 @contextlib.contextmanager
-def looking(*looks: Look) -> Iterator[None]:
+def looking(*pollers: Poller) -> Iterator[None]:
     """Run each poller repeatedly in its own thread for the duration of the block."""
     stop = threading.Event()
-    for look in looks:
+    for look in pollers:
         threading.Thread(target=_repeat, args=(look, stop), name="politics-dashboard", daemon=True).start()
     try:
         yield
@@ -58,7 +58,7 @@ def looking(*looks: Look) -> Iterator[None]:
         stop.set()  # no join: a thread may be blocked on an unresponsive store
 
 
-def _repeat(look: Look, stop: threading.Event) -> None:
+def _repeat(look: Poller, stop: threading.Event) -> None:
     pause, failure = 0.0, LogThrottle(log, SystemClock())
     while not stop.wait(pause):
         try:
@@ -66,7 +66,7 @@ def _repeat(look: Look, stop: threading.Event) -> None:
         except Exception as exc:  # the page reports stale data
             if not stop.is_set() and failure.due(repr(exc)):
                 log.exception("dashboard: polling failed")
-            pause = LOOK
+            pause = POLL_SECONDS
 
 
 class _Members:
@@ -74,22 +74,22 @@ class _Members:
 
     def __init__(self, stack: contextlib.ExitStack, register: Register) -> None:
         self.trouble = ""
-        self._heard: Callable[[], list[Peer]] = list
-        self._tried: float | None = -MULTICAST_RETRY_SECONDS
+        self._discover: Callable[[], list[Peer]] = list
+        self._attempted_at: float | None = -MULTICAST_RETRY_SECONDS
         self._stack, self._register = stack, register
 
     def __call__(self) -> list[Peer]:
-        if self._tried is not None and now() - self._tried >= MULTICAST_RETRY_SECONDS:
-            self._tried = now()
+        if self._attempted_at is not None and now() - self._attempted_at >= MULTICAST_RETRY_SECONDS:
+            self._attempted_at = now()
             try:
-                self._heard = self._stack.enter_context(listening(self._register))
-                self._tried, self.trouble = None, ""
+                self._discover = self._stack.enter_context(listening(self._register))
+                self._attempted_at, self.trouble = None, ""
             except MulticastUnavailable as exc:
                 self.trouble = f"Members cannot be discovered: {exc}"
-        return self._heard()
+        return self._discover()
 
 
-def groups(parts: PageParts, stack: contextlib.ExitStack, register: Register, where: str, names: list[str]) -> Look:
+def groups(parts: PageParts, stack: contextlib.ExitStack, register: Register, where: str, names: list[str]) -> Poller:
     """Return the poller for groups.
 
     Args:
@@ -108,15 +108,15 @@ def groups(parts: PageParts, stack: contextlib.ExitStack, register: Register, wh
     def look() -> float:
         found = rows.look()
         history.see(found, rows.now)
-        silent = any(row["state"] == "unreachable" for row in found)
-        hints = [hint for hint in (members.trouble, rows.hint, "" if silent else rows.trouble) if hint]
-        parts.publish("store", {**history.told(rows.now), "where": where, "hints": hints}, time.time())
-        return max(SHORTEST, min(LOOK, history.shortest / 4))
+        unreachable = any(row["state"] == "unreachable" for row in found)
+        hints = [hint for hint in (members.trouble, rows.hint, "" if unreachable else rows.trouble) if hint]
+        parts.publish("store", {**history.to_json(rows.now), "where": where, "hints": hints}, time.time())
+        return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / 4))
 
     return look
 
 
-def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) -> Look:
+def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) -> Poller:
     """Return the poller for services that are announced over mDNS or in the store.
 
     If `$POLITICS_SECRET` is set, only services signed with it are shown.
@@ -134,52 +134,58 @@ def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) 
             except MulticastUnavailable as exc:
                 hints.append(f"Services cannot be discovered: {exc}")
         parts.publish("network", {"services": found, "hints": [] if found else hints}, time.time())
-        return LOOK
+        return POLL_SECONDS
 
     return look
 
 
-def jobs(parts: PageParts, admin: JobAdmin) -> Look:
+def jobs(parts: PageParts, admin: JobAdmin) -> Poller:
     """Return the poller for the job queues in a database."""
     from politics.jobs.tables import JobState
     from politics.jobs.validation import error_summary  # imported late: SQLAlchemy is optional
 
-    troubles = Troubles({"database": BRIEF, "dead": 0.0, "paused": 0.0}, minor=("paused",))
+    troubles = IncidentLog({"database": MIN_INCIDENT_SECONDS, "dead": 0.0, "paused": 0.0}, minor=("paused",))
     queues, letters = list[dict[str, Any]](), list[dict[str, Any]]()
 
     def look() -> float:
         nonlocal queues, letters
-        begun, wall = now(), time.time()
+        started, wall = now(), time.time()
         try:
             found = admin.stats()
-            dead = admin.list(None, [JobState.DEAD], LETTERS, latest=True) if any(each.dead for each in found) else []
+            dead = (
+                admin.list(None, [JobState.DEAD], MAX_DEAD_LETTERS, latest=True)
+                if any(entry.dead for entry in found)
+                else []
+            )
         except ElectionError as exc:
             troubles.see("", {"database": (None, f"The job queues cannot be read: {exc}")}, wall)
         else:
             troubles.see("", {}, wall)
-            for each in found:
-                troubles.see(each.queue, dict(_wrong_with(each)), wall)
+            for entry in found:
+                troubles.see(entry.queue, dict(_queue_problems(entry)), wall)
             # Publish the oldest job's enqueue time, not its age, so that the part does not change on every poll.
             queues = [
-                {**each._asdict(), "oldest": None if each.oldest is None else round(wall - each.oldest)}
-                for each in found
+                {**entry._asdict(), "oldest": None if entry.oldest is None else round(wall - entry.oldest)}
+                for entry in found
             ]
             letters = [
                 {
-                    "job": each.id,
-                    "queue": each.queue,
-                    "ended": each.ended_at,
-                    "error": error_summary(each.error or "")[:200],
+                    "job": entry.id,
+                    "queue": entry.queue,
+                    "ended": entry.ended_at,
+                    "error": error_summary(entry.error or "")[:200],
                 }
-                for each in dead
+                for entry in dead
             ]
-        parts.publish("jobs", {"queues": queues, "letters": letters, **troubles.told(wall)}, time.time())
-        return min(LONGEST, max(LOOK, 20 * (now() - begun)))  # counting millions of jobs is expensive
+        parts.publish("jobs", {"queues": queues, "letters": letters, **troubles.to_json(wall)}, time.time())
+        return min(
+            MAX_POLL_SECONDS, max(POLL_SECONDS, 20 * (now() - started))
+        )  # counting millions of jobs is expensive
 
     return look
 
 
-def _wrong_with(queue: QueueStats) -> Iterator[tuple[str, tuple[None, str]]]:
+def _queue_problems(queue: QueueStats) -> Iterator[tuple[str, tuple[None, str]]]:
     if queue.dead:
         yield "dead", (None, f"{queue.dead} job{'s' if queue.dead > 1 else ''} failed permanently.")
     if queue.paused:

@@ -13,10 +13,10 @@ from election.stores.quorum import QuorumRegister
 from election.stores.sqlite.register import SQLiteRegister
 from politics.ops.doctor import findings, probe, quorums
 from politics.ops.doctor.findings import Finding, MemcachedServer
-from politics.ops.doctor.servers import of_any_server
+from politics.ops.doctor.servers import check_generic_store
 from politics.peers.peer import Peer
 
-WATCHED = 3.2
+CLOCK_SAMPLE_SECONDS = 3.2
 """How long a memcached server's clock is compared with the local clock."""
 
 Check = Callable[[Any, bool, float, Sequence[Peer]], Iterator[Finding]]
@@ -31,44 +31,49 @@ def of_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer])
             f"the path {path} in its URL is ignored, so all clients of this memcached share the same groups",
             "remove the path, and separate environments with different group names or servers",
         )
-    yield from CHECKS.get(store_kind(register), _any_store)(register, named, ttl, peers)
+    yield from CHECKS.get(store_kind(register), _check_any_store)(register, named, ttl, peers)
 
 
-def _any_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
-    yield from of_any_server(probe.any_server(register), ttl)
+def _check_any_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from check_generic_store(probe.measure_store(register), ttl)
 
 
-def _memory(register: MemoryRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
-    yield from findings.of_choice("memory", named)
+def _check_memory(register: MemoryRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from findings.check_store_choice("memory", named)
 
 
-def _sqlite(register: SQLiteRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
-    yield from findings.of_choice("sqlite", named)
-    yield from findings.of_file(probe.file(register, ttl), ttl)
+def _check_sqlite(register: SQLiteRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from findings.check_store_choice("sqlite", named)
+    yield from findings.check_sqlite_file(probe.measure_sqlite(register, ttl), ttl)
 
 
-def _memcached(
+def _check_memcached(
     register: MemcachedRegister | ShardedRegister, named: bool, ttl: float, peers: Sequence[Peer]
 ) -> Iterator[Finding]:
-    for server in _measured(register.servers):
+    for server in _measure_all(register.servers):
         yield from findings.check_memcached_server(server, ttl)
 
 
-def _quorum(register: QuorumRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
-    yield from quorums.check_quorum(probe.quorum(register, peers))
-    for server in _measured([MemcachedRegister(*address, register.timeout) for address in register.addresses]):
-        yield from findings.check_memcached_server(server, ttl, alone=False) if server.reached else ()
+def _check_quorum(register: QuorumRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from quorums.check_quorum(probe.measure_quorum(register, peers))
+    for server in _measure_all([MemcachedRegister(*address, register.timeout) for address in register.addresses]):
+        yield from findings.check_memcached_server(server, ttl, standalone=False) if server.reached else ()
 
 
-def _measured(servers: Sequence[MemcachedRegister]) -> Iterator[MemcachedServer]:
+def _measure_all(servers: Sequence[MemcachedRegister]) -> Iterator[MemcachedServer]:
     """Measure the servers concurrently."""
     stop = threading.Event()  # lets Ctrl-C abort the measurements, which the pool would wait for
     with ThreadPoolExecutor(len(servers)) as pool:
         try:
-            yield from pool.map(lambda one: probe.server(one, WATCHED, stop), servers)
+            yield from pool.map(lambda server: probe.server(server, CLOCK_SAMPLE_SECONDS, stop), servers)
         finally:
             stop.set()
 
 
-CHECKS: dict[str, Check] = {"memory": _memory, "sqlite": _sqlite, "memcached": _memcached, "quorum": _quorum}
+CHECKS: dict[str, Check] = {
+    "memory": _check_memory,
+    "sqlite": _check_sqlite,
+    "memcached": _check_memcached,
+    "quorum": _check_quorum,
+}
 """Store-specific checks, by kind of store."""

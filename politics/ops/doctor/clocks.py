@@ -12,22 +12,22 @@ from election.record import Record, State
 from politics.ops.doctor.findings import Finding, advice, danger, fine
 from politics.worker.cron import ticks
 
-DIFFERS = 2.0
+SKEW_THRESHOLD_SECONDS = 2.0
 """Smaller skew is not reported."""
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class TimedRead:
     """A record, with the local Unix time just before and just after it was read."""
 
     group: str
     record: Record
-    asked: float
-    answered: float
+    started: float
+    finished: float
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class ClockSkew:
     """The skew of a leader's wall clock. `ahead` is a lower bound in seconds, and is negative if it is behind."""
 
     group: str
@@ -36,35 +36,37 @@ class Difference:
     scheduled: bool
 
 
-def compare(before: Sequence[Look], after: Sequence[Look]) -> Iterator[Difference]:
+def compare(before: Sequence[TimedRead], after: Sequence[TimedRead]) -> Iterator[ClockSkew]:
     """Yield the skew of each leader whose record changed between the two reads.
 
     An unchanged record is older than the first read, so it can only prove that the leader's clock is ahead.
     """
-    earlier = {look.group: look for look in before}
-    for look in after:
-        first, at = earlier.get(look.group), look.record.at_ms / 1000
-        renewed = first is not None and first.record.key != look.record.key
-        ahead = max(0.0, at - look.answered)
-        if renewed and first is not None and at < first.asked:
-            ahead = at - first.asked
-        if look.record.state is State.HELD and (renewed or ahead):
-            leader = f"{look.record.host}:{look.record.pid}"
-            yield Difference(look.group, leader, ahead, ticks.read_note(look.record.note) is not None)
+    earlier = {read.group: read for read in before}
+    for read in after:
+        first, at = earlier.get(read.group), read.record.at_ms / 1000
+        renewed = first is not None and first.record.key != read.record.key
+        ahead = max(0.0, at - read.finished)
+        if renewed and first is not None and at < first.started:
+            ahead = at - first.started
+        if read.record.state is State.HELD and (renewed or ahead):
+            leader = f"{read.record.host}:{read.record.pid}"
+            yield ClockSkew(read.group, leader, ahead, ticks.read_note(read.record.note) is not None)
 
 
-def of_clocks(differences: Sequence[Difference]) -> Iterator[Finding]:
+def of_clocks(skews: Sequence[ClockSkew]) -> Iterator[Finding]:
     """Yield the findings about clock skew."""
-    for each in differences:
-        subject, size = f"wall clock of {each.group}", abs(each.ahead)
-        if size < DIFFERS:
+    for skew in skews:
+        subject, size = f"wall clock of {skew.group}", abs(skew.ahead)
+        if size < SKEW_THRESHOLD_SECONDS:
             continue
         text = f"leader {skew.leader} is {size:.0f} s {'ahead of' if skew.ahead > 0 else 'behind'} this host"
-        if each.scheduled and size > ticks.DOUBT_MS / 1000:
+        if skew.scheduled and size > ticks.DOUBT_MS / 1000:
             text += ": ticks run at the wrong time, and may run twice without a warning if the record is lost"
             yield danger(subject, text, "run NTP on both hosts")
         else:
-            yield advice(subject, text, "run NTP on both hosts (affects schedules, fencing tokens and status, not leases)")
-    agree = [each.group for each in differences if abs(each.ahead) < DIFFERS]
+            yield advice(
+                subject, text, "run NTP on both hosts (affects schedules, fencing tokens and status, not leases)"
+            )
+    agree = [skew.group for skew in skews if abs(skew.ahead) < SKEW_THRESHOLD_SECONDS]
     if agree:
         yield fine("wall clocks", f"this host and the leaders ({len(agree)}) agree within {SKEW_THRESHOLD_SECONDS:g} s")

@@ -11,18 +11,18 @@ from election.durations import format_duration
 from politics.peers.peer import Peer, distinct_stores
 
 MIN_VERSION = (1, 4, 0)
-MAX_GROUPS = 10  # names listed in one finding
-DRIFT = 0.01
-LATE = 0.05  # apparent error in a single second, because a busy server notices ticks late
+MAX_LISTED_NAMES = 10  # names listed in one finding
+MAX_DRIFT = 0.01
+TICK_TOLERANCE = 0.05  # apparent error in a single second, because a busy server notices ticks late
 # Filesystem types (Linux and macOS names) whose locks may reach other hosts late or never.
-NETWORKED = {
+NETWORK_FILESYSTEMS = {
     "9p", "afpfs", "afs", "beegfs", "ceph", "cifs", "fuse.ceph-fuse", "fuse.glusterfs", "fuse.s3fs", "fuse.sshfs",
     "gfs2", "glusterfs", "gpfs", "lustre", "ncpfs", "nfs", "nfs4", "ocfs2", "smb3", "smbfs", "virtiofs", "vboxsf",
     "webdav",
 }  # fmt: skip
-DIRECTLY = "connect to memcached directly: a proxy or load balancer may fail over to another server"
+BYPASS_PROXY_REMEDY = "connect to memcached directly: a proxy or load balancer may fail over to another server"
 # The `stats` counters that increase when an item is dropped, apart from flushes.
-DROPS = ("evictions", "store_no_memory", "store_too_large", "slab_reassign_busy_deletes")
+DROP_COUNTERS = ("evictions", "store_no_memory", "store_too_large", "slab_reassign_busy_deletes")
 
 
 class Level(enum.StrEnum):
@@ -74,14 +74,14 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
     groups: dict[str, list[Peer]] = {}
     for peer in peers:
         groups.setdefault(peer.group, []).append(peer)
-    heard = ", ".join(f"{group} ({len(members)})" for group, members in sorted(groups.items())[:MAX_GROUPS])
-    more = f" and {len(groups) - MAX_GROUPS} more groups" if len(groups) > MAX_GROUPS else ""
-    yield fine("peers", f"{len(peers)} discovered: {heard}{more}" if peers else "no workers discovered")
+    listed = ", ".join(f"{group} ({len(members)})" for group, members in sorted(groups.items())[:MAX_LISTED_NAMES])
+    more = f" and {len(groups) - MAX_LISTED_NAMES} more groups" if len(groups) > MAX_LISTED_NAMES else ""
+    yield fine("peers", f"{len(peers)} discovered: {listed}{more}" if peers else "no workers discovered")
     elsewhere: dict[str, list[str]] = {}
     for group, members in sorted(groups.items()):
         named = sorted(distinct_stores(members))
         if len(named) > 1:
-            places = "; ".join(f"{store}: {_places(members, store)}" for store in named)
+            places = "; ".join(f"{store}: {_processes_using(members, store)}" for store in named)
             yield danger(
                 f"peers of {group}",
                 f"use {len(named)} stores, each with its own leader (split brain): {places}",
@@ -90,18 +90,21 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
         elif named and ours.get(group, named[0]) != named[0]:
             elsewhere.setdefault(named[0], []).append(group)
     for store, found in elsewhere.items():
-        whose = ", ".join(found[:MAX_GROUPS])
-        more = f" and {len(found) - MAX_GROUPS} more groups" if len(found) > MAX_GROUPS else ""
+        names = ", ".join(found[:MAX_LISTED_NAMES])
+        more = f" and {len(found) - MAX_LISTED_NAMES} more groups" if len(found) > MAX_LISTED_NAMES else ""
+        members = [peer for group in found for peer in groups[group]]
         yield advice(
-            f"peers of {whose}{more}",
-            f"use a different store: {_places([each for group in found for each in groups[group]], store)}",
-            f"configure their store before starting a worker of {'that group' if len(found) == 1 else 'these groups'} here",
+            f"peers of {names}{more}",
+            f"use a different store: {_processes_using(members, store)}",
+            "configure their store before starting one of their workers here",
         )
 
 
-def _places(members: Sequence[Peer], store: str) -> str:
+def _processes_using(members: Sequence[Peer], store: str) -> str:
     found = [f"{peer.host}:{peer.pid}" for peer in members if peer.store == store]
-    return ", ".join(found[:MAX_GROUPS]) + (f" and {len(found) - MAX_GROUPS} more" if len(found) > MAX_GROUPS else "")
+    return ", ".join(found[:MAX_LISTED_NAMES]) + (
+        f" and {len(found) - MAX_LISTED_NAMES} more" if len(found) > MAX_LISTED_NAMES else ""
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +151,7 @@ class MemcachedServer:
         return int(text) if text.isdecimal() else 0
 
 
-def to_reach(where: str, error: str) -> str:
+def connection_remedy(where: str, error: str) -> str:
     """Suggest a fix for a connection error, given the server's address."""
     if "refused" in error and not re.search(r"(^|\W)(127\.|localhost|::1\W)", where):
         return "start it, or make it listen on this address: many servers bind to 127.0.0.1 by default"
@@ -157,30 +160,32 @@ def to_reach(where: str, error: str) -> str:
     return "start it, or correct the address"
 
 
-def check_memcached_server(server: MemcachedServer, ttl: float, alone: bool = True) -> Iterator[Finding]:
+def check_memcached_server(server: MemcachedServer, ttl: float, standalone: bool = True) -> Iterator[Finding]:
     """Yield the findings about one memcached server. `standalone` is False for a member of a quorum."""
     subject = f"memcached {server.address}"
     if "Too many open connections" in server.error:
-        yield (danger if alone else advice)(subject, "is at its connection limit", "raise the limit (-c)")
+        yield (danger if standalone else advice)(subject, "is at its connection limit", "raise the limit (-c)")
         return
     if not server.reached:
-        remedy = f"{to_reach(server.address, server.error)}. No leader can be elected until then"
+        remedy = f"{connection_remedy(server.address, server.error)}. No leader can be elected until then"
         yield danger(subject, f"is unreachable: {server.error}", remedy)
         return
     if server.error:
-        judge = danger if alone else advice  # a quorum tolerates one failure
-        yield judge(subject, f"accepts connections but does not respond like memcached: {server.error}", DIRECTLY)
+        severity = danger if standalone else advice  # a quorum tolerates one failure
+        yield severity(
+            subject, f"accepts connections but does not respond like memcached: {server.error}", BYPASS_PROXY_REMEDY
+        )
         return
-    yield from _speed(server, ttl, subject)
-    yield from _identity(server, subject)
+    yield from _check_latency(server, ttl, subject)
+    yield from _check_identity(server, subject)
     if server.stats:
-        yield from _memory(server, subject)
-    if alone:  # a quorum does not rely on a server's loss counters or uptime
-        yield from _losses(server, ttl, subject) if server.stats else ()
-        yield from _clock(server, subject)
+        yield from _check_memory(server, subject)
+    if standalone:  # a quorum does not rely on a server's loss counters or uptime
+        yield from _check_losses(server, ttl, subject) if server.stats else ()
+        yield from _check_clock(server, subject)
 
 
-def _speed(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Finding]:
+def _check_latency(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Finding]:
     median = statistics.median(server.round_trips)
     text = f"responds in {median * 1000:.2f} ms (median of {len(server.round_trips)})"
     if median > ttl / 30:
@@ -189,14 +194,14 @@ def _speed(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Findin
         yield fine(subject, text)
 
 
-def _identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:
+def _check_identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     number = re.match(r"(\d+)\.(\d+)\.(\d+)", server.version)
     if not number or not {"pid", "uptime", "curr_items", "cmd_flush"} <= server.stats.keys():
-        yield danger(subject, f"is not memcached: it identifies as {server.version!r}", DIRECTLY)
+        yield danger(subject, f"is not memcached: it identifies as {server.version!r}", BYPASS_PROXY_REMEDY)
     elif server.settings.get("proxy_enabled", "no") not in ("no", "0"):
-        yield advice(subject, "runs as a proxy, so each first election waits one lease", DIRECTLY)
-    elif (several := _different(server.processes)) > 1:
-        yield danger(subject, f"is {several} different servers behind one address", DIRECTLY)
+        yield advice(subject, "runs as a proxy, so each first election waits one lease", BYPASS_PROXY_REMEDY)
+    elif (several := _count_processes(server.processes)) > 1:
+        yield danger(subject, f"is {several} different servers behind one address", BYPASS_PROXY_REMEDY)
     elif tuple(map(int, number.groups())) < MIN_VERSION:
         yield danger(subject, f"is version {server.version}", "use 1.4 or later")
     else:
@@ -205,13 +210,13 @@ def _identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:
         yield danger(subject, f"does not support compare-and-swap: {server.commands}", "start it without -C")
 
 
-def _different(processes: tuple[tuple[str, int], ...]) -> int:
+def _count_processes(processes: tuple[tuple[str, int], ...]) -> int:
     """Count distinct processes. Start times are rounded to seconds, so they may differ slightly."""
     pairs = itertools.pairwise(sorted(processes))
-    return 1 + sum(pid != other or begun > start + 2 for (pid, start), (other, begun) in pairs)
+    return 1 + sum(pid != other or other_start > start + 2 for (pid, start), (other, other_start) in pairs)
 
 
-def _memory(server: MemcachedServer, subject: str) -> Iterator[Finding]:
+def _check_memory(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     used, limit = server.stat("bytes"), server.stat("limit_maxbytes")
     items = f"politics items: {'unknown' if server.ours is None else server.ours}"
     full = f"{used / limit:.0%} of its memory is used" if limit else "its memory has no limit"
@@ -230,9 +235,9 @@ def _memory(server: MemcachedServer, subject: str) -> Iterator[Finding]:
         yield fine(subject, f"{full}; {items}")
 
 
-def _losses(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Finding]:
-    dropped, flushes, uptime = sum(map(server.stat, DROPS)), server.stat("cmd_flush"), server.stat("uptime")
-    slow, counts = "so each first election waits one lease", server.stats.keys() >= set(DROPS)
+def _check_losses(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Finding]:
+    dropped, flushes, uptime = sum(map(server.stat, DROP_COUNTERS)), server.stat("cmd_flush"), server.stat("uptime")
+    slow, counts = "so each first election waits one lease", server.stats.keys() >= set(DROP_COUNTERS)
     if not counts:
         yield advice(subject, f"does not count all dropped items, {slow}", "use 1.6.13 or later")
     # `stats reset` clears `total_items` but not `curr_items`.
@@ -249,7 +254,7 @@ def _losses(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Findi
         yield advice(
             subject, f"was flushed {flushes} times, {slow}", "find out what calls flush_all, and restart the server"
         )
-    if uptime < ttl * (1 + DRIFT) + 3:  # as in election/stores/memcached/register.py
+    if uptime < ttl * (1 + MAX_DRIFT) + 3:  # as in election/stores/memcached/register.py
         yield advice(
             subject,
             f"has only been up for {format_duration(uptime)}, so a first election waits one lease ({ttl:g} s)",
@@ -259,14 +264,14 @@ def _losses(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Findi
         yield fine(subject, "has lost nothing since it started, so a first election is immediate")
 
 
-def _clock(server: MemcachedServer, subject: str) -> Iterator[Finding]:
+def _check_clock(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     if len(server.ticks) > 1:
-        slowest, fastest = rate(server.ticks[0], server.ticks[-1])
-        rates = list(itertools.starmap(rate, itertools.pairwise(server.ticks)))
-        if all(low > 1 + LATE for low, _ in rates) or all(high < 1 - LATE for _, high in rates):
+        slowest, fastest = clock_rate_bounds(server.ticks[0], server.ticks[-1])
+        rates = list(itertools.starmap(clock_rate_bounds, itertools.pairwise(server.ticks)))
+        if all(low > 1 + TICK_TOLERANCE for low, _ in rates) or all(high < 1 - TICK_TOLERANCE for _, high in rates):
             yield danger(
                 subject,
-                f"its clock runs at {slowest:.3f} to {fastest:.3f} times the local rate; the limit is {DRIFT:.0%} drift",
+                f"its clock runs at {slowest:.3f} to {fastest:.3f} times the local rate (limit: {MAX_DRIFT:.0%})",
                 "check the clocks of both hosts",
             )
         else:
@@ -286,14 +291,14 @@ def _clock(server: MemcachedServer, subject: str) -> Iterator[Finding]:
         )
 
 
-def rate(first: ClockTick, last: ClockTick) -> tuple[float, float]:
+def clock_rate_bounds(first: ClockTick, last: ClockTick) -> tuple[float, float]:
     """Return lower and upper bounds for the server's clock rate relative to the local clock."""
     seconds = last.second - first.second
     return seconds / (last.before - first.after), seconds / max(last.after - first.before, 1e-9)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class File:
+class SQLiteFile:
     """Measurements of an SQLite store.
 
     Attributes:
@@ -316,7 +321,7 @@ class File:
     folder_mode: int = 0o700
 
 
-def of_file(file: File, ttl: float) -> Iterator[Finding]:
+def check_sqlite_file(file: SQLiteFile, ttl: float) -> Iterator[Finding]:
     """Yield the findings about an SQLite store, for leases of `ttl` seconds."""
     subject = f"sqlite {file.path}"
     if file.error:
@@ -324,9 +329,9 @@ def of_file(file: File, ttl: float) -> Iterator[Finding]:
         return
     median = statistics.median(file.round_trips)
     yield fine(subject, f"is writable and responds in {median * 1000:.2f} ms (median of {len(file.round_trips)})")
-    kept = "1 lease" if file.leases == 1 else f"{file.leases} leases"
-    yield fine(subject, f"stores {kept}, for this host only")
-    if file.filesystem in NETWORKED:
+    leases = "1 lease" if file.leases == 1 else f"{file.leases} leases"
+    yield fine(subject, f"stores {leases}, for this host only")
+    if file.filesystem in NETWORK_FILESYSTEMS:
         yield danger(
             subject,
             f"is on a network file system ({file.filesystem}), whose locks cannot be relied on",
@@ -338,14 +343,16 @@ def of_file(file: File, ttl: float) -> Iterator[Finding]:
             "is in a container's writable layer, so each container has its own file and its own leader",
             "mount a shared volume, or use memcached",
         )
-    yield from _permissions(file, subject)
+    yield from _check_permissions(file, subject)
     if not file.old_enough:
         yield advice(
-            subject, f"is newer than one lease ({ttl:g} s), so a first election may wait", "no action needed: this is temporary"
+            subject,
+            f"is newer than one lease ({ttl:g} s), so a first election may wait",
+            "no action needed: this is temporary",
         )
 
 
-def _permissions(file: File, subject: str) -> Iterator[Finding]:
+def _check_permissions(file: SQLiteFile, subject: str) -> Iterator[Finding]:
     """Yield a finding if other users have too much access. A sticky bit protects the files in a directory."""
     if file.mode & 0o002 or (file.folder_mode & 0o002 and not file.folder_mode & 0o1000):
         yield danger(
@@ -366,15 +373,15 @@ def _permissions(file: File, subject: str) -> Iterator[Finding]:
 def of_records(unreadable: Sequence[str]) -> Iterator[Finding]:
     """Yield a finding if any group has an unreadable record."""
     if unreadable:
-        more = f" and {len(unreadable) - MAX_GROUPS} more" if len(unreadable) > MAX_GROUPS else ""
+        more = f" and {len(unreadable) - MAX_LISTED_NAMES} more" if len(unreadable) > MAX_LISTED_NAMES else ""
         yield danger(
             "records",
-            f"no leader can be elected in {', '.join(unreadable[:MAX_GROUPS])}{more}: the record is unreadable",
+            f"no leader can be elected in {', '.join(unreadable[:MAX_LISTED_NAMES])}{more}: the record is unreadable",
             "politics forget GROUP",
         )
 
 
-def of_choice(kind: str, named: bool) -> Iterator[Finding]:
+def check_store_choice(kind: str, named: bool) -> Iterator[Finding]:
     """Yield a finding if the store is in memory, or is the default SQLite file because none was configured."""
     if kind == "memory":
         yield danger("store", "memory:// is private to each process, so each process leads", "use it in tests only")

@@ -7,7 +7,7 @@ from politics.ops.doctor.findings import Finding, advice, danger, fine
 
 
 @dataclass(frozen=True, slots=True)
-class Machine:
+class Host:
     """Measurements of this host.
 
     Attributes:
@@ -21,19 +21,19 @@ class Machine:
     slept: float | None
 
 
-def of_machine(machine: Machine) -> Iterator[Finding]:
+def of_machine(host: Host) -> Iterator[Finding]:
     """Yield the findings about this host."""
-    if machine.counts_sleep:
-        yield fine("clock", f"leases are timed by {machine.clock}, which keeps running during suspend")
+    if host.counts_sleep:
+        yield fine("clock", f"leases are timed by {host.clock}, which keeps running during suspend")
     else:
         yield danger(
             "clock",
-            f"leases are timed by {machine.clock}, which may stop during suspend",
+            f"leases are timed by {host.clock}, which may stop during suspend",
             "disable suspend, or use Linux or macOS",
         )
-    if machine.slept is not None and machine.slept > 1:
+    if host.slept is not None and host.slept > 1:
         yield advice(
             "sleep",
-            f"this host has been suspended for {machine.slept:.0f} s since boot; a suspended leader loses its lease",
+            f"this host has been suspended for {host.slept:.0f} s since boot; a suspended leader loses its lease",
             "disable suspend on hosts that run workers",
         )

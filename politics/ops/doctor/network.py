@@ -6,17 +6,17 @@ from ipaddress import ip_address
 
 from politics.ops.doctor.findings import Finding, advice, fine
 
-PERMISSION = (
+MACOS_PERMISSION_REMEDY = (
     "grant your terminal app local network access, which a store on the LAN also needs (System Settings > "
     "Privacy & Security > Local Network); also "
 )
-WITHOUT = "workers discover each other through the store, and so do services with Registry(store=...)"
-NAMED = 3
+STORE_FALLBACK = "workers discover each other through the store, and so do services with Registry(store=...)"
+MAX_LISTED_NAMES = 3
 """How many interfaces or addresses one finding lists."""
 
 
 @dataclass(frozen=True, slots=True)
-class MachineNetwork:
+class HostNetwork:
     """Measurements of this host's network.
 
     Attributes:
@@ -38,34 +38,34 @@ class MachineNetwork:
     hosts: Sequence[str] = ()
     chosen: Sequence[str] | None = None
     missing: Sequence[str] = ()
-    has: str = ""
+    available: str = ""
     others: int = 0
-    noted: int = 0
+    store_only: int = 0
     services: bool = False
     in_container: bool = False
     published: str = ""
     asks_for_permission: bool = False
 
 
-def of_network(network: MachineNetwork) -> Iterator[Finding]:
+def of_network(network: HostNetwork) -> Iterator[Finding]:
     """Yield the findings about the interfaces, the addresses and multicast."""
-    if not network.has:
+    if not network.available:
         remedy = "for systemd, add AF_NETLINK to RestrictAddressFamilies="
         yield advice("address", "this host's addresses cannot be listed", remedy)
         return
     if network.missing:
         yield advice(
             "interfaces",
-            f"$POLITICS_INTERFACES lists {', '.join(network.missing)}, but this host has {network.has}",
+            f"$POLITICS_INTERFACES lists {', '.join(network.missing)}, but this host has {network.available}",
             "correct it: workers with this setting cannot discover each other or serve requests",
         )
     if network.chosen and len(network.missing) == len(network.chosen):
         return
-    yield from _of_addresses(network)
-    yield from _of_multicast(network)
+    yield from _check_addresses(network)
+    yield from _check_multicast(network)
 
 
-def _of_addresses(network: MachineNetwork) -> Iterator[Finding]:
+def _check_addresses(network: HostNetwork) -> Iterator[Finding]:
     first, chosen = ip_address(network.hosts[0]), network.chosen is not None
     if network.published:
         yield fine("address", f"this host advertises {network.published} (from $POLITICS_ADVERTISE)")
@@ -88,39 +88,42 @@ def _of_addresses(network: MachineNetwork) -> Iterator[Finding]:
         remedy = "other hosts can reach a container only with --network host, an overlay or $POLITICS_ADVERTISE"
         yield fine("address", f"this container advertises {first}; {remedy}")
     else:
-        yield fine("address", f"this host advertises {_some(network.hosts)}")
+        yield fine("address", f"this host advertises {_abbreviate(network.hosts)}")
 
 
-def _of_multicast(network: MachineNetwork) -> Iterator[Finding]:
-    works = [name for name, heard in network.links.items() if heard]
-    deaf = [name for name, heard in network.links.items() if not heard]
-    alone = ip_address(network.hosts[0]).is_loopback
-    if works and network.others:
-        yield fine("multicast", f"works on {_some(works)}: discovered workers on {_machines(network.others)}")
-    elif works and network.services:
-        yield fine("multicast", f"works on {_some(works)}: discovered services on other hosts")
-    elif works and network.noted:
+def _check_multicast(network: HostNetwork) -> Iterator[Finding]:
+    working = [name for name, loops_back in network.links.items() if loops_back]
+    broken = [name for name, loops_back in network.links.items() if not loops_back]
+    loopback_only = ip_address(network.hosts[0]).is_loopback
+    if working and network.others:
+        yield fine(
+            "multicast", f"works on {_abbreviate(working)}: discovered workers on {_count_hosts(network.others)}"
+        )
+    elif working and network.services:
+        yield fine("multicast", f"works on {_abbreviate(working)}: discovered services on other hosts")
+    elif working and network.store_only:
         yield advice(
             "multicast",
-            f"works only within this host: workers on {_machines(network.noted)} were found only through the store",
-            f"no action needed in a cloud or a container: {WITHOUT}",
+            f"works only locally: workers on {_count_hosts(network.store_only)} were found only in the store",
+            f"no action needed in a cloud or a container: {STORE_FALLBACK}",
         )
-    elif works:
-        text = "" if alone else "; no other host was discovered (most clouds block multicast)"
-        yield fine("multicast", f"works within this host on {_some(works)}{text}")
-    if deaf or not (works or alone):
+    elif working:
+        text = "" if loopback_only else "; no other host was discovered (most clouds block multicast)"
+        yield fine("multicast", f"works within this host on {_abbreviate(working)}{text}")
+    if broken or not (working or loopback_only):
         yield advice(
             "multicast",
-            f"does not work on {_some(deaf)}" if deaf else "no interface is up and supports multicast",
-            (PERMISSION if network.asks_for_permission else "")
-            + f"allow UDP port 5353 to 224.0.0.251 and ff02::fb. Leases do not need multicast; without it, {WITHOUT}",
+            f"does not work on {_abbreviate(broken)}" if broken else "no interface is up and supports multicast",
+            (MACOS_PERMISSION_REMEDY if network.asks_for_permission else "")
+            + "allow UDP port 5353 to 224.0.0.251 and ff02::fb. Leases do not need multicast: "
+            + STORE_FALLBACK,
         )
 
 
-def _machines(number: int) -> str:
+def _count_hosts(number: int) -> str:
     return "1 other host" if number == 1 else f"{number} other hosts"
 
 
-def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
-    return ", ".join(names[:NAMED]) + more
+def _abbreviate(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MAX_LISTED_NAMES} more" if len(names) > MAX_LISTED_NAMES else ""
+    return ", ".join(names[:MAX_LISTED_NAMES]) + more

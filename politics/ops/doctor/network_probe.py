@@ -15,20 +15,20 @@ from discovery.beacon.links import Wire, wires
 from discovery.interfaces import Interface, format_interfaces, interfaces
 from discovery.remote.server import Server
 from election.clock import SystemClock
-from politics.ops.doctor.network import MachineNetwork
+from politics.ops.doctor.network import HostNetwork
 
 # Site-local and interface-local multicast groups. Probes are sent with a TTL of 0, so they never leave the host.
-MULTICAST = {4: "239.255.71.71", 6: "ff11::7171"}
-BRIDGES = ip_network("172.16.0.0/12"), ip_network("10.88.0.0/15")
+PROBE_GROUPS = {4: "239.255.71.71", 6: "ff11::7171"}
+BRIDGE_NETWORKS = ip_network("172.16.0.0/12"), ip_network("10.88.0.0/15")
 """The default bridge networks of Docker and Podman."""
-HEARD = 0.2
+PROBE_TIMEOUT_SECONDS = 0.2
 """The total time to wait for our own datagrams."""
 _GET_FLAGS, _MULTICAST = 0x8913, 0x1000  # Linux's SIOCGIFFLAGS and IFF_MULTICAST
 
 now = SystemClock().now
 
 
-def network(store: str = "", others: int = 0, noted: int = 0, *, services: bool = False) -> MachineNetwork:
+def network(store: str = "", others: int = 0, store_only: int = 0, *, services: bool = False) -> HostNetwork:
     """Measure the interfaces in `$POLITICS_INTERFACES`, or all usable interfaces if it is unset.
 
     Args:
@@ -37,75 +37,75 @@ def network(store: str = "", others: int = 0, noted: int = 0, *, services: bool 
         store_only: The number of other hosts discovered only through the store.
         services: Whether services on other hosts were discovered.
     """
-    chosen, every = configured_interfaces(), list[Interface]()
+    chosen, all_interfaces = configured_interfaces(), list[Interface]()
     with contextlib.suppress(OSError, ImportError):  # a service manager may forbid this
-        every = interfaces()
-    used = wires(interfaces(chosen) if every and chosen else every, chosen=chosen is not None)
+        all_interfaces = interfaces()
+    used = wires(interfaces(chosen) if all_interfaces and chosen else all_interfaces, chosen=chosen is not None)
     if chosen is None:
         used = [wire for wire in used if not wire.is_loopback]
-    hosts, told = advertised_hosts(chosen, store_hosts(store)), Server(toward=store_hosts(store)).advertise
-    return MachineNetwork(
-        links=_hear_themselves(used),
+    hosts, advertised = advertised_hosts(chosen, store_hosts(store)), Server(toward=store_hosts(store)).advertise
+    return HostNetwork(
+        links=_probe_multicast(used),
         hosts=hosts,
         chosen=chosen,
-        missing=[each for each in chosen or () if every and not interfaces([each])],
-        has=format_interfaces(every) if every else "",
+        missing=[name for name in chosen or () if all_interfaces and not interfaces([name])],
+        available=format_interfaces(all_interfaces) if all_interfaces else "",
         others=others,
-        noted=noted,
+        store_only=store_only,
         services=services,
         asks_for_permission=sys.platform == "darwin",
-        in_container=_is_behind_bridge(hosts[0], every),
-        published=told if told not in hosts else "",
+        in_container=_is_behind_bridge(hosts[0], all_interfaces),
+        published=advertised if advertised not in hosts else "",
     )
 
 
-def _is_behind_bridge(host: str, every: Iterable[Interface]) -> bool:
+def _is_behind_bridge(host: str, all_interfaces: Iterable[Interface]) -> bool:
     """Return whether the address belongs to a container on a Docker or Podman bridge network."""
-    mark = any(map(os.path.exists, ("/.dockerenv", "/run/.containerenv")))
-    if not mark or not any(ip_address(host) in network for network in BRIDGES):
+    in_container = any(map(os.path.exists, ("/.dockerenv", "/run/.containerenv")))
+    if not in_container or not any(ip_address(host) in network for network in BRIDGE_NETWORKS):
         return False
-    for interface in every:
+    for interface in all_interfaces:
         if host in [str(address.ip) for address in interface.addresses]:
             with contextlib.suppress(OSError):
-                place = Path("/sys/class/net", interface.name)
+                sysfs = Path("/sys/class/net", interface.name)
                 # These differ for one end of a veth pair, but not for a real interface under --network host.
-                return (place / "ifindex").read_text() != (place / "iflink").read_text()
+                return (sysfs / "ifindex").read_text() != (sysfs / "iflink").read_text()
     return False
 
 
-def _hear_themselves(used: Iterable[Wire]) -> dict[str, bool]:
+def _probe_multicast(used: Iterable[Wire]) -> dict[str, bool]:
     """Return, for each interface, whether a multicast datagram sent on it loops back to us."""
-    heard = dict[str, bool]()
+    results = dict[str, bool]()
     with contextlib.ExitStack() as stack:
         waiting = [(wire.name, _send(wire, stack)) for wire in used]
-        end = now() + HEARD
+        end = now() + PROBE_TIMEOUT_SECONDS
         for name, sent in waiting:
-            heard[name] = heard.get(name, False) or (sent is not None and _arrives(*sent, end - now()))
-    return heard
+            results[name] = results.get(name, False) or (sent is not None and _arrives(*sent, end - now()))
+    return results
 
 
 def _send(wire: Wire, stack: contextlib.ExitStack) -> tuple[socket.socket, bytes] | None:
     """Join a multicast group on the interface and send it a datagram. Return None on failure."""
-    message, group, four = secrets.token_bytes(8), MULTICAST[wire.version], wire.version == 4
+    message, group, is_ipv4 = secrets.token_bytes(8), PROBE_GROUPS[wire.version], wire.version == 4
     try:
-        made = stack.enter_context(socket.socket(socket.AF_INET if four else socket.AF_INET6, socket.SOCK_DGRAM))
-        if not (wire.is_loopback or _does_multicast(wire.name, made)):
+        sock = stack.enter_context(socket.socket(socket.AF_INET if is_ipv4 else socket.AF_INET6, socket.SOCK_DGRAM))
+        if not (wire.is_loopback or _supports_multicast(wire.name, sock)):
             return None
-        made.bind(("", 0))
-        if four:
+        sock.bind(("", 0))
+        if is_ipv4:
             ours = wire.addresses[0].ip.packed
-            made.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, ours)
-            made.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 0)
-            made.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(group) + ours)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, ours)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 0)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(group) + ours)
         else:
             joined = socket.inet_pton(socket.AF_INET6, group) + struct.pack("@I", wire.number)
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, wire.number)
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 0)
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, joined)
-        made.sendto(message, (group, made.getsockname()[1]))
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, wire.number)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 0)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, joined)
+        sock.sendto(message, (group, sock.getsockname()[1]))
     except OSError:
         return None
-    return made, message
+    return sock, message
 
 
 def _arrives(sock: socket.socket, message: bytes, seconds: float) -> bool:
@@ -115,11 +115,11 @@ def _arrives(sock: socket.socket, message: bytes, seconds: float) -> bool:
     return False
 
 
-def _does_multicast(interface: str, sock: socket.socket) -> bool:
+def _supports_multicast(interface: str, sock: socket.socket) -> bool:
     """Return whether an interface supports multicast. Only Linux is queried; elsewhere this assumes it does."""
     if sys.platform != "linux":
         return True
     import fcntl
 
-    asked = fcntl.ioctl(sock, _GET_FLAGS, struct.pack("16s16x", interface.encode()[:15]))
-    return bool(struct.unpack_from("H", asked, 16)[0] & _MULTICAST)
+    response = fcntl.ioctl(sock, _GET_FLAGS, struct.pack("16s16x", interface.encode()[:15]))
+    return bool(struct.unpack_from("H", response, 16)[0] & _MULTICAST)

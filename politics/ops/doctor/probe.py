@@ -24,32 +24,32 @@ from election.stores.access import AT_CONNECTION_LIMIT, LIMIT_RESPONSE
 from election.stores.memcached.register import MemcachedRegister
 from election.stores.quorum.register import IDENTITY_KEY, QuorumRegister
 from election.stores.sqlite.register import SQLiteRegister
-from politics.ops.doctor.clocks import Look
-from politics.ops.doctor.findings import ClockTick, File, MemcachedServer
-from politics.ops.doctor.host import Machine
+from politics.ops.doctor.clocks import TimedRead
+from politics.ops.doctor.findings import ClockTick, MemcachedServer, SQLiteFile
+from politics.ops.doctor.host import Host
 from politics.ops.doctor.quorums import Quorum
 from politics.ops.doctor.servers import StoreServer
 from politics.peers.peer import Peer
 
 ROUND_TRIPS = 21
 CONNECTIONS = 4
-HINTED = 2.0
+WATCH_TIMEOUT_SECONDS = 2.0
 """How long to wait for the change notification stream to connect."""
-NOBODY = "politics doctor"
+UNUSED_KEY = "politics doctor"
 """A key that no group uses."""
-MAX_LISTED = 20_000
+MAX_LISTED_ITEMS = 20_000
 MAX_COMPARED = 100
-MAX_LINE = 65536
-LONGEST = 5.0
+MAX_LINE_BYTES = 65536
+RESPONSE_TIMEOUT_SECONDS = 5.0
 """The time limit for the complete response to one command."""
 
 now = SystemClock().now
 
 
-def machine() -> Machine:
+def machine() -> Host:
     # These two clocks advance during suspend, and time.monotonic() does not.
     slept = now() - time.monotonic() if CLOCK_NAME in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW") else None
-    return Machine(CLOCK_NAME or "time.monotonic()", counts_sleep=CLOCK_NAME != "CLOCK_MONOTONIC", slept=slept)
+    return Host(CLOCK_NAME or "time.monotonic()", counts_sleep=CLOCK_NAME != "CLOCK_MONOTONIC", slept=slept)
 
 
 def identities(register: Register, peers: Sequence[Peer]) -> dict[str, str]:
@@ -64,12 +64,12 @@ def identities(register: Register, peers: Sequence[Peer]) -> dict[str, str]:
 def unreadable(register: Register, peers: Sequence[Peer]) -> list[str]:
     """Return the groups with an unreadable record, among those listed by the store or announced by peers."""
     with contextlib.suppress(StoreUnavailable):
-        cells = _cells(register, peers)
+        cells = _read_groups(register, peers)
         return [group for group, cell in cells.items() if not is_usable(group, cell.data)]
     return []
 
 
-def _cells(register: Register, peers: Sequence[Peer]) -> dict[str, Cell]:
+def _read_groups(register: Register, peers: Sequence[Peer]) -> dict[str, Cell]:
     """Read the groups that the store lists or the peers announce, in alphabetical order."""
     groups = sorted({*(register.names() or ()), *(peer.group for peer in peers)})
     return {
@@ -79,23 +79,23 @@ def _cells(register: Register, peers: Sequence[Peer]) -> dict[str, Cell]:
     }
 
 
-def looks(register: Register, peers: Sequence[Peer]) -> list[Look]:
+def looks(register: Register, peers: Sequence[Peer]) -> list[TimedRead]:
     """Read up to `MAX_COMPARED` held leases. Free locks are skipped, because a store may list thousands."""
-    found = list[Look]()
+    found = list[TimedRead]()
     with contextlib.suppress(StoreUnavailable):
-        held = [group for group, cell in _cells(register, peers).items() if b'"held"' in cell.data]
+        held = [group for group, cell in _read_groups(register, peers).items() if b'"held"' in cell.data]
         for group in held:
-            asked = time.time()
+            started = time.time()
             with contextlib.suppress(BadRecord):
                 record = read_record(register.shard(group), group)[0]
                 if record and record.state is State.HELD:
-                    found.append(Look(group, record, asked, time.time()))
+                    found.append(TimedRead(group, record, started, time.time()))
             if len(found) == MAX_COMPARED:
                 break
     return found
 
 
-def quorum(register: QuorumRegister, peers: Sequence[Peer]) -> Quorum:
+def measure_quorum(register: QuorumRegister, peers: Sequence[Peer]) -> Quorum:
     """Read the identity key and the keys of the peers' groups from every server of a quorum."""
     names = [IDENTITY_KEY, *sorted({peer.group for peer in peers})[:MAX_COMPARED]]
     return Quorum(
@@ -114,13 +114,13 @@ def _ips(host: str) -> frozenset[str]:
         return frozenset()
 
 
-def file(register: SQLiteRegister, ttl: float) -> File:
+def measure_sqlite(register: SQLiteRegister, ttl: float) -> SQLiteFile:
     """Measure an SQLite store, for leases of `ttl` seconds. This creates the file if it does not exist."""
     path = str(register.path)
     try:
         leases = len(list(register.names()))
         trips = tuple(_timed(lambda: _write(register)) for _ in range(ROUND_TRIPS))
-        return File(
+        return SQLiteFile(
             path,
             filesystem=_filesystem(register.path),
             old_enough=register.remembers(ttl),
@@ -130,7 +130,7 @@ def file(register: SQLiteRegister, ttl: float) -> File:
             folder_mode=_mode(register.path.parent, private=0o700),
         )
     except (StoreUnavailable, OSError) as exc:
-        return File(path, error=str(exc.__cause__ or exc))
+        return SQLiteFile(path, error=str(exc.__cause__ or exc))
 
 
 def _mode(path: Path, private: int) -> int:
@@ -138,32 +138,32 @@ def _mode(path: Path, private: int) -> int:
     return private if sys.platform == "win32" else stat.S_IMODE(path.stat().st_mode)
 
 
-def any_server(register: Register) -> StoreServer:
+def measure_store(register: Register) -> StoreServer:
     """Measure any store through the `Register` interface. This may create the store's table."""
     kind = store_kind(register)
     try:
         identity, names = register.identity(), register.names()
         listed = None if names is None else sorted(names)
-        reads = tuple(_timed(lambda: register.version(NOBODY)) for _ in range(ROUND_TRIPS))
+        reads = tuple(_timed(lambda: register.version(UNUSED_KEY)) for _ in range(ROUND_TRIPS))
         version = register.version(listed[0]) if listed else None
         swaps = tuple[float, ...]()
         if version is not None:
             # The version belongs to another key, so the swap fails and changes nothing, but it needs write permission.
-            swaps = tuple(_timed(lambda: register.swap(NOBODY, b"", version)) for _ in range(ROUND_TRIPS))
+            swaps = tuple(_timed(lambda: register.swap(UNUSED_KEY, b"", version)) for _ in range(ROUND_TRIPS))
         generation = "" if version is None else register.generation(version)
         leases = None if listed is None else len(listed)
-        return StoreServer(kind, "", identity, generation, reads, swaps, leases, _hints(register))
+        return StoreServer(kind, "", identity, generation, reads, swaps, leases, _notifications_work(register))
     except StoreUnavailable as exc:
         return StoreServer(kind, error=str(exc))
 
 
-def _hints(register: Register) -> bool | None:
+def _notifications_work(register: Register) -> bool | None:
     """Return whether change notifications work, or None if the store does not support them."""
-    hints, pause = register.watch(NOBODY, lambda: None), threading.Event()
+    hints, pause = register.watch(UNUSED_KEY, lambda: None), threading.Event()
     if hints is None:
         return None
     with contextlib.closing(hints):
-        end = now() + HINTED
+        end = now() + WATCH_TIMEOUT_SECONDS
         while not hints.live and now() < end:
             pause.wait(0.01)
         return hints.live
@@ -171,7 +171,7 @@ def _hints(register: Register) -> bool | None:
 
 def _write(register: SQLiteRegister) -> None:
     # No key has this version, so the swap changes nothing, but it needs write permission.
-    register.swap(NOBODY, b"", ("", b"no version"))
+    register.swap(UNUSED_KEY, b"", ("", b"no version"))
 
 
 def _filesystem(path: Path) -> str:
@@ -188,48 +188,50 @@ def _filesystem(path: Path) -> str:
 def _mounts() -> list[tuple[str, str]]:
     """Return (mount point, filesystem type) pairs."""
     if sys.platform == "darwin":
-        said = subprocess.run(["mount"], capture_output=True, text=True, timeout=LONGEST, check=False).stdout
-        return re.findall(r"^.+? on (/.*) \((\w+)", said, re.M)
+        output = subprocess.run(
+            ["mount"], capture_output=True, text=True, timeout=RESPONSE_TIMEOUT_SECONDS, check=False
+        ).stdout
+        return re.findall(r"^.+? on (/.*) \((\w+)", output, re.M)
     fields = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     return [(place, kind) for _, place, kind, *_ in fields]
 
 
-class _Link:
+class _Connection:
     """A raw connection to memcached, or to a proxy in front of it. `stack` closes it."""
 
     def __init__(self, register: MemcachedRegister, stack: contextlib.ExitStack) -> None:
-        made = register.access.connect(register.host, register.port, register.timeout)
-        self.socket = stack.enter_context(contextlib.closing(made)).sock
-        self._received, self._until = bytearray(), 0.0
+        result = register.access.connect(register.host, register.port, register.timeout)
+        self.socket = stack.enter_context(contextlib.closing(result)).sock
+        self._received, self._deadline = bytearray(), 0.0
 
-    def ask(self, command: bytes) -> bytes:
+    def request(self, command: bytes) -> bytes:
         """Send a command and return the first line of the response."""
-        self._until = now() + LONGEST
+        self._deadline = now() + RESPONSE_TIMEOUT_SECONDS
         self.socket.sendall(command + b"\r\n")
-        return self._line()
+        return self._read_line()
 
-    def ask_for_many(self, command: bytes, prefix: bytes) -> list[bytes]:
+    def request_lines(self, command: bytes, prefix: bytes) -> list[bytes]:
         """Send a command and return the response lines up to END, without their prefix."""
-        line, lines = self.ask(command), []
+        line, lines = self.request(command), []
         if line == b"OK":  # precedes a list of items since 1.6.43
-            line = self._line()
+            line = self._read_line()
         while line != b"END":
             if not line.startswith(prefix):
                 raise ValueError(f"{command.decode()} returned {line[:60]!r}")
             lines.append(line.removeprefix(prefix))
-            line = self._line()
+            line = self._read_line()
         return lines
 
     def stats(self, command: bytes = b"stats") -> dict[str, str]:
-        lines = self.ask_for_many(command, b"STAT ")
+        lines = self.request_lines(command, b"STAT ")
         return dict(line.decode(errors="replace").partition(" ")[::2] for line in lines)
 
-    def _line(self) -> bytes:
+    def _read_line(self) -> bytes:
         while (end := self._received.find(b"\n")) < 0:
-            if len(self._received) > MAX_LINE or now() > self._until:
+            if len(self._received) > MAX_LINE_BYTES or now() > self._deadline:
                 raise ValueError("its response does not end")
-            self._received += self.socket.recv(MAX_LINE)
-        if now() > self._until:
+            self._received += self.socket.recv(MAX_LINE_BYTES)
+        if now() > self._deadline:
             raise ValueError("its response does not end")
         line = bytes(self._received[:end])
         del self._received[: end + 1]
@@ -243,30 +245,30 @@ def server(register: MemcachedRegister, seconds: float, stop: threading.Event) -
     address = register.access.path or Address("", register.host, register.port).place
     with contextlib.ExitStack() as stack:
         try:
-            links = [_Link(register, stack) for _ in range(CONNECTIONS)]
+            connections = [_Connection(register, stack) for _ in range(CONNECTIONS)]
         except (OSError, ValueError) as exc:
             return MemcachedServer(address, error=str(exc), reached=False)
         try:
-            return _measure(address, links, seconds, stop)
+            return _measure(address, connections, seconds, stop)
         except (OSError, ValueError, KeyError) as exc:
             return MemcachedServer(address, error=str(exc))
 
 
-def _measure(address: str, links: list[_Link], seconds: float, stop: threading.Event) -> MemcachedServer:
-    link = links[0]
-    version = link.ask(b"version").decode(errors="replace").removeprefix("VERSION ")
-    trips = tuple(_timed(lambda: link.ask(b"version")) for _ in range(ROUND_TRIPS))
-    for each in links[1:]:
-        each.ask(b"version")  # raises if the server had no room for this connection
-    commands = _commands(links[1])
+def _measure(address: str, connections: list[_Connection], seconds: float, stop: threading.Event) -> MemcachedServer:
+    connection = connections[0]
+    version = connection.request(b"version").decode(errors="replace").removeprefix("VERSION ")
+    trips = tuple(_timed(lambda: connection.request(b"version")) for _ in range(ROUND_TRIPS))
+    for entry in connections[1:]:
+        entry.request(b"version")  # raises if the server had no room for this connection
+    commands = _command_problems(connections[1])
     try:
-        found = [each.stats() for each in links[:1] + links[2:]]
-        stats, settings = found[0], link.stats(b"stats settings")
-        processes = tuple((each["pid"], int(each["time"]) - int(each["uptime"])) for each in found)
+        found = [entry.stats() for entry in connections[:1] + connections[2:]]
+        stats, settings = found[0], connection.stats(b"stats settings")
+        processes = tuple((entry["pid"], int(entry["time"]) - int(entry["uptime"])) for entry in found)
         behind = time.time() - int(stats["time"]) - 0.5
-        ours = _ours(link) if int(stats["curr_items"]) <= MAX_LISTED else None
-        slab_bytes = _slab_bytes(link)
-        ticks = tuple(_ticks(link, seconds, stop))
+        ours = _count_our_items(connection) if int(stats["curr_items"]) <= MAX_LISTED_ITEMS else None
+        slab_bytes = _slab_bytes(connection)
+        ticks = tuple(_observe_ticks(connection, seconds, stop))
     except TimeoutError:
         raise  # not evidence of a proxy: memcached itself may be slow
     except (OSError, ValueError, KeyError):
@@ -287,61 +289,65 @@ def _measure(address: str, links: list[_Link], seconds: float, stop: threading.E
     )
 
 
-def _slab_bytes(link: _Link) -> int:
+def _slab_bytes(connection: _Connection) -> int:
     """Return how much memory is assigned to slab classes, in 1 MB pages; 0 if the server does not report it."""
     try:
-        slabs = link.stats(b"stats slabs")
+        slabs = connection.stats(b"stats slabs")
         return sum(int(pages) for name, pages in slabs.items() if name.endswith(":total_pages")) << 20
     except ValueError:
         return 0
 
 
-def _ours(link: _Link) -> int | None:
+def _count_our_items(connection: _Connection) -> int | None:
     """Count the items that belong to politics, or return None if the server cannot list them.
 
     The items that each connection writes to detect proxies are excluded: they expire after ten seconds.
     """
     try:
-        keys = link.ask_for_many(b"lru_crawler metadump all", b"key=")
+        keys = connection.request_lines(b"lru_crawler metadump all", b"key=")
         return sum(key.startswith(b"politics") and not key.startswith(b"politics-one-server-") for key in keys)
     except ValueError:
         return None
 
 
-def _ticks(link: _Link, seconds: float, stop: threading.Event) -> Iterator[ClockTick]:
+def _observe_ticks(connection: _Connection, seconds: float, stop: threading.Event) -> Iterator[ClockTick]:
     """Yield each change of the server's `uptime`, for `seconds` or until `stop` is set.
 
     On a busy host this waits up to three times as long to see at least two changes.
     """
-    begun, earlier, sent, seen = now(), None, 0.0, 0
-    while not stop.wait(0.002) and (asked := now()) < begun + (seconds if seen > 1 else 3 * seconds):
-        uptime = int(link.stats()["uptime"])
+    begin_time, earlier, sent, seen = now(), None, 0.0, 0
+    while not stop.wait(0.002) and (started := now()) < begin_time + (seconds if seen > 1 else 3 * seconds):
+        uptime = int(connection.stats()["uptime"])
         if earlier is not None and uptime != earlier:
             yield ClockTick(uptime, sent, now())
             seen += 1
-        earlier, sent = uptime, asked
+        earlier, sent = uptime, started
 
 
-def _commands(link: _Link) -> str:
+def _command_problems(connection: _Connection) -> str:
     """Describe what is wrong with the commands that leases use, or return "" if they work."""
     key = b"doctor-" + secrets.token_hex(8).encode()
     try:
-        made = link.ask(b"add %b 0 10 1\r\n1" % key)
-        found = link.ask_for_many(b"gets %b" % key, b"")
+        result = connection.request(b"add %b 0 10 1\r\n1" % key)
+        found = connection.request_lines(b"gets %b" % key, b"")
         version = int(found[0].split()[-1]) if found else 0
         if not version:
-            return f"items have no CAS token: add returned {made[:40]!r}, gets returned {b' '.join(found)[:80]!r}"
+            return f"items have no CAS token: add returned {result[:40]!r}, gets returned {b' '.join(found)[:80]!r}"
         steps = [
-            ("a second add", link.ask(b"add %b 0 10 1\r\n2" % key), b"NOT_STORED"),
-            ("cas with a wrong token", link.ask(b"cas %b 0 10 1 %d\r\n3" % (key, version + 10**6)), b"EXISTS"),
-            ("cas", link.ask(b"cas %b 0 10 1 %d\r\n4" % (key, version)), b"STORED"),
+            ("a second add", connection.request(b"add %b 0 10 1\r\n2" % key), b"NOT_STORED"),
+            (
+                "cas with a wrong token",
+                connection.request(b"cas %b 0 10 1 %d\r\n3" % (key, version + 10**6)),
+                b"EXISTS",
+            ),
+            ("cas", connection.request(b"cas %b 0 10 1 %d\r\n4" % (key, version)), b"STORED"),
         ]
     except (OSError, ValueError, IndexError) as exc:
         return str(exc)
-    return "; ".join(f"{what} returned {answer[:40]!r}" for what, answer, right in steps if answer != right)
+    return "; ".join(f"{what} returned {response[:40]!r}" for what, response, expected in steps if response != expected)
 
 
 def _timed(action: Callable[[], object]) -> float:
-    begun = time.perf_counter()
+    begin_time = time.perf_counter()
     action()
-    return time.perf_counter() - begun
+    return time.perf_counter() - begin_time

@@ -41,13 +41,15 @@ class Quorum:
     refusals: Sequence[str] = ()
 
 
-def standings(sights: Sequence[Answer], configuration: str) -> list[Participation]:
+def participation_by_server(sights: Sequence[Answer], configuration: str) -> list[Participation]:
     """Return each server's participation in one key, relative to the value that the majority chose."""
     state = judge(sights, configuration)
-    return [_standing(state.cells if isinstance(state, Choice) else {}, state, *each) for each in enumerate(sights)]
+    return [
+        _participation(state.cells if isinstance(state, Choice) else {}, state, *entry) for entry in enumerate(sights)
+    ]
 
 
-def _standing(members: Mapping[int, Sight], state: object, number: int, sight: Answer) -> Participation:
+def _participation(members: Mapping[int, Sight], state: object, number: int, sight: Answer) -> Participation:
     if not isinstance(sight, Sight):
         return Participation.UNREACHABLE
     cell = sight.cell
@@ -71,18 +73,26 @@ def check_quorum(quorum: Quorum) -> Iterator[Finding]:
             return
     # A key that was never written reveals nothing about the servers.
     chosen = {name: quorum.cells[name] for name, state in states.items() if isinstance(state, Choice)}
-    each = {name: standings(sights, quorum.configuration) for name, sights in chosen.items()}
-    silent = {n for sights in quorum.cells.values() for n, sight in enumerate(sights) if not isinstance(sight, Sight)}
-    if size - len(silent) < needed:
-        yield danger("quorum", f"{size - len(silent)} of {size} servers are reachable; {needed} are required", "start the others")
+    entry = {name: participation_by_server(sights, quorum.configuration) for name, sights in chosen.items()}
+    unreachable = {
+        n for sights in quorum.cells.values() for n, sight in enumerate(sights) if not isinstance(sight, Sight)
+    }
+    if size - len(unreachable) < needed:
+        yield danger(
+            "quorum",
+            f"{size - len(unreachable)} of {size} servers are reachable; {needed} are required",
+            "start the others",
+        )
     else:
-        yield fine("quorum", f"{size - len(silent)} of {size} servers are reachable; {needed} are required")
+        yield fine("quorum", f"{size - len(unreachable)} of {size} servers are reachable; {needed} are required")
     for number, (address, refusal) in enumerate(zip_longest(quorum.servers, quorum.refusals, fillvalue="")):
         if refusal:
             yield advice(f"quorum server {address}", f"is not used: {refusal}", "fix this to restore fault tolerance")
         else:
-            yield _of_member(address, number in silent, [standing[number] for standing in each.values()])
-    lost = [name for name, state in states.items() if isinstance(state, NoChoice) and _has_remains(quorum.cells[name])]
+            yield _check_member(
+                address, number in unreachable, [participation[number] for participation in entry.values()]
+            )
+    lost = [name for name, state in states.items() if isinstance(state, NoChoice) and _has_data(quorum.cells[name])]
     if lost:
         yield advice(
             "quorum",
@@ -90,12 +100,12 @@ def check_quorum(quorum: Quorum) -> Iterator[Finding]:
             "and a new election waits one lease",
             "restart one server at a time, and wait until the doctor reports it as complete",
         )
-    yield from _of_hosts(quorum)
+    yield from _check_hosts(quorum)
 
 
-def _of_member(address: str, silent: bool, standing: Sequence[Participation]) -> Finding:
-    subject, counts = f"quorum server {address}", Counter(standing)
-    if silent:
+def _check_member(address: str, unreachable: bool, participation: Sequence[Participation]) -> Finding:
+    subject, counts = f"quorum server {address}", Counter(participation)
+    if unreachable:
         return advice(
             subject,
             "is unreachable; leaders continue while a majority is reachable",
@@ -104,21 +114,21 @@ def _of_member(address: str, silent: bool, standing: Sequence[Participation]) ->
     if missing := counts[Participation.FORGETFUL]:
         return advice(
             subject,
-            f"is reachable, but does not count yet for {missing} of {len(standing)} checked keys",
+            f"is reachable, but does not count yet for {missing} of {len(participation)} checked keys",
             "wait for two or three renewals before you stop another server",
         )
     if behind := counts[Participation.BEHIND]:
-        return fine(subject, f"participates; {behind} of {len(standing)} keys are being written")
-    if not standing:
+        return fine(subject, f"participates; {behind} of {len(participation)} keys are being written")
+    if not participation:
         return fine(subject, "is reachable; there are no keys yet to check its participation")
-    return fine(subject, f"is complete: it has all {len(standing)} checked keys")
+    return fine(subject, f"is complete: it has all {len(participation)} checked keys")
 
 
-def _has_remains(sights: Sequence[Answer]) -> bool:
+def _has_data(sights: Sequence[Answer]) -> bool:
     return any(isinstance(sight, Sight) and sight.version is not None for sight in sights)
 
 
-def _of_hosts(quorum: Quorum) -> Iterator[Finding]:
+def _check_hosts(quorum: Quorum) -> Iterator[Finding]:
     where: dict[str, list[str]] = {}
     for address, hosts in zip(quorum.servers, quorum.hosts, strict=False):
         for host in hosts:

@@ -5,7 +5,7 @@ import statistics
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from politics.ops.doctor.findings import Finding, advice, danger, fine, to_reach
+from politics.ops.doctor.findings import Finding, advice, connection_remedy, danger, fine
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,11 +32,11 @@ class StoreServer:
     hints: bool | None = None
 
 
-def of_any_server(server: StoreServer, ttl: float) -> Iterator[Finding]:
+def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
     """Yield the findings about a store, for leases of `ttl` seconds."""
     if server.error:
         reached = not re.search("refused|timed out", server.error)
-        remedy = "fix this error, or correct the URL" if reached else to_reach(server.error, server.error)
+        remedy = "fix this error, or correct the URL" if reached else connection_remedy(server.error, server.error)
         yield danger(server.kind, server.error, f"{remedy}. No leader can be elected until then")
         return
     for what, trips in (("a read", server.reads), ("a no-op write", server.swaps)):

@@ -77,9 +77,7 @@ def give_orders(
     except StoreUnavailable as exc:
         if before is None:
             raise
-        raise NoOrder(
-            f"{exc}. The command may have been stored anyway; check `politics status`"
-        ) from exc
+        raise NoOrder(f"{exc}. The command may have been stored anyway; check `politics status`") from exc
     if record is None or before is None:
         hint = meant(register, group) or (
             ". Start a worker for it, or configure its store. Scheduler jobs are named SCHEDULER/JOB, e.g. shop/bill"

@@ -11,23 +11,23 @@ from election import BadPolicy, Register, StoreUnavailable
 from election.clock import SystemClock
 from election.errors import BadRecord
 from election.record import check_name
-from politics.ops.overview.row import ANSWER, describe, is_old_lock, weight
+from politics.ops.overview.row import COORDINATOR_TIMEOUT_SECONDS, describe, importance, is_old_lock
 from politics.ops.overview.snapshot import Snapshot
 from politics.peers.peer import Peer, distinct_stores
 from politics.sharding import ownership
 from politics.sharing.feeds.failure_store import is_failure_record
 
-ASKED_AGAIN = 30.0
+COORDINATOR_RETRY_SECONDS = 30.0
 """How long to wait before querying an unreachable coordinator again. Behind a firewall, each query times out."""
-KEPT = 3600.0
+REMEMBER_GROUP_SECONDS = 3600.0
 """How long a known group is still polled after it is no longer announced or listed."""
 FEW = 100
 """Up to this many groups, all are shown. Beyond it, unused leases are only counted: every lock leaves a record, and
 thousands of them would bury the active groups."""
-OLD = "Name one to see it, or remove the old ones: politics forget --unused-for 30d"
-MOST = 1000
+UNUSED_LEASES_HINT = "Name one to see it, or remove the old ones: politics forget --unused-for 30d"
+MAX_ROWS = 1000
 """The row limit when no group is named. It also limits reads of unlisted groups, since anyone can announce names."""
-REST = 2.0
+LISTING_BACKOFF_FACTOR = 2.0
 """After listing a large store, wait this many times as long as the listing took before listing it again. Visible groups
 are still polled meanwhile, so a lost leader shows up immediately and a new lock slightly later."""
 
@@ -43,14 +43,19 @@ class Rows:
         register: The store.
         where: The store's address, safe to display.
         groups: The groups to show; empty for all known groups.
-        discover: Returns the discovered peers.
+        discovered: Returns the discovered peers.
         few: If `groups` is empty and more groups than this are known, unused leases are omitted.
     """
 
     def __init__(
-        self, register: Register, where: str, groups: list[str], heard: Callable[[], list[Peer]], few: float = FEW
+        self, register: Register, where: str, groups: list[str], discovered: Callable[[], list[Peer]], few: float = FEW
     ) -> None:
-        self._register, self._where, self._groups, self._heard = register, where, [*map(check_name, groups)], heard
+        self._register, self._where, self._groups, self._discover = (
+            register,
+            where,
+            [*map(check_name, groups)],
+            discovered,
+        )
         self._few = few
         self.trouble, self.status = "", 0
         self.now = 0.0
@@ -59,39 +64,39 @@ class Rows:
         """A warning that groups may be missing because the store cannot list them; empty if it can."""
         self._known: dict[str, float] = {}  # when each group last had a record
         self._free: set[str] = set()  # unused leases among the last rows
-        self._seen = Snapshot(register)
+        self._snapshot = Snapshot(register)
         self._unused: dict[str, Any] = {}  # the record version of each omitted lease
         self._listed: set[str] = set()  # the last listing, without the omitted leases
         self._list_at = 0.0  # when to list again, on `clock`
         self._count = 0  # groups found by this poll, without the omitted leases
         self._written: dict[str, tuple[float, float]] = {}  # each leader's last write, on its clock and on ours
-        self._deaf: dict[str, float] = {}  # when each group's coordinator last failed to respond
+        self._coordinator_failed_at: dict[str, float] = {}  # when each group's coordinator last failed to respond
 
     @property
     def answered(self) -> float:
         """When the store last responded, on `SystemClock`. This advances during a long poll."""
-        return self._seen.answered
+        return self._snapshot.answered
 
     @property
     def hint(self) -> str:
         """A note about groups that may be missing from the last rows; empty if there are none."""
         if self._unused:
-            return f"{len(self._unused):,} unused leases are not shown. {OLD}"
+            return f"{len(self._unused):,} unused leases are not shown. {UNUSED_LEASES_HINT}"
         return self.unheard
 
     def look(self) -> list[dict[str, Any]]:
         """Return a row for each named group, or for every relevant group if none was named."""
         self.trouble, self.status, self.unheard = "", 0, ""
         # Take the time first. Reading thousands of records is slow, and healthy leases would otherwise look expired.
-        self.now, self._seen = time.time(), Snapshot(self._register)
+        self.now, self._snapshot = time.time(), Snapshot(self._register)
         members: dict[str, list[Peer]] = {}
-        for peer in self._heard():
+        for peer in self._discover():
             members.setdefault(peer.group, []).append(peer)
         groups = self._groups or self._choose(members.keys())
-        self._seen.fetch(groups)
+        self._snapshot.fetch(groups)
         rows = [self._row(group, members.get(group, [])) for group in groups]
         if not self._groups:
-            rows = self._sift(self._without_removed(rows))
+            rows = self._truncate(self._without_removed(rows))
         self._remember(rows)
         if self.status and not rows:
             rows = [{"group": None, **self._unreachable(), "split": False, "members": [], "elsewhere": False}]
@@ -101,21 +106,21 @@ class Rows:
         """Add the key `similar` to the row of an unknown group whose name resembles a known one."""
         if not self._groups or row["state"] != "unknown" or row["members"]:
             return row
-        names = {peer.group for peer in self._heard()}
+        names = {peer.group for peer in self._discover()}
         with contextlib.suppress(StoreUnavailable):
             names.update(name for name in self._register.names() or () if not is_failure_record(name))
         similar = difflib.get_close_matches(row["group"], names - {row["group"]}, n=1)
         return {**row, "similar": similar[0]} if similar else row
 
-    def _choose(self, heard: Set[str]) -> list[str]:
+    def _choose(self, discovered: Set[str]) -> list[str]:
         """Return the sorted groups to poll: everything except leases that are known to be unused."""
-        listed = self._list(heard) - self._unused.keys()
-        others = (heard | self._known.keys()) - listed - self._unused.keys()
+        listed = self._list(discovered) - self._unused.keys()
+        others = (discovered | self._known.keys()) - listed - self._unused.keys()
         if len(listed) + len(others) + len(self._unused) <= self._few:
             listed |= self._unused.keys()
             self._unused = {}
         self._count = len(listed) + len(others)
-        return sorted([*listed, *sorted(others, key=lambda group: (-self._known.get(group, 0.0), group))[:MOST]])
+        return sorted([*listed, *sorted(others, key=lambda group: (-self._known.get(group, 0.0), group))[:MAX_ROWS]])
 
     def _without_removed(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Leave out the old locks that `politics forget` has removed, and the groups that it has retired."""
@@ -125,13 +130,13 @@ class Rows:
         self._count -= len(gone)
         return [row for row in rows if row["group"] not in gone]
 
-    def _sift(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def _truncate(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Drop unused leases if there are many groups, then keep the `MAX_ROWS` most important rows."""
         if self._count + len(self._unused) > self._few:
-            unused = {row["group"] for row in rows if row["group"] in self._listed and not weight(row)}
-            self._unused |= {name: cell.version for name in unused if (cell := self._seen.cells[name])}
+            unused = {row["group"] for row in rows if row["group"] in self._listed and not importance(row)}
+            self._unused |= {name: cell.version for name in unused if (cell := self._snapshot.cells[name])}
             self._count -= len(unused)
-            rows = sorted((row for row in rows if row["group"] not in unused), key=_rank)[:MOST]
+            rows = sorted((row for row in rows if row["group"] not in unused), key=_rank)[:MAX_ROWS]
             rows.sort(key=lambda row: row["group"])
         if self._count > len(rows) and not self.trouble:
             self.trouble = f"{self._count} groups are known, but only {len(rows)} are shown. Name the groups you need"
@@ -139,52 +144,52 @@ class Rows:
 
     def _remember(self, rows: list[dict[str, Any]]) -> None:
         """Remember groups that have a record: some stores cannot list them, and dead members announce nothing."""
-        silent = {row["group"] for row in rows if row["state"] == "unreachable"}
-        self._free = {row["group"] for row in rows if not weight(row)} | (self._free & silent)
+        unreachable = {row["group"] for row in rows if row["state"] == "unreachable"}
+        self._free = {row["group"] for row in rows if not importance(row)} | (self._free & unreachable)
         for row in rows:
             if row["state"] != "unknown" and (row["state"] != "unreachable" or row["group"] in self._known):
                 self._known[row["group"]] = self.now
-        self._known = {group: seen for group, seen in self._known.items() if self.now - seen < KEPT}
+        self._known = {group: seen for group, seen in self._known.items() if self.now - seen < REMEMBER_GROUP_SECONDS}
         shown = {row["group"] for row in rows}
         self._written = {group: times for group, times in self._written.items() if group in shown}
 
-    def _list(self, heard: Set[str]) -> set[str]:
+    def _list(self, discovered: Set[str]) -> set[str]:
         """Return the groups that the store lists. A lease whose record has changed no longer counts as unused."""
-        begun = clock.now()
-        if begun < self._list_at:
+        started = clock.now()
+        if started < self._list_at:
             return self._listed
         self._listed = set()
         try:
             names = self._register.names()
             if names is not None:
                 names = {name for name in names if not is_failure_record(name)}
-                known = [name for name in self._unused if name in names and name not in heard]
+                known = [name for name in self._unused if name in names and name not in discovered]
                 versions = zip(known, self._register.versions(known), strict=True)
                 self._unused = {name: version for name, version in versions if version == self._unused[name]}
                 others = names - self._unused.keys()
-                self._seen.fetch(others)
-                if self._seen.trouble:
-                    raise StoreUnavailable(self._seen.trouble)
-                others = {name for name in others if self._seen.cells[name]}
+                self._snapshot.fetch(others)
+                if self._snapshot.trouble:
+                    raise StoreUnavailable(self._snapshot.trouble)
+                others = {name for name in others if self._snapshot.cells[name]}
                 if len(names) > self._few:  # otherwise nothing is omitted
-                    cells = self._seen.cells.items()
+                    cells = self._snapshot.cells.items()
                     old = {name: cell.version for name, cell in cells if cell and is_old_lock(cell.data, self.now)}
-                    self._unused |= {name: version for name, version in old.items() if name not in heard}
-                self._listed = ownership.groups_of(self._seen.look, others - self._unused.keys())
+                    self._unused |= {name: version for name, version in old.items() if name not in discovered}
+                self._listed = ownership.groups_of(self._snapshot.look, others - self._unused.keys())
                 if len(names) > self._few:
-                    self._list_at = clock.now() + REST * (clock.now() - begun)
+                    self._list_at = clock.now() + LISTING_BACKOFF_FACTOR * (clock.now() - started)
                 return self._listed
-            if heard:
+            if discovered:
                 self.unheard = "Groups without a discovered member are not shown. Name them to see them."
             else:
                 self.trouble = f"{self._where} cannot list its groups, and no members were discovered. Name the groups"
                 self._register.remembers(0.0)  # raises if the store is unreachable
         except StoreUnavailable as exc:
-            self._fail(str(exc), bool(heard))
+            self._fail(str(exc), bool(discovered))
         return set()
 
     def _row(self, group: str, members: list[Peer]) -> dict[str, Any]:
-        told: dict[str, Any] = {
+        membership: dict[str, Any] = {
             "split": len(distinct_stores(members)) > 1,
             "members": [
                 {"host": peer.host, "pid": peer.pid, "leads": peer.leads, "fence": peer.fence, "store": peer.store}
@@ -193,28 +198,30 @@ class Rows:
             ],
         }
         try:
-            row, here = self._describe(group), False
-            identity = self._seen.identity(group) if members else ""
-            record = self._seen.look(group) if row["state"] in ("led", "silent", "open") else None
-            for peer, each in zip(members, told["members"], strict=True):
+            row, leader_is_here = self._describe(group), False
+            identity = self._snapshot.identity(group) if members else ""
+            record = self._snapshot.look(group) if row["state"] in ("led", "silent", "open") else None
+            for peer, member in zip(members, membership["members"], strict=True):
                 if record and row["leader"] and peer.id == record.holder:
-                    each |= {"leads": True, "fence": record.fence}  # presence entries in the store omit this
-                    here = True  # trust the record: a restarted store has a new identity
+                    member |= {"leads": True, "fence": record.fence}  # presence entries in the store omit this
+                    leader_is_here = True  # trust the record: a restarted store has a new identity
                 elif record and peer.store == identity and (peer.fence or 0) <= record.fence:
-                    each |= {"leads": False, "fence": None}  # stale announcement: it has since handed over
+                    member |= {"leads": False, "fence": None}  # stale announcement: it has since handed over
             return {
                 **row,
-                **told,
-                "elsewhere": not here and bool(distinct_stores(members)) and identity not in distinct_stores(members),
+                **membership,
+                "elsewhere": not leader_is_here
+                and bool(distinct_stores(members))
+                and identity not in distinct_stores(members),
             }
         except StoreUnavailable as exc:
             self._fail(str(exc), bool(members))
-            return {"group": group, **self._unreachable(), **told, "elsewhere": False}
+            return {"group": group, **self._unreachable(), **membership, "elsewhere": False}
 
-    def _now(self, group: str) -> float:
+    def _leader_clock(self, group: str) -> float:
         """Estimate the leader's wall clock. The estimate corrects for skew once a renewal has been observed."""
         with contextlib.suppress(BadRecord, BadPolicy):
-            if record := self._seen.look(group):
+            if record := self._snapshot.look(group):
                 written = record.at_ms / 1000
                 before, since = self._written.get(group, (written, written))
                 self._written[group] = written, since if before == written else self.now
@@ -222,20 +229,26 @@ class Rows:
         return self.now
 
     def _describe(self, group: str) -> dict[str, Any]:
-        asks = self.now - self._deaf.get(group, -math.inf) >= ASKED_AGAIN
-        row = describe(self._seen.look, group, self._where, self._now(group), ANSWER if asks else 0.0)
+        query = self.now - self._coordinator_failed_at.get(group, -math.inf) >= COORDINATOR_RETRY_SECONDS
+        row = describe(
+            self._snapshot.look,
+            group,
+            self._where,
+            self._leader_clock(group),
+            COORDINATOR_TIMEOUT_SECONDS if query else 0.0,
+        )
         assigned = row.get("buckets") or row.get("feed")
-        if asks and assigned and assigned["items"] is None and not assigned["hands"]:
-            self._deaf[group] = self.now
+        if query and assigned and assigned["items"] is None and not assigned["hands"]:
+            self._coordinator_failed_at[group] = self.now
         return row
 
-    def _fail(self, trouble: str, heard: bool) -> None:
+    def _fail(self, trouble: str, discovered: bool) -> None:
         """Record a store error. The exit status stays 0 if there are discovered peers to show."""
-        self.trouble, self.status = trouble, int(not heard)
+        self.trouble, self.status = trouble, int(not discovered)
 
     def _unreachable(self) -> dict[str, Any]:
         return {"state": "unreachable", "leader": None, "store": self._where, "trouble": self.trouble}
 
 
 def _rank(row: Mapping[str, Any]) -> tuple[int, float]:
-    return -weight(row), row.get("renewed", math.inf)
+    return -importance(row), row.get("renewed", math.inf)

@@ -20,10 +20,10 @@ class Status(enum.IntEnum):
     UNKNOWN = 3
 
 
-WARNINGS = frozenset({"failed", "overdue", "paused"})
+WARNING_KINDS = frozenset({"failed", "overdue", "paused"})
 """Incident kinds that are only warnings: transient problems, and a pause that may have been forgotten. The others are
 critical, because the job is either not running or running twice."""
-MOST = 10
+MAX_REPORTED_INCIDENTS = 10
 """Further incidents are only counted."""
 
 
@@ -39,13 +39,13 @@ def verdict(troubles: Sequence[Trouble], rows: Sequence[Mapping[str, Any]]) -> t
     """Return the worst status across the groups and its explanation. `incidents` is sorted most severe first."""
     if not troubles:
         groups = [row for row in rows if row["group"] is not None]
-        text = _what_is_fine(groups[0]) if len(groups) == 1 else f"{len(groups)} groups are healthy."
+        text = _describe_healthy(groups[0]) if len(groups) == 1 else f"{len(groups)} groups are healthy."
         return (Status.OK, text) if groups else (Status.UNKNOWN, "No groups found. Name the groups to check.")
-    minor = [trouble for trouble in troubles if trouble.kind in WARNINGS]
-    worst = [trouble for trouble in troubles if trouble.kind not in WARNINGS]
-    told = [_told(each) for each in (*worst, *minor)]
-    more = [f"And {len(told) - MOST} more."] if len(told) > MOST else []
-    return Status.CRITICAL if worst else Status.WARNING, _joined(*told[:MOST], *more)
+    minor = [trouble for trouble in troubles if trouble.kind in WARNING_KINDS]
+    worst = [trouble for trouble in troubles if trouble.kind not in WARNING_KINDS]
+    messages = [_describe(trouble) for trouble in (*worst, *minor)]
+    more = [f"And {len(messages) - MAX_REPORTED_INCIDENTS} more."] if len(messages) > MAX_REPORTED_INCIDENTS else []
+    return Status.CRITICAL if worst else Status.WARNING, _join_sentences(*messages[:MAX_REPORTED_INCIDENTS], *more)
 
 
 def verdict_on_runs(rows: Sequence[Mapping[str, Any]], within: float, now: float) -> tuple[Status, str]:
@@ -54,13 +54,13 @@ def verdict_on_runs(rows: Sequence[Mapping[str, Any]], within: float, now: float
     Workers and `politics lock` record their runs, but a restarted memcached loses that. A continuously running group
     must instead have had a leader in that time. `now` is a Unix time.
     """
-    told: dict[Status, list[str]] = {Status.CRITICAL: [], Status.UNKNOWN: [], Status.OK: []}
+    messages: dict[Status, list[str]] = {Status.CRITICAL: [], Status.UNKNOWN: [], Status.OK: []}
     for row in rows:
         status, text = _last_run(row, now - within)
         running = row["leader"] and (row.get("work") == "running" or not (row.get("work") or _is_continuous(row)))
-        told[status].append(f"{row['group']}: {text}{'. A run is in progress' if running else ''}.")
-    worst = next(status for status, texts in told.items() if texts)
-    return worst, " ".join(told[worst])
+        messages[status].append(f"{row['group']}: {text}{'. A run is in progress' if running else ''}.")
+    worst = next(status for status, texts in messages.items() if texts)
+    return worst, " ".join(messages[worst])
 
 
 def _last_run(row: Mapping[str, Any], earliest: float) -> tuple[Status, str]:
@@ -89,19 +89,19 @@ def _is_continuous(row: Mapping[str, Any]) -> bool:
     return "written" in row and not row.get("work") and bool(row["members"] or row.get("continuous"))
 
 
-def _joined(*texts: str) -> str:
+def _join_sentences(*texts: str) -> str:
     """Join sentences, adding the full stop that a job's error message may lack."""
     return " ".join([*(text if text.endswith(".") else f"{text}." for text in texts[:-1]), texts[-1]])
 
 
-def _told(trouble: Trouble) -> str:
+def _describe(trouble: Trouble) -> str:
     text = f"{trouble.about}: {trouble.text}" if trouble.about else trouble.text
     if trouble.since is None or trouble.seen - trouble.since < HOUR:
         return text
-    return _joined(text, f"Since {datetime.fromtimestamp(trouble.since, UTC):%Y-%m-%dT%H:%M:%SZ}.")
+    return _join_sentences(text, f"Since {datetime.fromtimestamp(trouble.since, UTC):%Y-%m-%dT%H:%M:%SZ}.")
 
 
-def _what_is_fine(row: Mapping[str, Any]) -> str:
+def _describe_healthy(row: Mapping[str, Any]) -> str:
     if row["leader"]:
         return "{}: {host}:{pid} leads.".format(row["group"], **row["leader"])
     if "shards" in row:

@@ -10,12 +10,12 @@ from typing import Any
 
 HOUR = 3600.0
 """How long resolved incidents are kept, in seconds."""
-BRIEF = 3.0
+MIN_INCIDENT_SECONDS = 3.0
 """Shorter incidents are not listed. A graceful handover takes less than this."""
-MOST = 200
+MAX_INCIDENTS = 200
 """The limit for open incidents, and separately for resolved ones."""
 
-Found = Mapping[str, tuple[float | None, str]]
+Problems = Mapping[str, tuple[float | None, str]]
 """The problems found by one poll: kind -> (start time, or None if unknown; description)."""
 
 
@@ -39,14 +39,14 @@ class Trouble:
     minor: bool = False
     kind: str = ""
 
-    def told(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         """Serialize the incident for the dashboard."""
         times = {"since": self.since and round(self.since, 3), "until": self.until and round(self.until, 3)}
         return {"about": self.about, "text": self.text, **times, "minor": self.minor, "kind": self.kind}
 
 
 @dataclass(slots=True)
-class Troubles:
+class IncidentLog:
     """The incidents of one data source.
 
     Args:
@@ -56,26 +56,26 @@ class Troubles:
 
     kinds: Mapping[str, float]
     minor: tuple[str, ...] = ()
-    lasting: dict[str, dict[str, Trouble]] = field(default_factory=dict)
+    ongoing: dict[str, dict[str, Trouble]] = field(default_factory=dict)
     """Open incidents, by group or queue and then by kind."""
-    past: deque[Trouble] = field(default_factory=lambda: deque(maxlen=MOST))
+    past: deque[Trouble] = field(default_factory=lambda: deque(maxlen=MAX_INCIDENTS))
     """Resolved incidents, oldest first."""
-    _began: float | None = None
+    _first_poll: float | None = None
 
-    def see(self, about: str, found: Found, now: float) -> None:
+    def see(self, about: str, problems: Problems, now: float) -> None:
         """Record the current problems of a group or queue, and resolve its other incidents."""
-        self._began = now if self._began is None else self._began
-        before = self.lasting.pop(about, {})
-        for kind, (since, text) in found.items():
-            if since is None and now != self._began:
+        self._first_poll = now if self._first_poll is None else self._first_poll
+        before = self.ongoing.pop(about, {})
+        for kind, (since, text) in problems.items():
+            if since is None and now != self._first_poll:
                 since = now
             trouble = before.get(kind) or Trouble(about, text, since, now, minor=kind in self.minor, kind=kind)
             trouble.text = text
-            self.lasting.setdefault(about, {})[kind] = trouble
-        for kind, over in before.items():
-            if kind not in found and not over.minor and now - over.seen >= self.kinds[kind]:
-                over.until = now
-                self.past.append(over)
+            self.ongoing.setdefault(about, {})[kind] = trouble
+        for kind, resolved in before.items():
+            if kind not in problems and not resolved.minor and now - resolved.seen >= self.kinds[kind]:
+                resolved.until = now
+                self.past.append(resolved)
 
     def add(self, about: str, text: str, since: float, until: float) -> None:
         """Add an incident that is already resolved."""
@@ -83,24 +83,24 @@ class Troubles:
 
     def drop(self, about: str, kind: str) -> None:
         """Discard an open incident that a more specific one replaces."""
-        self.lasting.get(about, {}).pop(kind, None)
+        self.ongoing.get(about, {}).pop(kind, None)
 
     def wrong(self, now: float) -> list[Trouble]:
         """Return the open incidents, most severe first."""
         ranks = {kind: rank for rank, kind in enumerate(self.kinds)}
-        lasting = [
+        ongoing = [
             trouble
-            for troubles in self.lasting.values()
+            for troubles in self.ongoing.values()
             for kind, trouble in troubles.items()
             if trouble.since is None or not 0 <= now - trouble.since < self.kinds[kind]  # a clock may be set back
         ]
-        return sorted(lasting, key=lambda trouble: (ranks[trouble.kind], trouble.about))
+        return sorted(ongoing, key=lambda trouble: (ranks[trouble.kind], trouble.about))
 
-    def told(self, now: float) -> dict[str, list[dict[str, Any]]]:
+    def to_json(self, now: float) -> dict[str, list[dict[str, Any]]]:
         """Serialize the open incidents (most severe first) and the last hour's resolved ones (latest first)."""
         while self.past and (self.past[0].until or 0.0) < now - HOUR:
             self.past.popleft()
         return {
-            "wrong": [trouble.told() for trouble in self.wrong(now)[:MOST]],
-            "past": [trouble.told() for trouble in reversed(self.past)],
+            "wrong": [trouble.to_json() for trouble in self.wrong(now)[:MAX_INCIDENTS]],
+            "past": [trouble.to_json() for trouble in reversed(self.past)],
         }

@@ -9,7 +9,7 @@ from election import BadPolicy
 from election.errors import BadRecord
 from election.locks.rules import inherited_metadata
 from election.record import Record, State, is_retired
-from politics.ops.overview.runs import of_runs
+from politics.ops.overview.runs import describe_runs
 from politics.ops.overview.summaries import next_tick
 from politics.sharding import ownership
 from politics.sharing.connections import look as look_at_coordinator
@@ -20,7 +20,7 @@ from politics.worker.cron import ticks
 from politics.worker.cron.schedule import YEAR_9999_MS
 from politics.worker.slots import read_failures, read_note
 
-ANSWER = 1.0
+COORDINATOR_TIMEOUT_SECONDS = 1.0
 """How long to wait for a leader to report its bucket assignments."""
 DAY, WEEK = 86400.0, 7 * 86400.0
 """In a crowded store, an abandoned lease stays visible for a day. A group that lost its workers stays for a week, so
@@ -30,7 +30,9 @@ TIMES = ("written", "ttl", "ends", "due", "succeeded", "continuous")
 next tick) are Unix times on the writer's clock. `describe_runs` documents the last two."""
 
 
-def describe(look: ownership.Look, group: str, where: str, now: float, answer: float = ANSWER) -> dict[str, Any]:
+def describe(
+    look: ownership.Look, group: str, where: str, now: float, timeout: float = COORDINATOR_TIMEOUT_SECONDS
+) -> dict[str, Any]:
     """Return the row for one group.
 
     Args:
@@ -51,8 +53,8 @@ def describe(look: ownership.Look, group: str, where: str, now: float, answer: f
         sharded = {"state": "sharded", "shards": ownership.describe_ownership(records, now), "written": written}
         return {**row, **sharded} if records else row
     slot, tick = read_note(record.note, 0.0, math.inf), ticks.read_note(record.note)
-    silent, left, failures = silence(record, now), lease_left(record, now), read_failures(record.note)
-    assigned = look_at_coordinator(record.note, answer if left else 0.0)
+    idle, left, failures = seconds_since_write(record, now), lease_left(record, now), read_failures(record.note)
+    assigned = look_at_coordinator(record.note, timeout if left else 0.0)
     feed = FeedState.of(record)
     if feed.over is True:
         assigned = {"items": feed.progress.mark, "done": feed.progress.mark, "hands": {}}
@@ -63,25 +65,25 @@ def describe(look: ownership.Look, group: str, where: str, now: float, answer: f
         "fence": record.fence,
         "slot": slot.number if slot else None,
         "work": ("done" if slot.done else "running") if slot else tick.work if tick else None,
-        **(of_tick(tick, record.note.get("next")) if tick else {}),
+        **(_describe_tick(tick, record.note.get("next")) if tick else {}),
         **({"feed": {**assigned, "aside": feed.aside}} if assigned and POSITION_KEY in record.note else {}),
         **({"buckets": assigned} if assigned and POSITION_KEY not in record.note else {}),
         **({"trouble": feed.over} if isinstance(feed.over, str) else {}),
         "failures": failures.count,
         "error": failures.error,
-        **of_pause(record.orders.get(PAUSED)),
+        **_describe_pause(record.orders.get(PAUSED)),
         **({"ran": format_instant(max(runs) // 1000 * 1000)} if (runs := inherited_metadata(record).values()) else {}),
-        **of_runs(record),
+        **describe_runs(record),
         **({"retired": True} if is_retired(record) else {}),
         "lease_left": round(left, 3),
-        "renewed": round(silent, 3),
+        "renewed": round(idle, 3),
         "written": record.at_ms / 1000,
         "ttl": record.ttl,
         **({"ends": record.at_ms / 1000 + slot.ends} if slot else {}),
     }
 
 
-def weight(row: Mapping[str, Any]) -> int:
+def importance(row: Mapping[str, Any]) -> int:
     """Rank a row, to decide what to show when there are too many.
 
     2: something may be wrong. 1: in use, or recently used. 0: an unused lease, such as an old lock. A row stays at 0
@@ -93,17 +95,19 @@ def weight(row: Mapping[str, Any]) -> int:
         return 2
     feed = row.get("feed", {"items": 0, "done": 0})
     if row["slot"] is not None or "tick" in row or feed["items"] != feed["done"]:  # a worker group, not a lock
-        missed = min(row["renewed"], row["written"] + row["renewed"] - next_tick(row))
-        return 2 if row["members"] or missed < DAY else int(missed < WEEK)
+        idle_limit = min(row["renewed"], row["written"] + row["renewed"] - next_tick(row))
+        return 2 if row["members"] or idle_limit < DAY else int(idle_limit < WEEK)
     # A released lease stays visible for as long as it was held: days for a service, but only a moment for a per-payment
     # lock, of which there may be thousands an hour. An abandoned lease stays for at least a day.
     held = row["written"] - row["fence"] / 1000 if row["fence"] else 0.0  # the token approximates the election time
-    missed = min(WEEK, max(held, 0.0 if row["state"] == "open" else DAY))
-    return int(bool(row["members"]) or row["paused"] or row["renewed"] < missed)
+    idle_limit = min(WEEK, max(held, 0.0 if row["state"] == "open" else DAY))
+    return int(bool(row["members"]) or row["paused"] or row["renewed"] < idle_limit)
 
 
 # Matches a record with empty metadata, i.e. a plain lock.
-_LOCK = re.compile(rb'\{"v":1,"fence":(\d{1,16}),.*,"at_ms":(\d{1,16}),"asked":(?:false|true),"note":\{\}\}', re.S)
+_PLAIN_LOCK = re.compile(
+    rb'\{"v":1,"fence":(\d{1,16}),.*,"at_ms":(\d{1,16}),"asked":(?:false|true),"note":\{\}\}', re.S
+)
 
 
 def is_old_lock(data: bytes, now: float) -> bool:
@@ -111,7 +115,7 @@ def is_old_lock(data: bytes, now: float) -> bool:
 
     This avoids decoding, which takes longer than reading when there are thousands of records.
     """
-    found = _LOCK.fullmatch(data)
+    found = _PLAIN_LOCK.fullmatch(data)
     if found is None or b'"orders":' in data:
         return False
     fence, at = (int(number) / 1000 for number in found.groups())
@@ -125,24 +129,24 @@ def state_of(record: Record, left: float) -> str:
     return "led" if left else "silent" if record.state is State.HELD else record.state.value
 
 
-def silence(record: Record, now: float) -> float:
+def seconds_since_write(record: Record, now: float) -> float:
     """Return the seconds since the last write. This compares the wall clocks of two hosts."""
     return max(0.0, now - record.at_ms / 1000)
 
 
 def lease_left(record: Record, now: float) -> float:
     """Return the seconds left on the lease, or 0.0 without a leader. This compares the wall clocks of two hosts."""
-    return max(0.0, record.ttl - silence(record, now)) if record.state is State.HELD else 0.0
+    return max(0.0, record.ttl - seconds_since_write(record, now)) if record.state is State.HELD else 0.0
 
 
-def of_pause(order: object) -> dict[str, Any]:
+def _describe_pause(order: object) -> dict[str, Any]:
     """Return the row keys for a pause. Older versions record no start time."""
     known = type(order) is int and 0 < order < YEAR_9999_MS // 1000
     since = {"paused_since": format_instant(order * 1000)} if known and isinstance(order, int) else {}
     return {"paused": bool(order), **since}
 
 
-def of_tick(tick: ticks.Tick, following: object) -> dict[str, Any]:
+def _describe_tick(tick: ticks.Tick, following: object) -> dict[str, Any]:
     """Return the row keys for a schedule: the last tick, and the next one as computed by the leader."""
     usable = type(following) is int and 0 <= following < YEAR_9999_MS
     return {

@@ -11,7 +11,7 @@ from politics.worker.attempts import read_attempts
 from politics.worker.cron import ticks
 
 
-def of_runs(record: Record) -> dict[str, Any]:
+def describe_runs(record: Record) -> dict[str, Any]:
     """Return the row keys that describe a group's runs. Keys that do not apply are omitted.
 
     - `crashes`: how often the current slot or tick has crashed its process.

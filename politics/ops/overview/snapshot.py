@@ -10,7 +10,7 @@ from election.clock import SystemClock
 from election.record import Record, check_name
 from election.register import Cell, FullRegister, with_default_methods
 
-PART = 1000
+BATCH_SIZE = 1000
 """Keys per batch. `responded_at` advances after each batch."""
 
 clock = SystemClock()
@@ -28,7 +28,7 @@ class Snapshot:
         self._register = register
         self.cells: dict[str, Cell | None] = {}
         self._identities: dict[int, str] = {}
-        self._silent: dict[int, str] = {}
+        self._errors: dict[int, str] = {}
         """The error of each failed server."""
         self.answered = -math.inf
         """When a server last responded, on `SystemClock`."""
@@ -40,41 +40,41 @@ class Snapshot:
             if name not in self.cells:
                 server = self._register.shard(name)
                 servers.setdefault(id(server), _Server(with_default_methods(server), [])).names.append(name)
-        for key, (server, some) in servers.items():
-            if key not in self._silent:
+        for key, (server, keys) in servers.items():
+            if key not in self._errors:
                 try:
-                    for begin in range(0, len(some), PART):
-                        part = some[begin : begin + PART]
-                        self.cells |= zip(part, server.read_many(part), strict=True)
+                    for begin in range(0, len(keys), BATCH_SIZE):
+                        batch = keys[begin : begin + BATCH_SIZE]
+                        self.cells |= zip(batch, server.read_many(batch), strict=True)
                         self.answered = clock.now()
                 except StoreUnavailable as exc:
-                    self._silent[key] = str(exc)
+                    self._errors[key] = str(exc)
 
     def look(self, name: str) -> Record | None:
         """A cached equivalent of `election.look`."""
         self.fetch([check_name(name)])
         server = self._register.shard(name)
-        self._refuse(server)
+        self._raise_if_failed(server)
         cell = self.cells[name]
         return decode_cell(server, name, cell) if cell else None
 
     def identity(self, name: str) -> str:
         """Return the identity of the server that stores `name`."""
         server = self._register.shard(name)
-        self._refuse(server)
+        self._raise_if_failed(server)
         if id(server) not in self._identities:
             try:
                 self._identities[id(server)] = server.identity()
             except StoreUnavailable as exc:
-                self._silent[id(server)] = str(exc)
+                self._errors[id(server)] = str(exc)
                 raise
         return self._identities[id(server)]
 
     @property
     def trouble(self) -> str:
         """The first server error; empty if there was none."""
-        return next(iter(self._silent.values()), "")
+        return next(iter(self._errors.values()), "")
 
-    def _refuse(self, server: Register) -> None:
-        if trouble := self._silent.get(id(server)):
+    def _raise_if_failed(self, server: Register) -> None:
+        if trouble := self._errors.get(id(server)):
             raise StoreUnavailable(trouble)

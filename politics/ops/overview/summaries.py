@@ -8,7 +8,7 @@ from typing import Any
 from politics.peers.peer import normalize_hostname
 
 
-def on_which(what: str, items: list[int]) -> str:
+def _describe_assignment(what: str, items: list[int]) -> str:
     """Describe a worker's assignment. Feed items are only counted, because their numbers mean nothing to users."""
     if what == "buckets":
         return f"bucket {', '.join(map(str, items))}"
@@ -43,28 +43,30 @@ def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
         yield "the members use a different store"
     what = "feed" if "feed" in row else "buckets"
     assigned = row.get(what, {"hands": {}})
-    hands = {who: on_which(what, items) for who, items in assigned["hands"].items() if items}
+    assignments = {who: _describe_assignment(what, items) for who, items in assigned["hands"].items() if items}
     if what in row:
         count = f" of {assigned['items']}" if assigned["items"] else ""
-        aside = f", {assigned['aside']} of them dead-lettered: see politics feeds" if assigned.get("aside") else ""
-        yield f"{'items' if what == 'feed' else what}: {assigned['done']}{count} done{aside}"
+        dead_letters = (
+            f", {assigned['aside']} of them dead-lettered: see politics feeds" if assigned.get("aside") else ""
+        )
+        yield f"{'items' if what == 'feed' else what}: {assigned['done']}{count} done{dead_letters}"
     owners = {(normalize_hostname(owner["host"]), owner["pid"]) for owner in shards["owners"]}
     for member in sorted(row["members"], key=lambda member: not member["leads"]):
-        bucket = hands.pop(f"{member['host']}:{member['pid']}", None)
+        bucket = assignments.pop(f"{member['host']}:{member['pid']}", None)
         owns = (member["host"], member["pid"]) in owners
         if owns and not (wide or row["split"] or row["elsewhere"]):
             continue  # already listed as a shard owner
         leads = "led last" if row["state"] == "silent" else "leads"
         idle = "is running" if row["state"] == "running" else "stands by"  # announcements do not mention shards
-        says = leads if member["leads"] else "owns shards" if owns else "works" if bucket else idle
+        activity = leads if member["leads"] else "owns shards" if owns else "works" if bucket else idle
         if wide and member["leads"]:
-            says += f" (fence {member['fence']})"
+            activity += f" (fence {member['fence']})"
         if bucket:
-            says += f", on {bucket}"
+            activity += f", on {bucket}"
         if wide or row["split"] or row["elsewhere"]:
-            says += f", {member.get('store_url') or member['store'] or 'store unknown'}"
-        yield f"{member['host']}:{member['pid']} {says}"
-    for who, bucket in hands.items():
+            activity += f", {member.get('store_url') or member['store'] or 'store unknown'}"
+        yield f"{member['host']}:{member['pid']} {activity}"
+    for who, bucket in assignments.items():
         yield f"{who} works, on {bucket}"
 
 

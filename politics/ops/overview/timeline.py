@@ -13,31 +13,41 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from politics.ops.overview.incidents import BRIEF, HOUR, Trouble, Troubles
+from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, IncidentLog, Trouble
 from politics.ops.overview.summaries import next_tick, remarks, work_of
 from politics.worker.slots import FAILURES_BEFORE_YIELDING
 
-MOST = 100
+MAX_LEADERSHIPS = 100
 """The history limit per group."""
-RETIRED = 24 * HOUR
+UNUSED_AFTER_SECONDS = 24 * HOUR
 """A group with no members is considered unused after this long without a leader."""
-FAR = 1e11
+MAX_TIMESTAMP = 1e11
 """Browsers cannot display Unix times beyond this. No real slot ends that late."""
-SETTLED = 15.0
+SETTLE_SECONDS = 15.0
 """Time allowed for the first election, and for members to announce the new identity of a restarted store."""
-LATE = 60.0
+LATE_AFTER_SECONDS = 60.0
 """Grace period before a run counts as late, to allow for clock skew."""
-HANGS = 3600.0
+HUNG_AFTER_SECONDS = 3600.0
 """A run that is overdue for this long is considered hung."""
-KINDS = {
-    "store": BRIEF, "split": SETTLED, "leaderless": BRIEF, "unreadable": BRIEF, "shards": BRIEF, "late": LATE,
-    "hanging": LATE, "failing": 0.0, "failed": 0.0, "overdue": LATE, "elsewhere": SETTLED, "newborn": SETTLED,
+INCIDENT_KINDS = {
+    "store": MIN_INCIDENT_SECONDS,
+    "split": SETTLE_SECONDS,
+    "leaderless": MIN_INCIDENT_SECONDS,
+    "unreadable": MIN_INCIDENT_SECONDS,
+    "shards": MIN_INCIDENT_SECONDS,
+    "late": LATE_AFTER_SECONDS,
+    "hanging": LATE_AFTER_SECONDS,
+    "failing": 0.0,
+    "failed": 0.0,
+    "overdue": LATE_AFTER_SECONDS,
+    "elsewhere": SETTLE_SECONDS,
+    "newborn": SETTLE_SECONDS,
     "paused": 0.0,
-}  # fmt: skip
+}
 """The incident kinds; see `IncidentLog`."""
 SILENT, HANDED_OVER, RELEASED, UNSEEN = "fell silent", "handed over", "released", "ended unseen"
-"""How a leadership ended. `RELEASED`: no successor is needed, as with a lock. `UNSEEN`: polling stalled for at least one
-lease. These are JSON values."""
+"""How a leadership ended. `RELEASED`: no successor is needed, as with a lock. `UNSEEN`: polling stalled for at least
+one lease. These are JSON values."""
 
 
 @dataclass(slots=True)
@@ -61,20 +71,20 @@ class Leadership:
     fence: int
     since: float
     ttl: float
-    sign: float
+    renewed_at: float
     written: float = -1.0
     until: float | None = None
     end: str = ""
     over: bool = False
     terms: int = 1
 
-    def look(self, now: float) -> None:
+    def refresh(self, now: float) -> None:
         """Update `until` and `end`. The process counts as the leader for one lease after its last renewal."""
         if not self.over:
-            silent = now - self.sign >= self.ttl
-            self.until, self.end = (self.sign, SILENT) if silent else (None, "")
+            silent = now - self.renewed_at >= self.ttl
+            self.until, self.end = (self.renewed_at, SILENT) if silent else (None, "")
 
-    def told(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         """Serialize the leadership for the dashboard."""
         times = {"since": round(self.since, 3), "until": self.until and round(self.until, 3)}
         return {"leader": self.leader, "fence": self.fence, **times, "end": self.end, "terms": self.terms}
@@ -83,92 +93,93 @@ class Leadership:
 class GroupHistory:
     """The last hour of one group. A `required` group must have a leader even if it looks unused or like a lock."""
 
-    def __init__(self, group: str, troubles: Troubles, *, wanted: bool = False) -> None:
-        self.group, self._wanted = group, wanted
-        self.led: deque[Leadership] = deque(maxlen=MOST)
-        self._troubles = troubles
+    def __init__(self, group: str, troubles: IncidentLog, *, wanted: bool = False) -> None:
+        self.group, self._required = group, wanted
+        self.leaderships: deque[Leadership] = deque(maxlen=MAX_LEADERSHIPS)
+        self._incidents = troubles
         self._row: dict[str, Any] = {}
-        self._looked: float | None = None  # the last successful poll
+        self._polled_at: float | None = None  # the last successful poll
         self._stale = False  # whether the last poll failed
-        self._cut = -math.inf  # when the store last became unreachable
+        self._outage_started = -math.inf  # when the store last became unreachable
         self._ended: float | None = None  # the last handover, even by a leader that was never observed
-        self._works = False  # whether workers use this lease; a free lock is not an incident
+        self._has_workers = False  # whether workers use this lease; a free lock is not an incident
 
     def see(self, row: dict[str, Any], now: float) -> None:
         """Update the history with a row from `GroupPoller.poll`."""
         if row["state"] == "unreachable" and not self._stale:
-            self._cut = now
+            self._outage_started = now
         self._stale = row["state"] == "unreachable"
         if self._stale:  # keep the last known state
-            heard = {key: row[key] for key in ("members", "split", "elsewhere")}
-            self._row = {**self._row, **heard} if self._looked else row
+            membership = {key: row[key] for key in ("members", "split", "elsewhere")}
+            self._row = {**self._row, **membership} if self._polled_at else row
             return
         before, self._row = self._row, row
-        self._works |= bool(row["members"]) or row.get("slot") is not None or "tick" in row or "shards" in row
-        last = self.led[-1] if self.led else None
+        self._has_workers |= bool(row["members"]) or row.get("slot") is not None or "tick" in row or "shards" in row
+        last = self.leaderships[-1] if self.leaderships else None
         if row["leader"]:
             if last is None or last.fence != row["fence"]:
-                last = self._elect(last, before, now)
+                last = self._record_election(last, before, now)
             if last.written != row["written"]:
-                last.written, last.sign = row["written"], self._when(row["written"], now)
+                last.written, last.renewed_at = row["written"], self._clamp(row["written"], now)
         elif row["state"] == "open":
             # Only when the record has changed: clamping the same time again would move it forward.
             if (before.get("state"), before.get("written")) != ("open", row["written"]):
-                self._ended = self._when(row["written"], now)
+                self._ended = self._clamp(row["written"], now)
             if last and not last.over:
                 last.until, last.end, last.over = self._ended, HANDED_OVER, True
                 last.end = RELEASED if self.state(now) == "free" else HANDED_OVER
         if last:
-            last.look(now)
-        self._looked = now
-        while len(self.led) > 1 and (self.led[0].until or now) < now - HOUR:
-            self.led.popleft()
-        self._troubles.see(self.group, dict(self._find(now)), now)
+            last.refresh(now)
+        self._polled_at = now
+        while len(self.leaderships) > 1 and (self.leaderships[0].until or now) < now - HOUR:
+            self.leaderships.popleft()
+        self._incidents.see(self.group, dict(self._problems(now)), now)
 
     def _free_since(self) -> float | None:
         """Return when the last leadership ended, even if it started and ended between two polls."""
-        last = self.led[-1] if self.led else None
+        last = self.leaderships[-1] if self.leaderships else None
         if last is None or (self._row["state"] == "open" and self._row["fence"] > last.fence):
             return self._ended
         return last.until
 
-    def _when(self, moment: float, now: float) -> float:
+    def _clamp(self, moment: float, now: float) -> float:
         """Clamp another host's timestamp to the interval between the last poll and `now`."""
-        return min(now, moment if self._looked is None else max(self._looked, moment))
+        return min(now, moment if self._polled_at is None else max(self._polled_at, moment))
 
-    def _elect(self, last: Leadership | None, before: dict[str, Any], now: float) -> Leadership:
+    def _record_election(self, last: Leadership | None, before: dict[str, Any], now: float) -> Leadership:
         """Close the `last` leadership and return the new one. `before` is the previous row."""
         row = self._row
         who = "{host}:{pid}".format_map(row["leader"])
         # The fencing token is later than the election if an earlier token was ahead of the clocks.
-        since = self._when(min(row["fence"] / 1000, row["written"]), now)
+        since = self._clamp(min(row["fence"] / 1000, row["written"]), now)
         if last and not last.over:
-            self._end(last, since)
+            self._close(last, since)
             if last.end == SILENT:
                 during = ""
                 if before.get("work") == "running":
                     during = " during a tick" if before.get("tick") else f" during slot {before['slot']}"
-                self._troubles.drop(self.group, "leaderless")
-                text = f"{self._silence(last, during)}. {who} {'leads again' if who == last.leader else 'took over'}."
-                self._troubles.add(self.group, text, last.sign, since)
+                self._incidents.drop(self.group, "leaderless")
+                outcome = "leads again" if who == last.leader else "took over"
+                text = f"{self._explain_expiry(last, during)}. {who} {outcome}."
+                self._incidents.add(self.group, text, last.renewed_at, since)
         if (
             last
             and last.leader == who
             and last.end in (HANDED_OVER, RELEASED)
-            and since - (last.until or since) < BRIEF
+            and since - (last.until or since) < MIN_INCIDENT_SECONDS
         ):
-            last.fence, last.sign, last.over, last.terms = row["fence"], since, False, last.terms + 1
+            last.fence, last.renewed_at, last.over, last.terms = row["fence"], since, False, last.terms + 1
             return last
-        self.led.append(Leadership(who, row["fence"], since, row["ttl"], since))
-        return self.led[-1]
+        self.leaderships.append(Leadership(who, row["fence"], since, row["ttl"], since))
+        return self.leaderships[-1]
 
-    def _silence(self, last: Leadership, during: str = "") -> str:
+    def _explain_expiry(self, last: Leadership, during: str = "") -> str:
         """Explain a missed renewal. If the store was unreachable for us too, blame the store."""
-        if 0 <= self._cut - last.sign < last.ttl:
+        if 0 <= self._outage_started - last.renewed_at < last.ttl:
             return f"{last.leader} could not renew{during} because the store was unreachable"
         return f"{last.leader} stopped responding{during}"
 
-    def _end(self, last: Leadership, since: float) -> None:
+    def _close(self, last: Leadership, since: float) -> None:
         """Decide how a leadership ended, given that a successor was elected at `since`.
 
         A live leader renews after a third of the lease, and an unresponsive one is replaced after a whole lease. The
@@ -176,20 +187,20 @@ class GroupHistory:
         times are uncertain by one poll interval, so this needs at least four polls per lease.
         """
         last.over = True
-        if since - (self._looked or since) >= last.ttl:
-            last.until, last.end = last.sign, UNSEEN
-        elif since - last.sign >= 2 / 3 * last.ttl:
-            last.until, last.end = last.sign, SILENT
+        if since - (self._polled_at or since) >= last.ttl:
+            last.until, last.end = last.renewed_at, UNSEEN
+        elif since - last.renewed_at >= 2 / 3 * last.ttl:
+            last.until, last.end = last.renewed_at, SILENT
         else:
             last.until, last.end = since, HANDED_OVER
 
-    def _find(self, now: float) -> Iterator[tuple[str, tuple[float | None, str]]]:
+    def _problems(self, now: float) -> Iterator[tuple[str, tuple[float | None, str]]]:
         """Yield the group's current problems, as items of `Problems`."""
         row, state = self._row, self.state(now)
-        standing = len(row["members"])
+        standbys = len(row["members"])
         if state == "not in use":  # an unused group has no incidents
             return
-        who = f" {standing} on standby." if standing else " No members discovered."
+        who = f" {standbys} on standby." if standbys else " No members discovered."
         if state == "unreadable":
             yield "unreadable", (None, row["trouble"])
         elif state == "elsewhere":
@@ -202,10 +213,10 @@ class GroupHistory:
         elif state == "new":
             yield "newborn", (None, f"No leader yet.{who}")
         elif state == "no leader":
-            last = self.led[-1] if self.led else None
+            last = self.leaderships[-1] if self.leaderships else None
             why = "the last leader has handed over"
             if last and last.end == SILENT:
-                why = self._silence(last)
+                why = self._explain_expiry(last)
             elif row["state"] in ("unknown", "vacant"):
                 why = "the store has lost its record, e.g. in a restart"
             yield "leaderless", (self._free_since(), f"No leader: {why}.{who}")
@@ -213,23 +224,23 @@ class GroupHistory:
             yield "shards", (None, f"Shards without an owner: {row['shards']['free']}.")
         if row["split"]:
             yield "split", (None, "Its members use different stores, so there may be several leaders (split brain).")
-        yield from wrong_with_work(row, now, led=state == "led")
+        yield from _job_problems(row, now, led=state == "led")
         if row.get("paused"):
             since = datetime.fromisoformat(row["paused_since"]).timestamp() if "paused_since" in row else None
             yield "paused", (since, "Paused: scheduled runs are skipped.")
 
     def state(self, now: float) -> str:
         """Return the group's state, as a JSON value for the dashboard."""
-        row, last = self._row, self.led[-1] if self.led else None
+        row, last = self._row, self.leaderships[-1] if self.leaderships else None
         if row["state"] == "sharded" and not row["shards"]["owners"] and not row["members"]:
-            return "sharded" if self._wanted or now - row["written"] < RETIRED else "not in use"
+            return "sharded" if self._required or now - row["written"] < UNUSED_AFTER_SECONDS else "not in use"
         if row["state"] in ("sharded", "unreadable", "unreachable"):
             return str(row["state"])
         if last and last.until is None:
             return "led"
         if row["elsewhere"]:
             return "elsewhere"
-        if not self._works and (row["state"] == "unknown" or not self._wanted):
+        if not self._has_workers and (row["state"] == "unknown" or not self._required):
             return "unknown" if row["state"] == "unknown" else "free"
         ended = self._free_since()
         if ended is None:
@@ -238,22 +249,22 @@ class GroupHistory:
             ended = max(ended, next_tick(row))
             if now < ended or row["paused"]:
                 return "free"
-        if now - ended < BRIEF and not (last and last.end == SILENT):
+        if now - ended < MIN_INCIDENT_SECONDS and not (last and last.end == SILENT):
             return "handing over"
-        return "no leader" if self._wanted or row["members"] or now - ended < RETIRED else "not in use"
+        return "no leader" if self._required or row["members"] or now - ended < UNUSED_AFTER_SECONDS else "not in use"
 
-    def told(self, now: float) -> dict[str, Any]:
+    def to_json(self, now: float) -> dict[str, Any]:
         """Serialize the group for the dashboard."""
         row, state = self._row, self.state(now)
-        last = self.led[-1] if self.led else None
+        last = self.leaderships[-1] if self.leaderships else None
         since = last.since if last and state == "led" else self._free_since()
-        following = row.get("next") or (row["ends"] if row.get("ends", FAR) < FAR else None)
+        following = row.get("next") or (row["ends"] if row.get("ends", MAX_TIMESTAMP) < MAX_TIMESTAMP else None)
         interrupted = state == "no leader" and row.get("work") == "running"
         return {
             "state": state,
             "leader": last.leader if last and state == "led" else None,
             "since": since and round(since, 3),
-            "seen": self._looked if self._stale else None,
+            "seen": self._polled_at if self._stale else None,
             "slot": row.get("slot"),
             "ran": row.get("ran"),
             "tick": row.get("tick"),
@@ -264,12 +275,12 @@ class GroupHistory:
             "shards": row["shards"]["count"] if "shards" in row else None,
             "owners": len(row["shards"]["owners"]) if "shards" in row else None,
             "lines": list(remarks(row, wide=False)),
-            "led": [each.told() for each in self.led],
+            "led": [leadership.to_json() for leadership in self.leaderships],
         }
 
 
-def wrong_with_work(row: dict[str, Any], now: float, *, led: bool) -> Iterator[tuple[str, tuple[float | None, str]]]:
-    """Yield the problems with a group's job, as items of `Problems`. `led` is whether the group has a leader."""
+def _job_problems(row: dict[str, Any], now: float, *, led: bool) -> Iterator[tuple[str, tuple[float | None, str]]]:
+    """Yield the problems with the job, as items of `Problems`. `led` is whether the group has a leader."""
     what, work, failures = "tick" if "tick" in row else "slot", row.get("work"), row.get("failures", 0)
     why = f": {row['error']}" if row.get("error") else "."
     if failures >= FAILURES_BEFORE_YIELDING:
@@ -284,7 +295,7 @@ def wrong_with_work(row: dict[str, Any], now: float, *, led: bool) -> Iterator[t
     if not led or due >= now:
         return
     if work == "running":
-        kind = "hanging" if now - due >= HANGS else "overdue"
+        kind = "hanging" if now - due >= HUNG_AFTER_SECONDS else "overdue"
         yield kind, (due, f"The job is still running although the next {what} is due. It may be hung.")
     elif not row["paused"]:
         yield "late", (due, f"The next {what} is due, but the job has not started.")
@@ -294,45 +305,47 @@ class History:
     """The last hour of all groups. The groups in `required` must have a leader; see `GroupHistory`."""
 
     def __init__(self, wanted: Collection[str] = ()) -> None:
-        self._wanted = frozenset(wanted)
-        self._looked = -math.inf
-        self._forget()
+        self._required = frozenset(wanted)
+        self._polled_at = -math.inf
+        self._reset()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self.groups: dict[str, GroupHistory] = {}
-        self._troubles = Troubles(KINDS, minor=("newborn", "paused"))
-        self._answered: float | None = None  # the last poll in which every server responded
+        self._incidents = IncidentLog(INCIDENT_KINDS, minor=("newborn", "paused"))
+        self._responded_at: float | None = None  # the last poll in which every server responded
 
     @property
     def shortest(self) -> float:
         """The shortest lease in seconds. Poll at least four times per lease; see `GroupHistory._close`."""
-        return min((group.led[-1].ttl for group in self.groups.values() if group.led), default=math.inf)
+        return min((group.leaderships[-1].ttl for group in self.groups.values() if group.leaderships), default=math.inf)
 
     def see(self, rows: Sequence[dict[str, Any]], now: float) -> None:
         """Update the history with the rows from `GroupPoller.poll`."""
-        if now < self._looked - BRIEF:  # the clock was set back, so the history would lie in the future
-            self._forget()
-            self._looked = now
-        now = self._looked = max(now, self._looked)
+        if (
+            now < self._polled_at - MIN_INCIDENT_SECONDS
+        ):  # the clock was set back, so the history would lie in the future
+            self._reset()
+            self._polled_at = now
+        now = self._polled_at = max(now, self._polled_at)
         silent = [row["trouble"] for row in rows if row["state"] == "unreachable"]
-        self._troubles.see(
-            "", {"store": (self._answered, f"The store is unreachable: {silent[0]}")} if silent else {}, now
+        self._incidents.see(
+            "", {"store": (self._responded_at, f"The store is unreachable: {silent[0]}")} if silent else {}, now
         )
-        self._answered = self._answered if silent else now
+        self._responded_at = self._responded_at if silent else now
         found = {row["group"]: row for row in rows if row["group"] is not None}
         for group, row in found.items():
             if group not in self.groups:
-                self.groups[group] = GroupHistory(group, self._troubles, wanted=group in self._wanted)
+                self.groups[group] = GroupHistory(group, self._incidents, wanted=group in self._required)
             self.groups[group].see(row, now)
         for group in self.groups.keys() - found.keys():
             del self.groups[group]
-            self._troubles.see(group, {}, now)
+            self._incidents.see(group, {}, now)
 
     def wrong(self, now: float) -> list[Trouble]:
         """Return the open incidents, most severe first."""
-        return self._troubles.wrong(now)
+        return self._incidents.wrong(now)
 
-    def told(self, now: float) -> dict[str, Any]:
+    def to_json(self, now: float) -> dict[str, Any]:
         """Serialize the groups and incidents for the dashboard."""
-        groups = {f"group {group}": self.groups[group].told(now) for group in self.groups}
-        return {"groups": sorted(self.groups), **self._troubles.told(now), **groups}
+        groups = {f"group {group}": self.groups[group].to_json(now) for group in self.groups}
+        return {"groups": sorted(self.groups), **self._incidents.to_json(now), **groups}

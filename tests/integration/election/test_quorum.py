@@ -88,7 +88,7 @@ def test_status_and_doctor(
     three: list[Memcached], url: str, make_stage: MakeStage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`politics status` reads the record from the quorum, and `politics doctor` says which server does not answer."""
-    monkeypatch.setattr(checks, "WATCHED", 0.0)
+    monkeypatch.setattr(checks, "CLOCK_SAMPLE_SECONDS", 0.0)
     stage = make_stage(url, lease_ttl=TTL)
     stage.start(1)
     stage.elected()

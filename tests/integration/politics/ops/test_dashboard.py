@@ -22,7 +22,7 @@ from politics.ops.dashboard.actions import Actions
 from politics.ops.dashboard.app import Dashboard
 from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.server import serving
-from politics.ops.overview.timeline import KINDS, History
+from politics.ops.overview.timeline import INCIDENT_KINDS, History
 from tests.integration.conftest import MakeStage
 from tests.support import commands
 from tests.support.overview import row
@@ -37,7 +37,7 @@ POLITICS = Path(sys.executable).with_name("politics")
 TOKEN = "an operator's token"
 NARROW, WIDE = {"width": 390, "height": 844}, {"width": 1280, "height": 720}
 QUIET = ["--disable-background-networking", "--disable-component-update", "--no-first-run"]
-NOBODY = {"POLITICS_INTERFACES": "203.0.113.1"}  # hides the workers of other tests
+NO_DISCOVERY = {"POLITICS_INTERFACES": "203.0.113.1"}  # hides the workers of other tests
 
 expect.set_options(timeout=1000 * DEADLINE)
 
@@ -60,7 +60,7 @@ def window(browser: Browser) -> Page:
 
 
 @pytest.fixture(scope="module")
-def timeless(browser: Browser) -> Page:
+def fake_clock_window(browser: Browser) -> Page:
     """A separate page for tests that install a fake clock, which cannot be undone."""
     return browser.new_page()
 
@@ -100,12 +100,12 @@ def dashboard(*arguments: object, **environment: str) -> Iterator[tuple[Process,
 
 
 @contextlib.contextmanager
-def shown(*rows: Any, port: int = 0, **jobs: Any) -> Iterator[str]:
+def serve_rows(*rows: Any, port: int = 0, **jobs: Any) -> Iterator[str]:
     """Serve a dashboard that displays these rows and job data, and yield its URL."""
     history, parts = History(), PageParts()
     parts.publish("jobs", jobs, time.time() - 120)
     history.see(rows, time.time())
-    parts.publish("store", {**history.told(time.time()), "where": "memory://", "hints": []}, time.time() + 3600)
+    parts.publish("store", {**history.to_json(time.time()), "where": "memory://", "hints": []}, time.time() + 3600)
     with serving(Dashboard(parts, Actions(MemoryRegister()), TOKEN), "127.0.0.1", port) as found:
         yield f"http://127.0.0.1:{found}/"
 
@@ -128,17 +128,19 @@ def terms_of(page: Page, name: str) -> list[dict[str, Any]]:
     )
     return [
         {
-            "pid": int(each["cells"][0].rpartition(":")[2]),
-            "fence": int(each["cells"][-1]),
-            "end": each["cells"][3],
-            "since": each["times"][0],
-            "until": each["times"][1] if len(each["times"]) > 1 else None,
+            "pid": int(entry["cells"][0].rpartition(":")[2]),
+            "fence": int(entry["cells"][-1]),
+            "end": entry["cells"][3],
+            "since": entry["times"][0],
+            "until": entry["times"][1] if len(entry["times"]) > 1 else None,
         }
-        for each in reversed(rows)
+        for entry in reversed(rows)
     ]
 
 
-def test_failover_is_shown_with_the_real_pids_tokens_and_gap(make_stage: MakeStage, old_store: str, visit: Visit) -> None:
+def test_failover_is_shown_with_the_real_pids_tokens_and_gap(
+    make_stage: MakeStage, old_store: str, visit: Visit
+) -> None:
     group = f"failover {os.getpid()}"
     stage = make_stage(old_store, group=group, lease_ttl=5.0)  # long enough to survive a busy host
     stage.start(2)
@@ -157,7 +159,7 @@ def test_failover_is_shown_with_the_real_pids_tokens_and_gap(make_stage: MakeSta
         expect(page.locator("#past .incidents li", has_text="during slot 1")).to_have_count(1)
         terms = terms_of(page, group)
     assert [(term["pid"], term["fence"]) for term in terms] == [
-        (each["pid"], each["fence"]) for each in (first, second)
+        (entry["pid"], entry["fence"]) for entry in (first, second)
     ]
     assert [term["end"] for term in terms] == ["stopped responding", "active"]
     silent, following = terms
@@ -168,7 +170,7 @@ def test_failover_is_shown_with_the_real_pids_tokens_and_gap(make_stage: MakeSta
 
 
 def test_unreachable_store_is_reported_until_it_recovers(own_memcached: Memcached, visit: Visit) -> None:
-    with dashboard("mailer", "--store", own_memcached.url, "--port", 0, **NOBODY) as (_, url):
+    with dashboard("mailer", "--store", own_memcached.url, "--port", 0, **NO_DISCOVERY) as (_, url):
         page = visit(url)
         expect(page.locator("#headline")).to_have_text("Nothing needs your attention.")
         own_memcached.freeze()
@@ -222,9 +224,9 @@ def test_actions_work_only_with_the_token(make_stage: MakeStage, old_store: str,
         assert letters.claim(0)
 
 
-@pytest.mark.parametrize("kept", [False, True])
-def test_services_are_shown_with_their_loans(memcached: Memcached, visit: Visit, kept: bool) -> None:
-    with Registry(f"lab{os.getpid()}", interfaces=["127.0.0.1"], store=memcached.url if kept else None) as lab:
+@pytest.mark.parametrize("in_store", [False, True])
+def test_services_are_shown_with_their_loans(memcached: Memcached, visit: Visit, in_store: bool) -> None:
+    with Registry(f"lab{os.getpid()}", interfaces=["127.0.0.1"], store=memcached.url if in_store else None) as lab:
         url = lab.register("Printer", print, "on the second floor")
         with dashboard("nobody", "--store", memcached.url, "--port", 0) as (_, address):
             service = visit(address).locator("#services li", has_text=url)
@@ -242,14 +244,14 @@ def test_ctrl_c_stops_the_server_and_browsers_reconnect(memcached: Memcached, vi
         manager.settimeout(DEADLINE)
         manager.bind(str(tmp_path / "notify"))
         systemd = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "200000"}
-        with dashboard(*command, **NOBODY, **systemd) as (process, url):
+        with dashboard(*command, **NO_DISCOVERY, **systemd) as (process, url):
             page = visit(url)
             expect(page.locator("#about")).to_contain_text("memcached://")
             assert [manager.recv(100), manager.recv(100)] == [b"READY=1", b"WATCHDOG=1"]
             process.popen.send_signal(signal.SIGINT)
             assert process.result()[0] == 0
     expect(page.locator("#old")).to_contain_text("stale")
-    with dashboard(*command, **NOBODY):
+    with dashboard(*command, **NO_DISCOVERY):
         expect(page.locator("#old")).to_be_hidden()
 
 
@@ -264,21 +266,21 @@ def test_ctrl_c_stops_the_server_and_browsers_reconnect(memcached: Memcached, vi
     ],
 )
 def test_invalid_options_are_rejected(arguments: list[str], keyword: str) -> None:
-    ended = commands.politics("dashboard", "--store", "memory://", *arguments)
-    assert (ended.status, keyword in ended.said) == (2, True), ended
+    result = commands.politics("dashboard", "--store", "memory://", *arguments)
+    assert (result.status, keyword in result.said) == (2, True), result
 
 
 def test_missing_extra_prints_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "politics.ops.dashboard.server")
     monkeypatch.setitem(sys.modules, "uvicorn", None)
-    ended = commands.politics("dashboard", "--store", "memory://")
-    assert (ended.status, "pip install 'starlette>=" in ended.said) == (2, True), ended
+    result = commands.politics("dashboard", "--store", "memory://")
+    assert (result.status, "pip install 'starlette>=" in result.said) == (2, True), result
 
 
 def test_groups_can_be_filtered_and_opened_with_the_keyboard(visit: Visit) -> None:
     at = time.time()
     rows = [row(f"group {number:02}", since=at - 60 * number, sign=at) for number in range(100)]
-    with shown(*rows) as url:
+    with serve_rows(*rows) as url:
         page = visit(url)
         expect(page.locator("details.group:visible")).to_have_count(100)
         page.keyboard.press("/")
@@ -293,7 +295,7 @@ def test_groups_can_be_filtered_and_opened_with_the_keyboard(visit: Visit) -> No
 def test_page_fits_a_phone_in_light_and_dark_mode(visit: Visit) -> None:
     host = {"host": "db-replica-17.example.com", "pid": 4194304}
     led = row("nightly/" + "mail" * 18, leader=host, since=time.time(), sign=time.time(), split=True)
-    with shown(led, row("b", paused=True)) as url:
+    with serve_rows(led, row("b", paused=True)) as url:
         page = visit(url, size=NARROW)
         for line in page.locator("summary:visible").all():
             line.click()
@@ -314,7 +316,7 @@ def test_untrusted_names_are_never_rendered_as_markup(visit: Visit) -> None:
         row("__proto__", None, state="unreadable", trouble=evil),
         row("constructor", since=at, sign=at, slot=None, tick=evil, next=evil, work="failed"),
     ]
-    with shown(*rows) as url:
+    with serve_rows(*rows) as url:
         page = visit(url)
         expect(page.locator("details.group")).to_have_count(3)
         for line in page.locator("summary:visible").all():
@@ -327,7 +329,7 @@ def test_untrusted_names_are_never_rendered_as_markup(visit: Visit) -> None:
 def test_leaderless_group_is_in_the_headline_and_linked(visit: Visit) -> None:
     at = time.time()
     dead = row("billing", since=at - 900, sign=at - 60)
-    with shown(*[row(f"group {n}", since=at, sign=at) for n in range(9)], dead) as url:
+    with serve_rows(*[row(f"group {n}", since=at, sign=at) for n in range(9)], dead) as url:
         page = visit(url)
         expect(page.locator("#headline")).to_have_text("billing has no leader.")
         page.locator("#now button", has_text="billing").click()
@@ -336,10 +338,10 @@ def test_leaderless_group_is_in_the_headline_and_linked(visit: Visit) -> None:
 
 
 def test_active_group_with_an_incident_is_highlighted(visit: Visit, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(KINDS, "split", 0.0)
+    monkeypatch.setitem(INCIDENT_KINDS, "split", 0.0)
     at = time.time()
     led = {"since": at, "sign": at}
-    with shown(row("a", **led), row("sync", **led, failures=7), row("mailer", **led, split=True)) as url:
+    with serve_rows(row("a", **led), row("sync", **led, failures=7), row("mailer", **led, split=True)) as url:
         page = visit(url)
         expect(page.locator("#headline")).to_have_text("mailer may have two leaders.")
         expect(page.locator("details.group.bad b")).to_have_text(["mailer", "sync"])
@@ -352,7 +354,7 @@ def test_identical_incidents_are_merged_and_stale_warning_stays_visible(visit: V
     at = time.time()
     failing = [row(f"sync {number}", since=at, sign=at, failures=7) for number in range(9)]
     letters = [{"job": job, "queue": "letters", "ended": at, "error": "OSError: no stamps"} for job in (17, 16)]
-    with shown(*failing, queues=[queue(dead=2)], letters=letters, wrong=[], past=[]) as url:
+    with serve_rows(*failing, queues=[queue(dead=2)], letters=letters, wrong=[], past=[]) as url:
         page = visit(url, size=NARROW)
         expect(page.locator("#now li")).to_have_count(1)
         expect(page.locator(".letters li")).to_contain_text("letters 17, 16 OSError: no stamps")
@@ -364,7 +366,7 @@ def test_identical_incidents_are_merged_and_stale_warning_stays_visible(visit: V
 def test_right_to_left_text_does_not_reorder_its_neighbours(visit: Visit) -> None:
     hebrew = "\u05d3\u05d5\u05d7\u05d5\u05ea"
     letter = {"job": 17, "queue": hebrew, "ended": time.time(), "error": f"{hebrew} 12"}
-    with shown(row("a"), queues=[queue(queue=hebrew, dead=1)], letters=[letter], wrong=[], past=[]) as url:
+    with serve_rows(row("a"), queues=[queue(queue=hebrew, dead=1)], letters=[letter], wrong=[], past=[]) as url:
         line = visit(url).locator(".letters li")
         expect(line.locator("small")).to_be_visible()
         places = line.evaluate(
@@ -386,7 +388,7 @@ def queue(**more: Any) -> dict[str, Any]:
 
 
 def test_action_is_sent_once_and_a_late_response_is_ignored(visit: Visit) -> None:
-    with shown(row("mailer"), row("report")) as url:
+    with serve_rows(row("mailer"), row("report")) as url:
         page, sent = visit(url), list[Route]()
         page.route("**/act", sent.append)
 
@@ -410,13 +412,13 @@ def test_action_is_sent_once_and_a_late_response_is_ignored(visit: Visit) -> Non
         expect(page.locator("#answer")).to_have_text("…")
         question(1).fulfill(json={"said": "Paused, too."})
         expect(page.locator("#answer")).to_have_text("Paused, too.")
-        assert [each.request.post_data_json["name"] for each in sent] == ["mailer", "report"]
+        assert [entry.request.post_data_json["name"] for entry in sent] == ["mailer", "report"]
         assert "authorization" not in sent[0].request.headers  # reserved for a proxy's password
 
 
-def test_times_stay_correct_while_the_page_is_open(visit: Visit, timeless: Page) -> None:
-    with shown(row("mailer", paused=True), queues=[queue(oldest=time.time() - 20)]) as url:
-        page = visit(url, timeless)
+def test_times_stay_correct_while_the_page_is_open(visit: Visit, fake_clock_window: Page) -> None:
+    with serve_rows(row("mailer", paused=True), queues=[queue(oldest=time.time() - 20)]) as url:
+        page = visit(url, fake_clock_window)
         age = page.locator("#queues tbody td").nth(5)
         expect(age).to_have_text(re.compile(r"\d+ s"))
         expect(age).not_to_have_text(age.inner_text())
@@ -429,9 +431,9 @@ def test_times_stay_correct_while_the_page_is_open(visit: Visit, timeless: Page)
         expect(trouble).to_have_text(re.compile(r"^since before \w+,? \d+ \w+ [\d:]+$"))
 
 
-def test_slow_first_message_does_not_trigger_a_reconnect(visit: Visit, timeless: Page) -> None:
-    with shown(row("mailer")) as url:
-        page, asked = visit(url, timeless), list[Route]()
+def test_slow_first_message_does_not_trigger_a_reconnect(visit: Visit, fake_clock_window: Page) -> None:
+    with serve_rows(row("mailer")) as url:
+        page, asked = visit(url, fake_clock_window), list[Route]()
         page.clock.install()
         page.goto("about:blank")  # the current page could also make a request
         page.route("**/events", asked.append)
@@ -447,7 +449,7 @@ def test_hidden_tab_releases_its_connection(visit: Visit) -> None:
         Object.defineProperty(document, "hidden", {get: () => hidden, configurable: true});
         document.dispatchEvent(new Event("visibilitychange"));
     }"""
-    with shown(row("mailer")) as url:
+    with serve_rows(row("mailer")) as url:
         page = visit(url)
         expect(page.locator("details.group")).to_have_count(1)
         with page.expect_event("requestfailed", lambda sent: sent.url == f"{url}events"):  # closed by the page
@@ -457,7 +459,7 @@ def test_hidden_tab_releases_its_connection(visit: Visit) -> None:
 
 
 def test_missing_assets_show_a_hint_about_the_proxy_path(visit: Visit) -> None:
-    with shown(row("mailer")) as url:
+    with serve_rows(row("mailer")) as url:
         page = visit(url)
         notice = page.get_by_text("end with a slash")
         expect(notice).to_be_hidden()
@@ -469,12 +471,12 @@ def test_missing_assets_show_a_hint_about_the_proxy_path(visit: Visit) -> None:
 
 def test_reconnecting_to_another_server_drops_old_data_and_keeps_the_selection(visit: Visit) -> None:
     port = free_port()
-    with shown(row("b"), port=port, queues=[queue()], wrong=[]) as url:
+    with serve_rows(row("b"), port=port, queues=[queue()], wrong=[]) as url:
         page = visit(url)
         expect(page.locator("#queues")).to_be_visible()
         group_of(page, "b").locator("summary").click()
         page.evaluate("getSelection().selectAllChildren(document.querySelector('details[open] .name b'))")
-    with shown(row("a"), row("b"), port=port):
+    with serve_rows(row("a"), row("b"), port=port):
         expect(page.locator("details.group")).to_have_count(2)
         expect(page.locator("#queues")).to_be_hidden()
         assert page.evaluate("String(getSelection())") == "b"

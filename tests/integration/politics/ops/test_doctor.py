@@ -18,7 +18,7 @@ from election.record import State
 from election.stores.memcached.register import MemcachedRegister
 from politics import TokenWorker
 from politics.ops.doctor import checks
-from politics.ops.doctor.findings import DROPS, ClockTick, Level, MemcachedServer, check_memcached_server
+from politics.ops.doctor.findings import DROP_COUNTERS, ClockTick, Level, MemcachedServer, check_memcached_server
 from politics.ops.doctor.network_probe import network
 from politics.ops.doctor.probe import MAX_COMPARED, looks
 from tests.support.commands import Result, politics
@@ -30,13 +30,15 @@ pytestmark = pytest.mark.one_process("network")  # some tests flood mDNS while o
 
 Finding = dict[str, str]
 
-SOUND = dict.fromkeys(("pid", "uptime", "curr_items", "total_items"), "100") | dict.fromkeys(("cmd_flush", *DROPS), "0")
+HEALTHY_STATS = dict.fromkeys(("pid", "uptime", "curr_items", "total_items"), "100") | dict.fromkeys(
+    ("cmd_flush", *DROP_COUNTERS), "0"
+)
 
 
 @pytest.fixture(autouse=True)
 def _(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the slow clock comparison, and ignore any store configured in the environment."""
-    monkeypatch.setattr(checks, "WATCHED", 0.0)
+    monkeypatch.setattr(checks, "CLOCK_SAMPLE_SECONDS", 0.0)
     monkeypatch.delenv("POLITICS_STORE", raising=False)
 
 
@@ -47,14 +49,16 @@ def run(*options: str, **environment: str) -> Result:
 
 def doctor(*options: str, **environment: str) -> tuple[int, list[Finding]]:
     """Return the exit status and the findings."""
-    ended = run("--json", *options, **environment)
-    assert ended.out, ended.err
-    return ended.status, json.loads(ended.out)
+    result = run("--json", *options, **environment)
+    assert result.out, result.err
+    return result.status, json.loads(result.out)
 
 
 def of_level(level: str, findings: list[Finding], about: str = "") -> str:
     """Join the texts of the findings with this level whose subject contains `about`."""
-    return "\n".join(each["text"] for each in findings if each["level"] == level and about in each["subject"])
+    return "\n".join(
+        finding["text"] for finding in findings if finding["level"] == level and about in finding["subject"]
+    )
 
 
 def test_ctrl_c_aborts_the_measurements(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -72,8 +76,10 @@ def test_ctrl_c_aborts_the_measurements(monkeypatch: pytest.MonkeyPatch) -> None
     assert stopped == [True]
 
 
-def test_healthy_and_unreachable_servers_are_reported_separately(memcached: Memcached, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checks, "WATCHED", 3.2)
+def test_healthy_and_unreachable_servers_are_reported_separately(
+    memcached: Memcached, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checks, "CLOCK_SAMPLE_SECONDS", 3.2)
     with (
         contextlib.closing(open_register(memcached.url)) as register,
         Candidate(register, "doctor", LeasePolicy(ttl=0.5)).campaign(),
@@ -93,8 +99,8 @@ def test_healthy_and_unreachable_servers_are_reported_separately(memcached: Memc
 def test_one_late_tick_is_tolerated_but_a_slow_clock_is_not() -> None:
     for moments, levels in (((0.0, 1.0, 2.2, 3.2), {Level.FINE}), ((0.0, 1.1, 2.2, 3.3), {Level.DANGER, Level.FINE})):
         ticks = tuple(ClockTick(second, at, at + 0.01) for second, at in enumerate(moments))
-        server = MemcachedServer("a:1", round_trips=(0.001,), version="1.6.18", stats=SOUND, ticks=ticks)
-        assert {each.level for each in check_memcached_server(server, 10.0)} == levels
+        server = MemcachedServer("a:1", round_trips=(0.001,), version="1.6.18", stats=HEALTHY_STATS, ticks=ticks)
+        assert {finding.level for finding in check_memcached_server(server, 10.0)} == levels
 
 
 def test_evictions_and_flushes_are_advice_but_stats_reset_is_a_danger(own_memcached: Memcached) -> None:
@@ -103,9 +109,9 @@ def test_evictions_and_flushes_are_advice_but_stats_reset_is_a_danger(own_memcac
     store = f"{own_memcached.url}?timeout=20"
     status, findings = doctor("--store", store, "--lease-ttl", "1")
     assert status == 0
-    said = of_level("advice", findings, "memcached")
-    assert "items for lack of memory" in said
-    assert "was flushed 1 times" in said
+    advice = of_level("advice", findings, "memcached")
+    assert "items for lack of memory" in advice
+    assert "was flushed 1 times" in advice
     for number in range(9):
         own_memcached.ask(f"set item{number} 0 0 1\r\nx")
     own_memcached.ask("stats reset")
@@ -135,15 +141,15 @@ def test_default_store_is_advice_and_memory_store_is_a_danger(tmp_path: Path) ->
 
 
 def test_text_output_has_one_line_per_finding_with_its_remedy(tmp_path: Path) -> None:
-    ended = run("--store", f"sqlite:///{tmp_path}/leases.db")
-    assert ended.status == 0
-    lines = ended.out.splitlines()
+    result = run("--store", f"sqlite:///{tmp_path}/leases.db")
+    assert result.status == 0
+    lines = result.out.splitlines()
     assert all(line.startswith(("fine    ", "advice  ")) for line in lines)
     assert any("-> no action needed" in line for line in lines)
 
 
 @pytest.fixture
-def pretend() -> Iterator[Callable[[dict[str, Any]], str]]:
+def fake_server() -> Iterator[Callable[[dict[str, Any]], str]]:
     """Start a fake server with a canned response per command. Other commands close the connection."""
     servers = []
 
@@ -177,14 +183,14 @@ def pretend() -> Iterator[Callable[[dict[str, Any]], str]]:
         ({"version": "VERSION 1.6.18", "stats": "ERROR", "ms": "ERROR"}, "is not memcached"),
     ],
 )
-def test_proxy_is_a_danger(pretend: Callable[[dict[str, Any]], str], answers: dict[str, Any], text: str) -> None:
-    status, findings = doctor("--store", f"memcached://{pretend(answers)}?timeout=20")
+def test_proxy_is_a_danger(fake_server: Callable[[dict[str, Any]], str], answers: dict[str, Any], text: str) -> None:
+    status, findings = doctor("--store", f"memcached://{fake_server(answers)}?timeout=20")
     assert status == 1
     assert text in of_level("danger", findings)
 
 
-def test_slow_server_is_not_mistaken_for_a_proxy(pretend: Callable[[dict[str, Any]], str]) -> None:
-    address = pretend({"version": "VERSION 1.6.18", "stats": "STAT pid 1", "ms": "ERROR"})
+def test_slow_server_is_not_mistaken_for_a_proxy(fake_server: Callable[[dict[str, Any]], str]) -> None:
+    address = fake_server({"version": "VERSION 1.6.18", "stats": "STAT pid 1", "ms": "ERROR"})
     status, findings = doctor("--store", f"memcached://{address}?timeout=0.2")
     assert status == 1
     assert "timed out" in of_level("danger", findings)

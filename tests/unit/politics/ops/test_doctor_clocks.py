@@ -5,40 +5,38 @@ from typing import Any
 import pytest
 
 from election.record import Record, State
-from politics.ops.doctor.clocks import Difference, Look, compare, of_clocks
+from politics.ops.doctor.clocks import ClockSkew, TimedRead, compare, of_clocks
 from politics.ops.doctor.findings import Level
 
 TICK = {"tick": 1000, "work": "ran"}
 
 
-def look(asked: float, at: float, *, seq: int = 1, state: State = State.HELD, note: Any = None) -> Look:
-    """A 0.1 s read, started at local time `asked`, of a record written at `at` on the leader's clock."""
+def timed_read(started: float, at: float, *, seq: int = 1, state: State = State.HELD, note: Any = None) -> TimedRead:
+    """A 0.1 s read, started at local time `started`, of a record written at `at` on the leader's clock."""
     record = Record(7, "me", seq, 10_000, state, "web-1", 4711, at_ms=round(at * 1000), note=note or {})
-    return Look("bills", record, asked, asked + 0.1)
+    return TimedRead("bills", record, started, started + 0.1)
 
 
 @pytest.mark.parametrize(
     ("before", "after", "ahead"),
     [
-        ([look(100.0, 98.0)], [look(104.0, 102.0, seq=2)], [0.0]),  # written between the two reads
-        ([look(100.0, 138.0)], [look(104.0, 142.1, seq=2)], [38.0]),  # ahead of the second
-        ([look(100.0, 68.0)], [look(104.0, 72.0, seq=2)], [-28.0]),  # behind the first
-        ([look(100.0, 98.0)], [look(104.0, 98.0)], []),  # not renewed meanwhile: inconclusive
-        ([look(100.0, 142.1)], [look(104.0, 142.1)], [38.0]),  # not renewed, but written in our future
-        ([], [look(104.0, 20.0)], []),  # its leader may be dead
-        ([look(100.0, 98.0)], [look(104.0, 142.1, seq=2, state=State.OPEN)], []),  # no leader
+        ([timed_read(100.0, 98.0)], [timed_read(104.0, 102.0, seq=2)], [0.0]),  # written between the two reads
+        ([timed_read(100.0, 138.0)], [timed_read(104.0, 142.1, seq=2)], [38.0]),  # ahead of the second
+        ([timed_read(100.0, 68.0)], [timed_read(104.0, 72.0, seq=2)], [-28.0]),  # behind the first
+        ([timed_read(100.0, 98.0)], [timed_read(104.0, 98.0)], []),  # not renewed meanwhile: inconclusive
+        ([timed_read(100.0, 142.1)], [timed_read(104.0, 142.1)], [38.0]),  # not renewed, but written in our future
+        ([], [timed_read(104.0, 20.0)], []),  # its leader may be dead
+        ([timed_read(100.0, 98.0)], [timed_read(104.0, 142.1, seq=2, state=State.OPEN)], []),  # no leader
     ],
 )
-def test_only_provable_skew_is_measured(
-    before: list[Look], after: list[Look], ahead: list[float]
-) -> None:
-    assert [each.ahead for each in compare(before, after)] == pytest.approx(ahead)
+def test_only_provable_skew_is_measured(before: list[TimedRead], after: list[TimedRead], ahead: list[float]) -> None:
+    assert [skew.ahead for skew in compare(before, after)] == pytest.approx(ahead)
 
 
 def test_schedule_is_detected_from_the_record() -> None:
-    before = [look(100.0, 98.0)]
-    assert [each.scheduled for each in compare(before, [look(104.0, 102.0, seq=2, note=TICK)])] == [True]
-    assert [each.scheduled for each in compare(before, [look(104.0, 102.0, seq=2)])] == [False]
+    before = [timed_read(100.0, 98.0)]
+    assert [skew.scheduled for skew in compare(before, [timed_read(104.0, 102.0, seq=2, note=TICK)])] == [True]
+    assert [skew.scheduled for skew in compare(before, [timed_read(104.0, 102.0, seq=2)])] == [False]
 
 
 @pytest.mark.parametrize(
@@ -57,7 +55,9 @@ def test_schedule_is_detected_from_the_record() -> None:
         ),
     ],
 )
-def test_large_skew_is_advice_and_a_danger_with_a_schedule(ahead: float, scheduled: bool, level: Level, text: str) -> None:
-    (finding,) = of_clocks([Difference("bills", "web-1:4711", ahead, scheduled)])
+def test_large_skew_is_advice_and_a_danger_with_a_schedule(
+    ahead: float, scheduled: bool, level: Level, text: str
+) -> None:
+    (finding,) = of_clocks([ClockSkew("bills", "web-1:4711", ahead, scheduled)])
     assert (finding.level, text in finding.text) == (level, True), finding
     assert bool(finding.remedy) == (level is not Level.FINE)

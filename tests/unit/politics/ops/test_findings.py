@@ -8,24 +8,24 @@ import pytest
 from election import open_register
 from politics.ops.doctor.findings import (
     ClockTick,
-    File,
     Finding,
     Level,
     MemcachedServer,
+    SQLiteFile,
     check_memcached_server,
-    of_choice,
-    of_file,
-    rate,
-    to_reach,
+    check_sqlite_file,
+    check_store_choice,
+    clock_rate_bounds,
+    connection_remedy,
 )
-from politics.ops.doctor.host import Machine, of_machine
-from politics.ops.doctor.network import MachineNetwork, of_network
-from politics.ops.doctor.probe import any_server
-from politics.ops.doctor.servers import StoreServer, of_any_server
+from politics.ops.doctor.host import Host, of_machine
+from politics.ops.doctor.network import HostNetwork, of_network
+from politics.ops.doctor.probe import measure_store
+from politics.ops.doctor.servers import StoreServer, check_generic_store
 
 TEN = ClockTick(10, 0.0, 0.01)
-MACHINE = Machine("CLOCK_BOOTTIME", counts_sleep=True, slept=0.0)
-NETWORK = MachineNetwork({"eth0": True}, hosts=["192.0.2.5"], has="eth0 (192.0.2.5)")
+MACHINE = Host("CLOCK_BOOTTIME", counts_sleep=True, slept=0.0)
+NETWORK = HostNetwork({"eth0": True}, hosts=["192.0.2.5"], available="eth0 (192.0.2.5)")
 STATS = {
     "pid": "1", "uptime": "1000", "curr_items": "5", "total_items": "7", "cmd_flush": "0", "evictions": "0",
     "bytes": "1000", "limit_maxbytes": "67108864", "store_no_memory": "0", "store_too_large": "0",
@@ -41,10 +41,10 @@ SERVER = MemcachedServer(
     ours=3,
     ticks=(TEN, ClockTick(13, 3.0, 3.01)),
 )
-FILE = File("/var/lib/leases.db", filesystem="ext4", leases=2, round_trips=(0.001,))
+FILE = SQLiteFile("/var/lib/leases.db", filesystem="ext4", leases=2, round_trips=(0.001,))
 
 
-def worse(findings: Any) -> list[tuple[Level, str]]:
+def problems(findings: Any) -> list[tuple[Level, str]]:
     """Return the level and text of each finding that needs action."""
     found: list[Finding] = list(findings)
     assert all(finding.remedy for finding in found if finding.level is not Level.FINE), "each problem has a remedy"
@@ -52,11 +52,11 @@ def worse(findings: Any) -> list[tuple[Level, str]]:
 
 
 def test_healthy_setup_has_no_problems() -> None:
-    assert not worse(of_machine(MACHINE))
-    assert not worse(of_network(NETWORK))
-    assert not worse(check_memcached_server(SERVER, 10))
-    assert not worse(of_file(FILE, 10))
-    assert not worse(of_choice("memcached", named=True))
+    assert not problems(of_machine(MACHINE))
+    assert not problems(of_network(NETWORK))
+    assert not problems(check_memcached_server(SERVER, 10))
+    assert not problems(check_sqlite_file(FILE, 10))
+    assert not problems(check_store_choice("memcached", named=True))
     texts = " / ".join(finding.text for finding in check_memcached_server(SERVER, 10))
     for text in ("0.20 ms (median of 3)", "version 1.6.18, up for 16 min", "politics items: 3", "within 0."):
         assert text in texts
@@ -70,9 +70,9 @@ def test_healthy_setup_has_no_problems() -> None:
     ],
 )
 def test_host_problem_is_one_finding(change: dict[str, Any], level: Level, text: str) -> None:
-    [(found, said)] = worse(of_machine(replace(MACHINE, **change)))
+    [(found, message)] = problems(of_machine(replace(MACHINE, **change)))
     assert found is level
-    assert text in said
+    assert text in message
 
 
 @pytest.mark.parametrize(
@@ -83,14 +83,14 @@ def test_host_problem_is_one_finding(change: dict[str, Any], level: Level, text:
         ({"links": {"en0": False}, "asks_for_permission": True}, "Security > Local Network"),
         ({"links": {}, "hosts": ["127.0.0.1"]}, "loopback"),
         ({"hosts": ["fe80::1"]}, "link-local"),
-        ({"links": {"eth0": True}, "noted": 2}, "2 other hosts"),
+        ({"links": {"eth0": True}, "store_only": 2}, "2 other hosts"),
         ({"chosen": ["192.0.2.9"], "missing": ["192.0.2.9"]}, "192.0.2.9, but this host has eth0 (192.0.2.5)"),
     ],
 )
 def test_network_problem_is_only_advice(change: dict[str, Any], text: str) -> None:
-    [(found, said)] = worse(of_network(replace(NETWORK, **change)))
+    [(found, message)] = problems(of_network(replace(NETWORK, **change)))
     assert found is Level.ADVICE
-    assert text in said
+    assert text in message
 
 
 def test_long_interface_lists_are_truncated() -> None:
@@ -124,7 +124,7 @@ def test_container_finding_explains_how_to_be_reachable() -> None:
     ],
 )
 def test_connection_error_has_a_specific_remedy(where: str, error: str, text: str) -> None:
-    assert text in to_reach(where, error)
+    assert text in connection_remedy(where, error)
 
 
 @pytest.mark.parametrize(
@@ -161,9 +161,9 @@ def test_connection_error_has_a_specific_remedy(where: str, error: str, text: st
     ],
 )
 def test_memcached_problem_is_one_finding(change: dict[str, Any], level: Level, text: str) -> None:
-    [(found, said)] = worse(check_memcached_server(replace(SERVER, **change), 10))
+    [(found, message)] = problems(check_memcached_server(replace(SERVER, **change), 10))
     assert found is level
-    assert text in said
+    assert text in message
 
 
 @pytest.mark.parametrize(
@@ -180,9 +180,9 @@ def test_memcached_problem_is_one_finding(change: dict[str, Any], level: Level, 
 )
 def test_memcached_counters_reveal_data_loss(stats: dict[str, str], settings: str, level: Level, text: str) -> None:
     server = replace(SERVER, stats=STATS | stats, settings={"evictions": settings})
-    [(found, said)] = worse(check_memcached_server(server, 10))
+    [(found, message)] = problems(check_memcached_server(server, 10))
     assert found is level
-    assert text in said
+    assert text in message
 
 
 def test_uncountable_items_are_reported_as_unknown() -> None:
@@ -192,14 +192,14 @@ def test_uncountable_items_are_reported_as_unknown() -> None:
 
 def test_quorum_member_may_fail_and_its_clock_is_not_checked() -> None:
     frozen, slow = replace(SERVER, error="timed out"), replace(SERVER, ticks=(TEN,))
-    assert [each.level for each in check_memcached_server(frozen, 10)] == [Level.DANGER]
-    assert [each.level for each in check_memcached_server(frozen, 10, alone=False)] == [Level.ADVICE]
-    assert any("its clock" in each.text for each in check_memcached_server(slow, 10))
-    assert not any("its clock" in each.text for each in check_memcached_server(slow, 10, alone=False))
+    assert [finding.level for finding in check_memcached_server(frozen, 10)] == [Level.DANGER]
+    assert [finding.level for finding in check_memcached_server(frozen, 10, standalone=False)] == [Level.ADVICE]
+    assert any("its clock" in finding.text for finding in check_memcached_server(slow, 10))
+    assert not any("its clock" in finding.text for finding in check_memcached_server(slow, 10, standalone=False))
 
 
 def test_clock_rate_is_a_lower_and_an_upper_bound() -> None:
-    assert rate(ClockTick(10, 0.0, 0.5), ClockTick(12, 2.0, 2.5)) == (2 / 2.5, 2 / 1.5)
+    assert clock_rate_bounds(ClockTick(10, 0.0, 0.5), ClockTick(12, 2.0, 2.5)) == (2 / 2.5, 2 / 1.5)
 
 
 @pytest.mark.parametrize(
@@ -212,9 +212,9 @@ def test_clock_rate_is_a_lower_and_an_upper_bound() -> None:
     ],
 )
 def test_sqlite_problem_is_one_finding(change: dict[str, Any], level: Level, text: str) -> None:
-    [(found, said)] = worse(of_file(replace(FILE, **change), 10))
+    [(found, message)] = problems(check_sqlite_file(replace(FILE, **change), 10))
     assert found is level
-    assert text in said
+    assert text in message
 
 
 @pytest.mark.parametrize(
@@ -227,7 +227,7 @@ def test_sqlite_problem_is_one_finding(change: dict[str, Any], level: Level, tex
     ],
 )
 def test_default_and_memory_stores_are_flagged(kind: str, named: bool, expected: list[Level]) -> None:
-    assert [level for level, _ in worse(of_choice(kind, named))] == expected
+    assert [level for level, _ in problems(check_store_choice(kind, named))] == expected
 
 
 @pytest.mark.parametrize(
@@ -243,11 +243,11 @@ def test_default_and_memory_stores_are_flagged(kind: str, named: bool, expected:
     ],
 )
 def test_generic_store_findings(server: StoreServer, level: Level, text: str) -> None:
-    found = list(of_any_server(server, 10.0))
-    assert [each.level for each in found if text in each.text] == [level]
-    assert all(each.level is Level.FINE for each in found if text not in each.text)
+    found = list(check_generic_store(server, 10.0))
+    assert [finding.level for finding in found if text in finding.text] == [level]
+    assert all(finding.level is Level.FINE for finding in found if text not in finding.text)
 
 
 @pytest.mark.parametrize("kind", ["redis", "postgresql", "mysql", "etcd"])
 def test_probe_reports_the_kind_of_store(kind: str) -> None:
-    assert any_server(open_register(f"{kind}://127.0.0.1:1/?timeout=0.2")).kind == kind
+    assert measure_store(open_register(f"{kind}://127.0.0.1:1/?timeout=0.2")).kind == kind

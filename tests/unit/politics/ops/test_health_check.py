@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from politics.cli.status import picture
-from politics.ops.overview.health_check import MOST, Status, line, ours, verdict, verdict_on_runs
-from politics.ops.overview.timeline import HANGS, LATE, RETIRED, History
+from politics.ops.overview.health_check import MAX_REPORTED_INCIDENTS, Status, line, ours, verdict, verdict_on_runs
+from politics.ops.overview.timeline import HUNG_AFTER_SECONDS, LATE_AFTER_SECONDS, UNUSED_AFTER_SECONDS, History
 from politics.worker.slots import Failures, Slot, merge, next_turn, read_note
 from tests.support.overview import NOON, row, silent
 
@@ -24,7 +24,7 @@ def check(*rows: Any, after: float = 1.0, named: bool = True) -> tuple[Status, s
     history = History(wanted=[each["group"] for each in rows] if named else ())
     history.see(rows, NOON + after)
     troubles = history.wrong(NOON + after)
-    assert [each["text"] for each in history.told(NOON + after)["wrong"]] == [each.text for each in troubles]
+    assert [each["text"] for each in history.to_json(NOON + after)["wrong"]] == [each.text for each in troubles]
     return verdict(troubles, rows)
 
 
@@ -53,7 +53,7 @@ def test_ran_within_checks_the_last_successful_run(ran: str | None, status: str,
     [
         (row(), 1, "OK", "mailer: web:1 leads."),
         (row(**DEAD), 60, "CRITICAL", "mailer: No leader: web:1"),
-        (row(**DEAD), RETIRED + 60, "CRITICAL", "mailer: No leader: web:1"),
+        (row(**DEAD), UNUSED_AFTER_SECONDS + 60, "CRITICAL", "mailer: No leader: web:1"),
         (row(**FREE), 60, "CRITICAL", "mailer: No leader: the last leader has handed over"),
         (row(**LOCK), 60, "CRITICAL", "mailer: No leader: the last leader has handed over"),
         (row(pid=None), 1, "CRITICAL", "mailer: No leader yet. 1 on standby."),
@@ -95,14 +95,17 @@ def test_late_job_escalates_from_warning_to_critical(what: str) -> None:
         return check(row(sign=now, work=work, **times, **more), after=60 + after)
 
     text = f"mailer: The job is still running although the next {what} is due. It may be hung."
-    assert [at(after, "running")[0] for after in (-1, LATE - 1)] == [Status.OK] * 2
-    assert at(LATE + 1, "running") == (Status.WARNING, text)
-    assert at(HANGS + 1, "running") == (Status.CRITICAL, f"{text} Since 2027-01-15T08:01:00Z.")
-    assert at(LATE + 1, "done") == (
+    assert [at(after, "running")[0] for after in (-1, LATE_AFTER_SECONDS - 1)] == [Status.OK] * 2
+    assert at(LATE_AFTER_SECONDS + 1, "running") == (Status.WARNING, text)
+    assert at(HUNG_AFTER_SECONDS + 1, "running") == (Status.CRITICAL, f"{text} Since 2027-01-15T08:01:00Z.")
+    assert at(LATE_AFTER_SECONDS + 1, "done") == (
         Status.CRITICAL,
         f"mailer: The next {what} is due, but the job has not started.",
     )
-    assert at(LATE + 1, "done", paused=True) == (Status.WARNING, "mailer: Paused: scheduled runs are skipped.")
+    assert at(LATE_AFTER_SECONDS + 1, "done", paused=True) == (
+        Status.WARNING,
+        "mailer: Paused: scheduled runs are skipped.",
+    )
 
 
 def test_worst_incident_comes_first_and_the_list_is_truncated() -> None:
@@ -111,14 +114,14 @@ def test_worst_incident_comes_first_and_the_list_is_truncated() -> None:
     assert text.index("c: No leader") < text.index("a: Paused")
     failing = row("a", failures=3, error="OSError: disk full", work="done")
     assert ": OSError: disk full. b: Paused: " in check(failing, row("b", paused=True))[1]
-    many = [row(f"group {number}", paused=True) for number in range(MOST + 3)]
+    many = [row(f"group {number}", paused=True) for number in range(MAX_REPORTED_INCIDENTS + 3)]
     assert check(*many)[1].endswith(" And 3 more.")
     assert check(row("a"), row("b")) == (Status.OK, "2 groups are healthy.")
 
 
 def test_unnamed_locks_and_abandoned_groups_need_no_leader() -> None:
     assert check(row(**LOCK), after=60, named=False) == (Status.OK, "mailer: free.")
-    assert check(row(**FREE), after=RETIRED + 60, named=False)[0] is Status.OK
+    assert check(row(**FREE), after=UNUSED_AFTER_SECONDS + 60, named=False)[0] is Status.OK
     assert check(row(**FREE), after=60, named=False)[0] is Status.CRITICAL
     assert check()[0] is Status.UNKNOWN
 

@@ -17,8 +17,8 @@ from election.record import State
 from election.register import Swap
 from politics.ops.overview import groups
 from politics.ops.overview.control import NoOrder, give_orders
-from politics.ops.overview.groups import FEW, MOST, Rows
-from politics.ops.overview.row import DAY, WEEK, describe, is_old_lock, weight
+from politics.ops.overview.groups import FEW, MAX_ROWS, Rows
+from politics.ops.overview.row import DAY, WEEK, describe, importance, is_old_lock
 from politics.peers.peer import Peer
 from politics.worker.agenda import PAUSED, format_instant
 from tests.support.overview import NOON, leave_locks, row
@@ -40,10 +40,10 @@ def peers(*groups: str) -> list[Peer]:
 
 
 def test_group_stays_visible_after_its_members_disappear(register: Register) -> None:
-    heard = peers("mailer")
-    rows = Rows(register, "memory://", [], lambda: heard)
+    discovered = peers("mailer")
+    rows = Rows(register, "memory://", [], lambda: discovered)
     assert [row["state"] for row in rows.look()] == ["led"]
-    heard.clear()
+    discovered.clear()
     assert [(row["group"], row["members"]) for row in rows.look()] == [("mailer", [])]
 
 
@@ -51,13 +51,13 @@ def test_stale_leader_announcement_is_overridden_by_the_store(register: Register
     candidate = Candidate(register, "pork")
     with candidate.campaign() as term:
         here, fence = register.identity(), term.fence
-        heard = [
+        discovered = [
             Peer("pork", "before", "a", 1, here, fence - 1),
             Peer("pork", candidate.id, "b", 2, here, None),
             Peer("pork", "apart", "c", 3, "memcached:other", fence - 1),
         ]
-        (found,) = Rows(register, "memory://", ["pork"], lambda: heard).look()
-    assert [each["leads"] for each in found["members"]] == [False, True, True]
+        (found,) = Rows(register, "memory://", ["pork"], lambda: discovered).look()
+    assert [member["leads"] for member in found["members"]] == [False, True, True]
 
 
 def test_lock_cannot_be_paused_but_an_old_pause_can_be_cleared() -> None:
@@ -111,35 +111,35 @@ def test_hint_warns_that_unlisted_groups_may_be_missing(register: Register, monk
 
 
 def test_flood_of_announced_groups_does_not_hide_real_ones(register: Register) -> None:
-    heard = peers("mailer")
-    rows = Rows(register, "memory://", [], lambda: heard)
+    discovered = peers("mailer")
+    rows = Rows(register, "memory://", [], lambda: discovered)
     rows.look()
-    heard += peers(*(f"forged {number}" for number in range(MOST)))
+    discovered += peers(*(f"forged {number}" for number in range(MAX_ROWS)))
     found = rows.look()
-    assert len(found) == MOST
+    assert len(found) == MAX_ROWS
     assert "mailer" in {row["group"] for row in found}
     assert rows.trouble.startswith("1001 groups")
 
 
 def test_unreachable_store_is_queried_once_per_poll(register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = []
+    reads = []
 
     def read(name: str) -> Any:
-        asked.append(name)
+        reads.append(name)
         raise StoreUnavailable("the store has gone")
 
     monkeypatch.setattr(register, "read", read)
     rows = Rows(register, "memory://", [f"group {number}" for number in range(100)], list).look()
     assert [(row["state"], row["trouble"]) for row in rows] == [("unreachable", "the store has gone")] * 100
-    assert asked == ["group 0"]
+    assert reads == ["group 0"]
 
 
 @pytest.fixture
 def full(monkeypatch: pytest.MonkeyPatch) -> Iterator[Register]:
     """A store with more old locks than `MAX_ROWS`, listed on every poll, in which `zebra` has a leader."""
-    monkeypatch.setattr(groups, "REST", 0.0)
+    monkeypatch.setattr(groups, "LISTING_BACKOFF_FACTOR", 0.0)
     with contextlib.closing(open_register(next(_stores))) as register:
-        leave_locks(register, [f"order {number:04}" for number in range(MOST + 1)])
+        leave_locks(register, [f"order {number:04}" for number in range(MAX_ROWS + 1)])
         with Candidate(register, "zebra").campaign():
             yield register
 
@@ -172,21 +172,21 @@ def test_removed_lock_disappears_but_a_lost_leader_record_does_not() -> None:
 
 def test_old_lock_reappears_when_used_again(full: Register, monkeypatch: pytest.MonkeyPatch) -> None:
     """For the other old locks, only the version is read."""
-    heard, asked, read, names = list[Peer](), Counter[str](), full.read, Counter(full.names())
+    discovered, reads, read, names = list[Peer](), Counter[str](), full.read, Counter(full.names())
 
     def count(name: str) -> Any:
-        asked[name] += 1
+        reads[name] += 1
         return read(name)
 
-    rows = Rows(full, "memory://", [], lambda: heard)
+    rows = Rows(full, "memory://", [], lambda: discovered)
     monkeypatch.setattr(full, "read", count)
     assert shown(rows) == ["zebra"]
-    assert asked == names
+    assert reads == names
     with Candidate(full, "order 0007").campaign():
-        heard += peers("order 0008")
-        asked.clear()  # ignore the candidate's reads
+        discovered += peers("order 0008")
+        reads.clear()  # ignore the candidate's reads
         assert shown(rows) == ["order 0007", "order 0008", "zebra"]
-    assert asked - names == Counter(["order 0007"]), "its version has changed"
+    assert reads - names == Counter(["order 0007"]), "its version has changed"
 
 
 @pytest.mark.parametrize("state", State)
@@ -200,12 +200,12 @@ def test_old_lock_shortcut_agrees_with_importance(state: State, note: dict[str, 
             found = describe(lambda _, left=left: left, "x", "memory://", NOON)  # type: ignore[misc]
             if is_old_lock(left.encode(), NOON):
                 old += 1
-                assert not weight({**found, "members": []})
+                assert not importance({**found, "members": []})
     assert bool(old) is not bool(note)
 
 
 def test_leader_changes_are_seen_between_listings(full: Register, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(groups, "REST", 1e9)
+    monkeypatch.setattr(groups, "LISTING_BACKOFF_FACTOR", 1e9)
     rows = Rows(full, "memory://", [], list)
     with Candidate(full, "ant").campaign():
         assert "ant" in shown(rows)
@@ -214,7 +214,7 @@ def test_leader_changes_are_seen_between_listings(full: Register, monkeypatch: p
 
 
 def test_nothing_is_omitted_when_there_are_few_groups(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(groups, "REST", 0.0)
+    monkeypatch.setattr(groups, "LISTING_BACKOFF_FACTOR", 0.0)
     names = [f"lock {number:03}" for number in range(FEW + 1)]
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, names[1:])
@@ -228,7 +228,7 @@ def test_nothing_is_omitted_when_there_are_few_groups(monkeypatch: pytest.Monkey
 
 def test_broken_groups_are_kept_when_rows_are_truncated(full: Register) -> None:
     full.swap("zoo", b"pork", None)
-    leave_locks(full, [f"held {number:04}" for number in range(MOST)], held=DAY, ago=10.0)
+    leave_locks(full, [f"held {number:04}" for number in range(MAX_ROWS)], held=DAY, ago=10.0)
     rows = Rows(full, "memory://", [], list)
     assert shown(rows)[-2:] == ["zebra", "zoo"]
     assert rows.trouble.startswith("1002 groups")
@@ -240,7 +240,7 @@ SERVICE = LOCK | {"since": NOON - 2 * WEEK}
 
 
 @pytest.mark.parametrize(
-    ("found", "matters"),
+    ("found", "expected"),
     [
         (row(), 1),
         (row(**LOCK), 1),
@@ -266,5 +266,5 @@ SERVICE = LOCK | {"since": NOON - 2 * WEEK}
         (row(pid=None, state="unreadable"), 2),
     ],
 )
-def test_importance_of_a_row(found: Any, matters: int) -> None:
-    assert weight(found) == matters
+def test_importance_of_a_row(found: Any, expected: int) -> None:
+    assert importance(found) == expected

@@ -2,22 +2,22 @@
 
 from election.stores.quorum.cells import SILENT, Acceptor, Answer, Ballot, Sight
 from politics.ops.doctor.findings import Level
-from politics.ops.doctor.quorums import Participation, Quorum, check_quorum, standings
+from politics.ops.doctor.quorums import Participation, Quorum, check_quorum, participation_by_server
 
 SERVERS = ("a:1", "b:1", "c:1")
 SEEN = ("ia", "ib", "ic")
 BALLOT = Ballot(4, "me")
-CELLS = [Acceptor("conf", "line", each, Ballot(5, "me"), BALLOT, SEEN, b"x") for each in SEEN]
+CELLS = [Acceptor("conf", "line", entry, Ballot(5, "me"), BALLOT, SEEN, b"x") for entry in SEEN]
 SYNCED = [Sight((number, b"1"), cell) for number, cell in enumerate(CELLS)]
 BLANK = Sight(None, None)
 FORGOT = Sight((7, b"7"), CELLS[2]._replace(incarnation="anew"))
 BEHIND = Sight((7, b"7"), CELLS[2]._replace(accepted=Ballot(3, "me")))
 
 
-def told(*sights: Answer, hosts: tuple[frozenset[str], ...] = ()) -> list[tuple[Level, str, str]]:
+def findings_for(*sights: Answer, hosts: tuple[frozenset[str], ...] = ()) -> list[tuple[Level, str, str]]:
     """Return the findings for one key, given each server's response."""
     found = check_quorum(Quorum(SERVERS, "conf", hosts, {"pork": sights}))
-    return [(each.level, each.subject, each.text) for each in found]
+    return [(entry.level, entry.subject, entry.text) for entry in found]
 
 
 def test_participation_of_each_server() -> None:
@@ -29,46 +29,52 @@ def test_participation_of_each_server() -> None:
         (Sight((7, b"7"), None), Participation.FORGETFUL),
         (SILENT, Participation.UNREACHABLE),
     ]:
-        assert standings([*SYNCED[:2], third], "conf") == [Participation.SYNCED, Participation.SYNCED, standing]
+        assert participation_by_server([*SYNCED[:2], third], "conf") == [
+            Participation.SYNCED,
+            Participation.SYNCED,
+            standing,
+        ]
 
 
 def test_synced_servers_are_complete() -> None:
-    assert {level for level, *_ in told(*SYNCED)} == {Level.FINE}
-    assert sum("is complete" in text for *_, text in told(*SYNCED)) == 3
+    assert {level for level, *_ in findings_for(*SYNCED)} == {Level.FINE}
+    assert sum("is complete" in text for *_, text in findings_for(*SYNCED)) == 3
 
 
 def test_one_unreachable_or_restarted_server_is_advice() -> None:
     for third, words in ((SILENT, "unreachable"), (BLANK, "does not count yet"), (FORGOT, "does not count yet")):
-        found = told(*SYNCED[:2], third)
-        (said,) = [each for each in found if each[0] is not Level.FINE]
-        assert said[:2] == (Level.ADVICE, "quorum server c:1")
-        assert words in said[2]
+        found = findings_for(*SYNCED[:2], third)
+        (problem,) = [entry for entry in found if entry[0] is not Level.FINE]
+        assert problem[:2] == (Level.ADVICE, "quorum server c:1")
+        assert words in problem[2]
 
 
 def test_rejected_server_is_reported_with_the_reason() -> None:
     quorum = Quorum(SERVERS, "conf", (), {"pork": [*SYNCED[:2], SILENT]}, ["", "", "it is a proxy"])
-    assert [each.text for each in check_quorum(quorum) if each.subject == "quorum server c:1"] == [
+    assert [entry.text for entry in check_quorum(quorum) if entry.subject == "quorum server c:1"] == [
         "is not used: it is a proxy"
     ]
 
 
 def test_missing_majority_is_a_danger() -> None:
-    assert (Level.DANGER, "quorum", "1 of 3 servers are reachable; 2 are required") in told(SYNCED[0], SILENT, SILENT)
+    assert (Level.DANGER, "quorum", "1 of 3 servers are reachable; 2 are required") in findings_for(
+        SYNCED[0], SILENT, SILENT
+    )
 
 
 def test_key_lost_by_a_majority_differs_from_one_never_written() -> None:
-    assert any("has lost 1 of 1" in text for *_, text in told(SYNCED[0], BLANK, BLANK))
-    assert not any("has lost" in text for *_, text in told(BLANK, BLANK, BLANK))
+    assert any("has lost 1 of 1" in text for *_, text in findings_for(SYNCED[0], BLANK, BLANK))
+    assert not any("has lost" in text for *_, text in findings_for(BLANK, BLANK, BLANK))
 
 
 def test_different_server_list_is_a_danger() -> None:
     other = Sight((7, b"7"), CELLS[1]._replace(configuration="other"))
-    ((level, subject, text),) = told(SYNCED[0], other, SYNCED[2])
+    ((level, subject, text),) = findings_for(SYNCED[0], other, SYNCED[2])
     assert (level, subject) == (Level.DANGER, "quorum server b:1")
     assert "different server list" in text
 
 
 def test_two_servers_on_one_host_are_advice() -> None:
     one, other = frozenset({"192.0.2.1"}), frozenset({"192.0.2.2"})
-    (said,) = [each for each in told(*SYNCED, hosts=(one, other, one)) if each[0] is not Level.FINE]
-    assert said == (Level.ADVICE, "quorum", "a:1 and c:1 are on one host (192.0.2.1), so they fail together")
+    (problem,) = [entry for entry in findings_for(*SYNCED, hosts=(one, other, one)) if entry[0] is not Level.FINE]
+    assert problem == (Level.ADVICE, "quorum", "a:1 and c:1 are on one host (192.0.2.1), so they fail together")

@@ -4,81 +4,81 @@ from typing import Any
 
 import pytest
 
-from politics.ops.overview.incidents import BRIEF, HOUR, Troubles
-from politics.ops.overview.timeline import MOST, RETIRED, GroupHistory, History
+from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, IncidentLog
+from politics.ops.overview.timeline import MAX_LEADERSHIPS, UNUSED_AFTER_SECONDS, GroupHistory, History
 from tests.support.overview import NOON, row, silent
 
 HANDED_OVER = {"state": "open", "leader": None, "members": []}
 
 
-def seen(*looks: tuple[float, Any]) -> tuple[History, dict[str, Any]]:
+def replay(*polls: tuple[float, Any]) -> tuple[History, dict[str, Any]]:
     """Feed (seconds after noon, row) polls into a new history. Return it and its JSON."""
     history = History()
-    for after, found in looks:
+    for after, found in polls:
         history.see([found], NOON + after)
-    return history, history.told(NOON + looks[-1][0])
+    return history, history.to_json(NOON + polls[-1][0])
 
 
 def texts(troubles: list[dict[str, Any]]) -> list[str]:
     return [trouble["text"] for trouble in troubles]
 
 
-def leaderships(told: dict[str, Any]) -> list[tuple[str, float, float | None]]:
+def leaderships(page: dict[str, Any]) -> list[tuple[str, float, float | None]]:
     """Return (leader, since, until) tuples, in seconds after noon."""
     return [
-        (each["leader"], each["since"] - NOON, each["until"] and each["until"] - NOON)
-        for each in told["group mailer"]["led"]
+        (entry["leader"], entry["since"] - NOON, entry["until"] and entry["until"] - NOON)
+        for entry in page["group mailer"]["led"]
     ]
 
 
 def test_failover_gap_starts_at_the_last_renewal() -> None:
-    _, told = seen(
+    _, page = replay(
         (1, row(sign=NOON + 0.5)),
         (4, row(sign=NOON + 3.5)),
         (13, row(sign=NOON + 3.5)),
         (14, row(pid=2, since=NOON + 13.7, sign=NOON + 13.7)),
     )
-    assert leaderships(told) == [("web:1", 0, 3.5), ("web:2", pytest.approx(13.7), None)]
-    assert told["wrong"] == []
-    (past,) = told["past"]
+    assert leaderships(page) == [("web:1", 0, 3.5), ("web:2", pytest.approx(13.7), None)]
+    assert page["wrong"] == []
+    (past,) = page["past"]
     assert past["text"] == "web:1 stopped responding during slot 7. web:2 took over."
     assert (past["since"], past["until"]) == (NOON + 3.5, NOON + 13.7)
 
 
 def test_dead_leader_is_reported_only_after_its_lease_expires() -> None:
-    history, told = seen((1, row()), (9, row()))
-    assert (told["group mailer"]["state"], told["wrong"]) == ("led", [])
+    history, page = replay((1, row()), (9, row()))
+    assert (page["group mailer"]["state"], page["wrong"]) == ("led", [])
     history.see([row()], NOON + 10.5)
-    told = history.told(NOON + 10.5)
-    assert told["group mailer"]["state"] == "no leader"
-    assert texts(told["wrong"]) == ["No leader: web:1 stopped responding. 1 on standby."]
-    assert told["wrong"][0]["since"] == NOON
+    page = history.to_json(NOON + 10.5)
+    assert page["group mailer"]["state"] == "no leader"
+    assert texts(page["wrong"]) == ["No leader: web:1 stopped responding. 1 on standby."]
+    assert page["wrong"][0]["since"] == NOON
 
 
 @pytest.mark.parametrize("looked", [True, False], ids=["seen", "between two polls"])
 def test_handover_is_not_an_incident(looked: bool) -> None:
     free = [(6.0, row(sign=NOON + 5.9, **HANDED_OVER))] * looked
-    _, told = seen((5, row(sign=NOON + 3)), *free, (6.2, row(pid=2, since=NOON + 6.1, sign=NOON + 6.1)))
-    assert (told["past"], told["wrong"]) == ([], [])
-    assert leaderships(told) == [
+    _, page = replay((5, row(sign=NOON + 3)), *free, (6.2, row(pid=2, since=NOON + 6.1, sign=NOON + 6.1)))
+    assert (page["past"], page["wrong"]) == ([], [])
+    assert leaderships(page) == [
         ("web:1", 0, pytest.approx(5.9 if looked else 6.1)),
         ("web:2", pytest.approx(6.1), None),
     ]
 
 
 def test_leaders_that_come_and_go_between_polls_are_not_an_incident() -> None:
-    looks = [(at, row(since=NOON + at - 0.2, sign=NOON + at - 0.1, **HANDED_OVER)) for at in range(5, 30, 4)]
-    _, told = seen((1, row()), *looks, (30, looks[-1][1]))
-    assert (told["past"], told["wrong"]) == ([], [])
-    assert told["group mailer"]["since"] == pytest.approx(NOON + 28.9)
+    polls = [(at, row(since=NOON + at - 0.2, sign=NOON + at - 0.1, **HANDED_OVER)) for at in range(5, 30, 4)]
+    _, page = replay((1, row()), *polls, (30, polls[-1][1]))
+    assert (page["past"], page["wrong"]) == ([], [])
+    assert page["group mailer"]["since"] == pytest.approx(NOON + 28.9)
 
 
 def test_consecutive_terms_of_one_leader_are_merged() -> None:
-    _, told = seen(*[(60 * n + 1, row(since=NOON + 60 * n, sign=NOON + 60 * n)) for n in range(30)])
-    assert [each["terms"] for each in told["group mailer"]["led"]] == [1] * 30
+    _, page = replay(*[(60 * n + 1, row(since=NOON + 60 * n, sign=NOON + 60 * n)) for n in range(30)])
+    assert [entry["terms"] for entry in page["group mailer"]["led"]] == [1] * 30
     moments = [(60 * slot, 60 * slot + second) for slot in range(30) for second in range(0, 60, 5)]
-    _, told = seen(*[(at, row(since=NOON + begun, sign=NOON + at)) for begun, at in moments])
-    assert [each["terms"] for each in told["group mailer"]["led"]] == [30]
+    _, page = replay(*[(at, row(since=NOON + begun, sign=NOON + at)) for begun, at in moments])
+    assert [entry["terms"] for entry in page["group mailer"]["led"]] == [30]
 
 
 @pytest.mark.parametrize("ahead", [-90, 90])
@@ -88,27 +88,27 @@ def test_skewed_timestamps_are_clamped_to_the_polls(ahead: float) -> None:
         return row(pid=pid, since=NOON + since + ahead, sign=NOON + sign + ahead)
 
     signs = [(n, led(1, 0, n - n % 3)) for n in range(1, 9)]
-    history, told = seen(*signs)
-    assert told["group mailer"]["state"] == "led"
+    history, page = replay(*signs)
+    assert page["group mailer"]["state"] == "led"
     for n in range(9, 17):
         history.see([led(1, 0, 6)], NOON + n)
-    assert history.told(NOON + 17)["group mailer"]["state"] == "no leader"
+    assert history.to_json(NOON + 17)["group mailer"]["state"] == "no leader"
     history.see([row(pid=2, since=NOON + 16.5, sign=NOON + 16.5)], NOON + 17)
-    (past,) = history.told(NOON + 17)["past"]
+    (past,) = history.to_json(NOON + 17)["past"]
     assert 10 <= past["until"] - past["since"] <= 12
 
 
 def test_clock_skew_does_not_turn_a_failover_into_a_handover() -> None:
     """The dead leader's clock is ahead, so its renewal at 6.05 is clamped to the next poll."""
-    looks = [(at, row(sign=NOON + sign + 90)) for at, sign in ((6, 2.7), (7, 6.05), (16, 6.05))]
-    _, told = seen(*looks, (17, row(pid=2, since=NOON + 16.1, sign=NOON + 16.1)))
-    assert texts(told["past"]) == ["web:1 stopped responding during slot 7. web:2 took over."]
+    polls = [(at, row(sign=NOON + sign + 90)) for at, sign in ((6, 2.7), (7, 6.05), (16, 6.05))]
+    _, page = replay(*polls, (17, row(pid=2, since=NOON + 16.1, sign=NOON + 16.1)))
+    assert texts(page["past"]) == ["web:1 stopped responding during slot 7. web:2 took over."]
 
 
 def test_record_restored_by_its_leader_is_not_an_incident() -> None:
-    _, told = seen((1, row()), (2, row(pid=None)), (3, row(pid=None, state="vacant")), (4, row(sign=NOON + 4)))
-    assert leaderships(told) == [("web:1", 0, None)]
-    assert (told["past"], told["wrong"]) == ([], [])
+    _, page = replay((1, row()), (2, row(pid=None)), (3, row(pid=None, state="vacant")), (4, row(sign=NOON + 4)))
+    assert leaderships(page) == [("web:1", 0, None)]
+    assert (page["past"], page["wrong"]) == ([], [])
 
 
 def test_store_outage_is_one_incident_and_keeps_the_last_known_state() -> None:
@@ -117,28 +117,28 @@ def test_store_outage_is_one_incident_and_keeps_the_last_known_state() -> None:
     history.see([row(group) for group in both], NOON + 1)
     history.see([silent(group) for group in both], NOON + 2)
     history.see([silent(group) for group in both], NOON + 20)
-    told = history.told(NOON + 20)
-    (trouble,) = told["wrong"]
+    page = history.to_json(NOON + 20)
+    (trouble,) = page["wrong"]
     assert trouble["text"] == "The store is unreachable: memcached at a:11211 did not answer"
     assert (trouble["about"], trouble["since"]) == ("", NOON + 1)
-    shown = [told[f"group {group}"] for group in both]
-    assert [(each["leader"], each["seen"]) for each in shown] == [("web:1", NOON + 1)] * 2
+    shown = [page[f"group {group}"] for group in both]
+    assert [(entry["leader"], entry["seen"]) for entry in shown] == [("web:1", NOON + 1)] * 2
     history.see([row(group, 2, since=NOON + 21, sign=NOON + 21) for group in both], NOON + 22)
-    told = history.told(NOON + 22)
-    assert texts(told["past"]) == [trouble["text"]], "the outage is not blamed on the leaders"
-    assert told["group mailer"]["seen"] is None
+    page = history.to_json(NOON + 22)
+    assert texts(page["past"]) == [trouble["text"]], "the outage is not blamed on the leaders"
+    assert page["group mailer"]["seen"] is None
 
 
 @pytest.mark.parametrize(("pid", "successor"), [(1, "web:1 leads again."), (2, "web:2 took over.")])
 def test_lease_lost_in_a_store_outage_is_blamed_on_the_store(pid: int, successor: str) -> None:
     empty, found = row(pid=None, state="vacant"), row(pid=pid, since=NOON + 45, sign=NOON + 45)
-    _, told = seen((2, row(sign=NOON + 1)), (3, silent()), (34, silent()), (35, empty))
+    _, page = replay((2, row(sign=NOON + 1)), (3, silent()), (34, silent()), (35, empty))
     why = "web:1 could not renew"
-    assert texts(told["wrong"]) == [f"No leader: {why} because the store was unreachable. 1 on standby."]
-    _, told = seen((2, row(sign=NOON + 1)), (3, silent()), (34, silent()), (40, empty), (46, found))
-    assert f"{why} because the store was unreachable. {successor}" in texts(told["past"])
-    _, told = seen((2, row(sign=NOON + 1)), (20, row(sign=NOON + 1)), (21, silent()), (40, empty), (46, found))
-    assert f"web:1 stopped responding. {successor}" in texts(told["past"])
+    assert texts(page["wrong"]) == [f"No leader: {why} because the store was unreachable. 1 on standby."]
+    _, page = replay((2, row(sign=NOON + 1)), (3, silent()), (34, silent()), (40, empty), (46, found))
+    assert f"{why} because the store was unreachable. {successor}" in texts(page["past"])
+    _, page = replay((2, row(sign=NOON + 1)), (20, row(sign=NOON + 1)), (21, silent()), (40, empty), (46, found))
+    assert f"web:1 stopped responding. {successor}" in texts(page["past"])
 
 
 @pytest.mark.parametrize(
@@ -162,57 +162,59 @@ def test_lease_lost_in_a_store_outage_is_blamed_on_the_store(pid: int, successor
     ],
 )
 def test_each_problem_is_an_incident_until_it_is_resolved(found: Any, text: str) -> None:
-    for looks in (1, 5):
-        _, told = seen(*[(5 + look, found) for look in range(looks)])
-        assert [text in found for found in texts(told["wrong"])] == [True]
-        assert told["wrong"][0]["since"] == (NOON if found["state"] == "open" else None)
-    _, told = seen((5, found), (30, row(sign=NOON + 30)))
-    assert told["wrong"] == []
+    for polls in (1, 5):
+        _, page = replay(*[(5 + poll, found) for poll in range(polls)])
+        assert [text in found for found in texts(page["wrong"])] == [True]
+        assert page["wrong"][0]["since"] == (NOON if found["state"] == "open" else None)
+    _, page = replay((5, found), (30, row(sign=NOON + 30)))
+    assert page["wrong"] == []
 
 
 def test_leader_change_during_a_polling_gap_is_not_classified() -> None:
-    _, told = seen((1, row()), (60, row(pid=2, since=NOON + 40, sign=NOON + 59)))
-    assert [each["end"] for each in told["group mailer"]["led"]] == ["ended unseen", ""]
-    assert told["past"] == []
+    _, page = replay((1, row()), (60, row(pid=2, since=NOON + 40, sign=NOON + 59)))
+    assert [entry["end"] for entry in page["group mailer"]["led"]] == ["ended unseen", ""]
+    assert page["past"] == []
 
 
 def test_incidents_are_sorted_by_severity() -> None:
     history = History()
     history.see([row("a", paused=True), row("b", **HANDED_OVER), row("c", split=True)], NOON + 5)
-    assert [trouble["about"] for trouble in history.told(NOON + 5)["wrong"]] == ["c", "b", "a"]
+    assert [trouble["about"] for trouble in history.to_json(NOON + 5)["wrong"]] == ["c", "b", "a"]
 
 
 def test_free_locks_and_abandoned_groups_have_no_incidents() -> None:
     lock = {**HANDED_OVER, "slot": None, "work": None}
-    _, told = seen((10, row(**lock)))
-    assert (told["group mailer"]["state"], told["wrong"]) == ("free", [])
+    _, page = replay((10, row(**lock)))
+    assert (page["group mailer"]["state"], page["wrong"]) == ("free", [])
     held = row(slot=None, work=None, members=[])
-    _, told = seen((1, held), (2, row(**lock, sign=NOON + 1.5)), (60, row(**lock, sign=NOON + 1.5)))
-    assert [each["end"] for each in told["group mailer"]["led"]] == ["released"]  # the page draws no gap after that
+    _, page = replay((1, held), (2, row(**lock, sign=NOON + 1.5)), (60, row(**lock, sign=NOON + 1.5)))
+    assert [entry["end"] for entry in page["group mailer"]["led"]] == ["released"]  # the page draws no gap after that
     shards = {"state": "sharded", "leader": None, "members": [], "shards": {"count": 8, "free": "0-7", "owners": []}}
     failed = {**HANDED_OVER, "slot": None, "tick": "2027-01-15T03:00:00Z", "work": "failed", "next": None}
     for retired in (row(**HANDED_OVER), row(**failed), row(**shards)):
-        _, told = seen((10, retired))
-        assert len(told["wrong"]) > 0
-        _, told = seen((RETIRED + 10, retired))
-        assert (told["group mailer"]["state"], told["wrong"]) == ("not in use", [])
-    _, told = seen((RETIRED + 10, row(**HANDED_OVER | {"members": row()["members"]})))
-    assert told["group mailer"]["state"] == "no leader"
+        _, page = replay((10, retired))
+        assert len(page["wrong"]) > 0
+        _, page = replay((UNUSED_AFTER_SECONDS + 10, retired))
+        assert (page["group mailer"]["state"], page["wrong"]) == ("not in use", [])
+    _, page = replay((UNUSED_AFTER_SECONDS + 10, row(**HANDED_OVER | {"members": row()["members"]})))
+    assert page["group mailer"]["state"] == "no leader"
 
 
 def test_lost_record_is_blamed_on_the_store() -> None:
     job = row(**HANDED_OVER, tick="2027-01-15T08:00:00Z", next="2027-01-15T09:00:00Z")
     ran = row(slot=None, members=[], tick=job["tick"], next=job["next"])
-    _, told = seen((1, ran), (2, job), (10, row(pid=None, members=[])))
-    assert texts(told["wrong"]) == ["No leader: the store has lost its record, e.g. in a restart. No members discovered."]
+    _, page = replay((1, ran), (2, job), (10, row(pid=None, members=[])))
+    assert texts(page["wrong"]) == [
+        "No leader: the store has lost its record, e.g. in a restart. No members discovered."
+    ]
 
 
 def test_scheduler_job_needs_no_leader_between_ticks() -> None:
     job = row(**HANDED_OVER, tick="2027-01-15T08:00:00Z", next="2027-01-15T09:00:00Z")
-    _, told = seen((HOUR - 1, job))
-    assert (told["group mailer"]["state"], told["group mailer"]["next"], told["wrong"]) == ("free", job["next"], [])
-    _, told = seen((HOUR + 60, job))
-    assert texts(told["wrong"]) == ["No leader: the last leader has handed over. No members discovered."]
+    _, page = replay((HOUR - 1, job))
+    assert (page["group mailer"]["state"], page["group mailer"]["next"], page["wrong"]) == ("free", job["next"], [])
+    _, page = replay((HOUR + 60, job))
+    assert texts(page["wrong"]) == ["No leader: the last leader has handed over. No members discovered."]
 
 
 def test_history_is_bounded() -> None:
@@ -220,38 +222,38 @@ def test_history_is_bounded() -> None:
     for second in range(500):
         led = row(pid=second + 1, since=NOON + second, sign=NOON + second)
         history.see([led], NOON + second + 0.5)
-    assert len(history.groups["mailer"].led) == MOST
+    assert len(history.groups["mailer"].leaderships) == MAX_LEADERSHIPS
     history.see([row(pid=500, since=NOON + 499, sign=NOON + HOUR + 600)], NOON + HOUR + 600)
-    told = history.told(NOON + HOUR + 600)
-    assert leaderships(told) == [("web:500", 499, None)]
-    assert told["past"] == []
+    page = history.to_json(NOON + HOUR + 600)
+    assert leaderships(page) == [("web:500", 499, None)]
+    assert page["past"] == []
 
 
 def test_clock_set_back_does_not_hide_incidents() -> None:
-    history, told = seen((1, row()), (3600, row(sign=NOON + 3600)), (3599, row(sign=NOON + 3599)))
-    assert leaderships(told) == [("web:1", 0, None)]
+    history, page = replay((1, row()), (3600, row(sign=NOON + 3600)), (3599, row(sign=NOON + 3599)))
+    assert leaderships(page) == [("web:1", 0, None)]
     for second in range(0, 20, 2):
         history.see([row()], NOON + second)
-    assert texts(history.told(NOON + 20)["wrong"]) == ["No leader: web:1 stopped responding. 1 on standby."]
-    troubles = Troubles({"database": BRIEF})
+    assert texts(history.to_json(NOON + 20)["wrong"]) == ["No leader: web:1 stopped responding. 1 on standby."]
+    troubles = IncidentLog({"database": MIN_INCIDENT_SECONDS})
     troubles.see("", {}, NOON)
     for at in (NOON + 1, NOON - HOUR):
         troubles.see("", {"database": (None, "silent")}, at)
-    assert texts(troubles.told(NOON - HOUR)["wrong"]) == ["silent"]
+    assert texts(troubles.to_json(NOON - HOUR)["wrong"]) == ["silent"]
 
 
 def test_fencing_token_ahead_of_the_clocks_is_clamped() -> None:
-    _, told = seen((60, row(fence=round(NOON * 1000) + 10**7)))
-    assert leaderships(told) == [("web:1", 0, 0)]
+    _, page = replay((60, row(fence=round(NOON * 1000) + 10**7)))
+    assert leaderships(page) == [("web:1", 0, 0)]
 
 
 def test_removed_group_is_forgotten_with_its_incidents() -> None:
-    history, _ = seen((10, row(paused=True)))
+    history, _ = replay((10, row(paused=True)))
     history.see([], NOON + 11)
-    assert history.told(NOON + 11) == {"groups": [], "wrong": [], "past": []}
+    assert history.to_json(NOON + 11) == {"groups": [], "wrong": [], "past": []}
 
 
 def test_store_unreachable_from_the_first_poll() -> None:
-    history, told = seen((10, silent()))
-    assert told["group mailer"]["state"] == "unreachable"
+    history, page = replay((10, silent()))
+    assert page["group mailer"]["state"] == "unreachable"
     assert isinstance(history.groups["mailer"], GroupHistory)
