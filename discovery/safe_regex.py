@@ -1,13 +1,12 @@
-"""Regular expressions that came from another process. Their searches have a time limit.
+"""Time-limited matching of untrusted regular expressions.
 
-A hostile expression could keep a search busy for years. Python's own `re` cannot be interrupted, and no other thread
-runs meanwhile. `regex` has the same syntax and a time limit, and can let other threads run. (`re2` always takes linear
-time, but gives `$`, `\\d` and `\\b` other meanings, and has no lookahead.)
+A malicious pattern can backtrack for years, and `re` holds the GIL and cannot be interrupted. `regex` has the same
+syntax, supports timeouts and can release the GIL. (`re2` is linear, but lacks lookahead and changes the meaning of `$`,
+`\\d` and `\\b`.)
 
-The first search blocks all other threads, because that is faster. If it takes more than fifty microseconds (more for a
-long text), it is given up, and a second search begins that lets them run. Only the second one counts, in CPU time of
-its thread. So an honest pattern never reaches the limit, however many tuples it is compared with and however busy the
-machine is. A hostile one delays a space by a tenth of a second, and fifty microseconds more for each tuple.
+The first attempt keeps the GIL, which is faster. After 50 µs (more for long input) the search restarts with the GIL
+released. Only this second attempt is charged to the pattern's budget, in thread CPU time, so a benign pattern never
+hits the limit, whatever the number of tuples or the system load. A malicious one costs 0.1 s plus 50 µs per tuple.
 """
 
 from __future__ import annotations
@@ -21,32 +20,32 @@ from discovery.errors import BadTemplate
 __all__ = ["MAX_PATTERN", "ForeignPattern"]
 
 MAX_PATTERN = 1000
-"""The most characters of a regular expression that is sent."""
+"""Maximum length of a pattern that can be sent."""
 
 FLAGS = re.ASCII | re.IGNORECASE | re.LOCALE | re.MULTILINE | re.DOTALL | re.UNICODE | re.VERBOSE
-"""The flags that are sent. The others do not change what matches, and DEBUG prints."""
+"""Accepted flags. The others do not affect matching, and DEBUG prints to stdout."""
 
 QUICK, LOCKED = 50e-6, 0.005
-"""Seconds of the first search, which is not counted: for a short text, and at most."""
+"""Timeout of the first attempt: for short input, and at most."""
 
 BURST = 0.1
-"""Seconds of CPU that all second searches of one pattern may take together."""
+"""Maximum CPU budget shared by all of a pattern's second attempts."""
 
 PER_TEXT, PER_CHARACTER = 10e-6, 10e-9
-"""Seconds by which this budget grows with each text, and with each of its characters."""
+"""Budget added for each search, and for each character searched."""
 
-# `regex` gives a meaning to [:alpha:], and to braces that hold no number of repeats ("fuzzy" matching). `re` does not.
+# Unlike `re`, `regex` treats [:alpha:] and braces without a repeat count (fuzzy matching) as syntax.
 _SAME_MEANING = re.compile(r"(?:\\.|\{\d*,?\d*\}|\[(?!:\^?\w+:\])|[^\\{\[])*+", re.DOTALL)
 
 
 class ForeignPattern:
-    """A regular expression that came from another process. In a template it matches as an `re.Pattern` does.
+    """A regular expression received from another process. In a template it matches like an `re.Pattern`.
 
-    It is compiled when it is first used. For one thread at a time.
+    Compiled on first use. Not thread-safe.
 
     Args:
-        pattern: the text of the expression, or its bytes.
-        flags: as in `re.Pattern.flags`. Only those in `FLAGS` are kept.
+        pattern: the expression.
+        flags: as in `re.Pattern.flags`. Flags outside `FLAGS` are dropped.
     """
 
     __slots__ = ("_budget", "_compiled", "flags", "pattern")
@@ -57,18 +56,18 @@ class ForeignPattern:
         self._budget = BURST
 
     def compile(self) -> re.Pattern[Any]:
-        """Return the pattern that the sender had, whose searches have no limit.
+        """Return the sender's `re.Pattern`, which has no time limit.
 
         Raises:
-            re.error: it is not a regular expression.
+            re.error: the pattern is invalid.
         """
         return re.compile(self.pattern, self.flags)
 
     def matches(self, value: Any) -> bool:
-        """Return whether the expression is found anywhere in a text, or for an expression of bytes in bytes.
+        """Return whether the pattern occurs in `value`. False unless `value` has the pattern's type, str or bytes.
 
         Raises:
-            BadTemplate: it is not a regular expression, or the search takes too long.
+            BadTemplate: the pattern is invalid, or the search takes too long.
         """
         if not isinstance(value, type(self.pattern)):
             return False
@@ -82,7 +81,7 @@ class ForeignPattern:
             return self._search_slowly(value)
 
     def _search_slowly(self, value: Any) -> bool:
-        """Search again from the beginning. Count the time, and let other threads run."""
+        """Restart the search with the GIL released, and charge its CPU time to the budget."""
         began = time.thread_time()
         try:
             if self._budget <= 0:
@@ -106,10 +105,10 @@ class ForeignPattern:
 
 
 def _compile(pattern: str | bytes, flags: int) -> Any:
-    import regex  # here, because few processes get patterns from others
+    import regex  # lazy: few processes receive patterns
 
     if not _SAME_MEANING.fullmatch(pattern if isinstance(pattern, str) else pattern.decode("latin-1")):
-        raise BadTemplate(f"write a backslash before each brace and bracket that stands for itself: {pattern!r:.100}")
+        raise BadTemplate(f"Ambiguous pattern {pattern!r:.100}. Escape literal braces and brackets with a backslash")
     # By name, because `re` and `regex` have different numbers for some flags.
     same = [getattr(regex, name) for name, flag in re.RegexFlag.__members__.items() if flags & FLAGS & flag]
     combined = regex.VERSION0

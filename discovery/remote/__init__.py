@@ -1,15 +1,16 @@
-"""Call objects in other processes. Plain data travels by value, and served objects travel by reference.
+"""Remote objects: call methods in other processes. Data is passed by value, and served objects by reference.
 
-    with Server() as server:                       # here
+    with Server() as server:                       # in one process
         address = server.serve(Hello())
 
-    hello = connect(address)                       # there
+    hello = connect(address)                       # in another
     hello.say_hello()
 
-Nothing that arrives is unpickled or evaluated, and only public methods of served objects can be called. An address is
-`remote://HOST:PORT/ID`. Nobody can guess the id, and no server lists its ids. So only those to whom you give the
-address can call the object. (Without TLS, everybody who can read the network can read addresses too.) The idea, and the
-words by value and by reference, are DRb's.
+Incoming data is never unpickled or evaluated, and only the public methods of served objects can be called. An address
+(`remote://HOST:PORT/ID`) is a capability: IDs are unguessable and never listed. Without TLS, anyone who can sniff the
+network can read addresses. The design follows Ruby's DRb.
+
+Start with `client.py` and `server.py`. `protocol.py` defines the messages, and `encoding/` serializes the values.
 """
 
 from discovery.remote.address import Address

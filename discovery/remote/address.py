@@ -1,4 +1,4 @@
-"""The address of a remote object: `remote://HOST:PORT/ID`. Pure."""
+"""Parsing and formatting of remote object addresses: `remote://HOST:PORT/ID`."""
 
 import re
 from typing import NamedTuple
@@ -11,13 +11,13 @@ SCHEME = "remote://"
 FORM = "remote://HOST:PORT/ID"
 
 MAX_ADDRESS = 300
-"""The most characters in an address."""
+"""Maximum length of an address, in characters."""
 
 
 class Address(NamedTuple):
-    """The address of an object. `str` writes it as `remote://HOST:PORT/ID`, with an IPv6 host in brackets.
+    """The address of a remote object. `str()` formats it as `remote://HOST:PORT/ID`.
 
-    If a machine has several addresses, `host` may have them all, separated by commas.
+    For a multi-homed server, `host` may be a comma-separated list.
     """
 
     object_id: str
@@ -34,12 +34,10 @@ class Address(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> "Address":
-        """Read an address. Only the spelling that `str` writes is accepted, so equal addresses have equal texts.
-
-        The time is linear in the length of the text.
+        """Parse an address in linear time. Only the canonical form is accepted, so equal addresses are equal strings.
 
         Raises:
-            BadAddress: the text is not an address. The message shows the text and the form.
+            BadAddress: `text` is not a valid address.
         """
         if type(text) is not str or len(text) > MAX_ADDRESS or not _is_plain(text) or not text.startswith(SCHEME):
             raise _bad(text)
@@ -56,15 +54,11 @@ class Address(NamedTuple):
 
 
 def published(text: str) -> tuple[str, range]:
-    """Read `HOST:PORT` or `HOST:PORT-PORT`: under which host others reach our ports. Without HOST it is "".
-
-    Raises:
-        BadAddress: the text has another form.
-    """
+    """Parse `HOST:PORT` or `HOST:PORT-PORT` into a host ("" if omitted) and a port range, or raise `BadAddress`."""
     found = re.fullmatch(r"(?:\[([^\s\[\]]+)\]|([^\s\[\]:/]*)):([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
     ports = range(int(found[3]), int(found[4] or found[3]) + 1) if found else range(0)
     if not found or not ports or not 0 < ports[0] <= ports[-1] < 65536:
-        raise BadAddress(f"$POLITICS_ADVERTISE is of the form HOST:PORT or HOST:PORT-PORT, not {text!r}")
+        raise BadAddress(f"Invalid $POLITICS_ADVERTISE {text!r}. Expected HOST:PORT or HOST:PORT-PORT")
     return found[1] or found[2], ports
 
 
@@ -74,4 +68,4 @@ def _is_plain(text: str) -> bool:
 
 def _bad(text: object) -> BadAddress:
     shown = repr(text[:80])[:-1] + "...'" if isinstance(text, str) and len(text) > 80 else repr(text)
-    return BadAddress(f"not of the form {FORM}, with at most {MAX_ADDRESS} characters and no spaces: {shown}")
+    return BadAddress(f"Invalid address {shown}. Expected {FORM}, with at most {MAX_ADDRESS} characters and no spaces")

@@ -1,4 +1,4 @@
-"""What a method answers with that takes time: a generator, a coroutine, or an async generator."""
+"""Runs the coroutines, generators and async generators that served methods return."""
 
 import asyncio
 import contextlib
@@ -19,27 +19,27 @@ log = logging.getLogger(__name__)
 OTHER_LOOP = "If it uses a client of another event loop, serve its object in a coroutine of that loop."
 
 LATE = 5.0
-"""Seconds after which we look whether something blocks the event loop, and for which it may be blocked then."""
+"""Delay before checking whether the event loop is blocked, and the time the loop then has to respond."""
 
 RUNNING = frozenset({CoroutineType, GeneratorType, AsyncGeneratorType})
-"""The classes of these answers."""
+"""Result types that must be passed to `Loops.finish`."""
 
 _END = object()
 
 
 class Loops:
-    """Runs what is async: in the event loop in which an object was served, or else in one for the whole process."""
+    """Runs async methods in the event loop that served the object, or else in a shared background loop."""
 
     def __init__(self) -> None:
         self._theirs: asyncio.AbstractEventLoop | None = None
 
     def notice(self) -> None:
-        """Use the event loop that is running here, if there is one."""
+        """Use the current thread's running event loop, if any."""
         with contextlib.suppress(RuntimeError):
             self._theirs = asyncio.get_running_loop()
 
     def finish(self, answer: Any) -> Any:
-        """Return what a coroutine returns, and a generator as a `Stream`."""
+        """Wait for a coroutine's result, and wrap a generator in a `Stream`."""
         if type(answer) is CoroutineType:
             answer = self._begin(answer).result()
         if type(answer) is GeneratorType:
@@ -54,23 +54,21 @@ class Loops:
 
 
 class _Task:
-    """A coroutine that runs in an event loop, for another thread."""
+    """A coroutine submitted to an event loop from another thread."""
 
     def __init__(self, work: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
         self._loop, self._future = loop, asyncio.run_coroutine_threadsafe(_outcome(work), loop)
 
     def cancel(self) -> None:
-        """Cancel it, if it has not ended."""
         self._future.cancel()
 
     def result(self) -> Any:
-        """Wait for its end, and return or raise what it does."""
         if wait([self._future], LATE).not_done:
             self._warn_if_blocked()
         try:
             answer, exits = self._future.result()
         except RuntimeError as exc:
-            if "loop" in str(exc):  # so say asyncio, its locks, and clients
+            if "loop" in str(exc):  # asyncio and async clients have no exception class for this
                 exc.add_note(OTHER_LOOP)
             raise
         if exits is not None:
@@ -79,37 +77,36 @@ class _Task:
 
     def _warn_if_blocked(self) -> None:
         moves = threading.Event()
-        with contextlib.suppress(RuntimeError):  # it was closed just now
+        with contextlib.suppress(RuntimeError):  # the loop was just closed
             self._loop.call_soon_threadsafe(moves.set)
             if not moves.wait(LATE):
                 log.warning(
-                    "the call of an async method waits, since something blocks its event loop. If that is the call of "
-                    "a proxy, write await asyncio.to_thread(…)"
+                    "an async method cannot run because something blocks its event loop; "
+                    "if that is a proxy call, use await asyncio.to_thread(…)"
                 )
 
 
 class _Yielded(Stream):
-    """The values of a generator. It runs as far as the caller reads, and is closed when the caller reads no further.
+    """Streams a generator on demand, and closes it when the client stops reading.
 
-    There is one value in a batch, since nobody knows how long the next one takes.
+    Each batch holds one value, because the next one could take arbitrarily long.
     """
 
     def __init__(self, generator: Generator[Any]) -> None:
         self._generator, self._thread = generator, threading.get_ident()
 
     def next_batch(self) -> list[Any] | None:
-        """Return the next value, or None at the end."""
         value = next(self._generator, _END)
         return None if value is _END else [value]
 
     def cancel(self) -> None:
-        """Close the generator, unless it runs in another thread. It is closed there when it has yielded."""
+        """Close the generator if it runs on this thread. Otherwise its own thread closes it after the next yield."""
         if threading.get_ident() == self._thread:
             self._generator.close()
 
 
 class _AsyncYielded(Stream):
-    """The same for an async generator. If the caller goes away, it is cancelled where it waits."""
+    """Streams an async generator, and cancels it if the client disconnects."""
 
     def __init__(self, generator: AsyncGenerator[Any], begin: Callable[[Coroutine[Any, Any, Any]], _Task]) -> None:
         self._generator, self._begin, self._thread = generator, begin, threading.get_ident()
@@ -117,7 +114,6 @@ class _AsyncYielded(Stream):
         self._gone = False
 
     def next_batch(self) -> list[Any] | None:
-        """Return the next value, or None at the end."""
         self._next = self._begin(_next(self._generator))
         if self._gone:
             self._next.cancel()
@@ -125,7 +121,7 @@ class _AsyncYielded(Stream):
         return None if value is _END else [value]
 
     def cancel(self) -> None:
-        """End the wait for the next value. On the thread that waits, close the generator, too."""
+        """Cancel the wait for the next value. The reading thread also closes the generator."""
         self._gone = True
         if self._next is not None:
             self._next.cancel()
@@ -134,7 +130,7 @@ class _AsyncYielded(Stream):
 
 
 async def _outcome(work: Coroutine[Any, Any, Any]) -> tuple[Any, BaseException | None]:
-    """Return what a coroutine returns, or the error that would end the event loop."""
+    """Return `(result, None)`, or `(None, exception)` for an exception that would stop the event loop."""
     try:
         return await work, None
     except (SystemExit, KeyboardInterrupt) as exc:

@@ -1,7 +1,7 @@
-"""The calling side: `Client` with its settings, `Call`, and `RemoteStream` for answers that come in batches.
+"""The RPC client: `Client`, a single `Call`, and `RemoteStream` for streamed results.
 
-A call runs through few functions. Two processes that take turns on a core empty each other's caches, so each function
-costs twice as much in a call as in a loop. So a call avoids properties and generators, and encoders are prepared once.
+The call path is deliberately shallow and avoids properties and generators. A client and a server that share a core
+evict each other's CPU caches, which doubles the cost of every function call.
 """
 
 import threading
@@ -23,30 +23,32 @@ from election.durations import Duration, total_seconds
 __all__ = ["PATIENCE", "Call", "Client", "Lender", "RemoteStream"]
 
 PATIENCE = 15.0
-"""Seconds that a client waits for the server's answer after the timeout that it has given to the server."""
+"""Extra seconds a client waits for a response, beyond the timeout it sent to the server."""
 
 
 class Lender(Protocol):
-    """The part of a server that a client needs, to send objects by reference."""
+    """The part of `Server` that a client needs to pass objects by reference."""
 
     def lend(self, target: Any, keep: float = 0.0) -> Address:
-        """Serve an object as `Server.lend` does."""
+        """See `Server.lend`."""
         ...
 
 
 class Client:
-    """Calls objects in other processes. You can use it from any thread.
+    """Thread-safe client for objects in other processes.
 
-    The first call to a server opens a connection, which is kept for others. A proxy that arrives through a client calls
-    through the same client.
+        with Client(timeout=5) as client:
+            client.proxy(address).say_hello()
+
+    Connections are opened on demand and pooled. A proxy received through a client uses that same client.
 
     Args:
-        tls: the certificates of this side, and whom to trust. Without it nothing is encrypted.
-        timeout: seconds that a call may take; None: for ever, since a `take` may wait that long.
-        connect_timeout: seconds in which a server must be reached.
-        max_message: the most bytes in one message.
-        server: returns the server that serves arguments which travel by reference.
-        lost: called with the address when a server cannot be reached or goes away, on the thread of the call.
+        tls: the client certificate and the trusted CA. Without it, traffic is not encrypted.
+        timeout: call timeout in seconds. The default is no timeout, because a `take` may block indefinitely.
+        connect_timeout: connection timeout in seconds.
+        max_message: maximum message size in bytes.
+        server: returns the server that serves arguments passed by reference.
+        lost: called with the address, on the calling thread, when a server is unreachable or disconnects.
     """
 
     def __init__(
@@ -65,13 +67,13 @@ class Client:
             context=context, connect_timeout=total_seconds(connect_timeout), max_message=max_message, lost=lost
         )
         self._codec = Codec(self.refer, self.resolve)
-        self._calling = threading.local()  # its `connection` is that for which this thread writes arguments
+        self._calling = threading.local()  # `.connection`: the connection this thread is encoding arguments for
 
     def proxy(self, address: Address | str) -> Proxy:
-        """Return a proxy for the object at that address. Nothing is sent yet.
+        """Return a proxy for the object at `address`, without connecting.
 
         Raises:
-            BadAddress: the text is not an address.
+            BadAddress: `address` is malformed.
         """
         return Proxy(self, address if isinstance(address, Address) else Address.parse(address))
 
@@ -83,18 +85,18 @@ class Client:
         kwargs: Mapping[str, Any] | None = None,
         within: Duration | None = None,
     ) -> Any:
-        """Call a method, and return or raise what it does.
+        """Call a remote method and return its result, or raise its exception.
 
         Args:
-            address: where the object is.
+            address: the object's address.
             method: the name of a public method.
-            args: its positional arguments.
-            kwargs: its keyword arguments.
-            within: seconds for this call, in place of the client's `timeout`.
+            args: positional arguments.
+            kwargs: keyword arguments.
+            within: timeout in seconds. Overrides the client's `timeout`.
 
         Raises:
-            CannotTravel: an argument cannot be sent. Nothing was sent.
-            ConnectionLost: there is no answer. The error says whether the call may have been executed.
+            CannotTravel: an argument cannot be serialized. Nothing was sent.
+            ConnectionLost: no response arrived. `maybe_executed` tells whether the method may have run.
         """
         call = Call(self, address, method, args, kwargs, within=within)
         answer = call.result()
@@ -105,32 +107,32 @@ class Client:
     def stream(
         self, address: Address, method: str, args: Sequence[Any] = (), within: Duration | None = None
     ) -> "RemoteStream":
-        """Call a method that answers with a stream, and return the stream."""
+        """Call a method that returns a stream."""
         call = Call(self, address, method, args, within=within)
         answer = call.result()
         if not isinstance(answer, RemoteStream):
-            call.cancel()  # the server may hold an answer for us, which must go back
-            raise BadMessage(f"{method} of {address} answers with no stream")
+            call.cancel()  # release any result that the server holds for us
+            raise BadMessage(f"{method} of {address} returned no stream")
         return answer
 
     def forget(self, address: Address) -> None:
-        """Close the idle connections to a server. The next call opens a new one, and fails at once if it cannot."""
+        """Close idle connections to a server, so that the next call reconnects or fails fast."""
         self._pool.forget(address)
 
     def follow(self, server: tuple[str, int], places: Sequence[tuple[str, int]]) -> None:
-        """Take note that a server, by host and port, has said at which places it can be called now.
+        """Record the `(host, port)` endpoints at which `server` now advertises itself.
 
-        Proxies that you have go on at the first one that answers. If the old place is not among them, they try it
-        before, since anybody may have said this.
+        Existing proxies switch to the first endpoint that responds. Announcements are unauthenticated, so if the old
+        endpoint is no longer listed, it is still tried first.
         """
         self._pool.follow(server, places)
 
     def close(self) -> None:
-        """Close the connections that are not in use. You can go on using the client: it opens new ones."""
+        """Close idle connections. The client remains usable and reconnects on demand."""
         self._pool.close()
 
     def tidy(self) -> None:
-        """Close the connections that have been idle for long. This also happens with each new connection."""
+        """Close connections that have been idle too long. Opening a new connection also does this."""
         self._pool.tidy()
 
     def __enter__(self) -> "Client":
@@ -141,18 +143,18 @@ class Client:
 
     def __reduce__(self) -> str:
         raise TypeError(
-            "neither a Client nor its proxies can be pickled: give the other process str(address_of(proxy)), and make "
-            "a proxy with a Client there"
+            "A Client and its proxies cannot be pickled. Pass str(address_of(proxy)) to the other process, "
+            "and create the proxy there"
         )
 
     def refer(self, value: Any) -> str | None:
-        """Return the address that is sent in place of a value; None if the value itself is sent."""
+        """Return the address to send instead of `value`, or None to send it by value."""
         if isinstance(value, Proxy):
             return str(address_of(value))
         if not objects.goes_by_reference(value):
             return None
         connection = getattr(self._calling, "connection", None)
-        near = own_side(connection.sock) if connection else ""  # the server reaches us there, too
+        near = own_side(connection.sock) if connection else ""  # the server can call back on this address
         address = objects.address_of(value, near)
         if address is None:
             lent = self.lend(value)
@@ -160,27 +162,26 @@ class Client:
         return str(address)
 
     def lend(self, target: Any, keep: Duration = 0.0) -> Address:
-        """Serve an object for as long as it is used, see `Server.lend`.
+        """Serve an object for as long as it is in use. See `Server.lend`.
 
         Raises:
             CannotTravel: this client has no server.
         """
         if self._server is None:
-            raise CannotTravel(f"{target!r} goes by reference, but this client has no server to lend it from")
+            raise CannotTravel(f"Cannot pass {target!r} by reference: this client has no server. Use Client(server=…)")
         return self._server().lend(target, total_seconds(keep))
 
     def resolve(self, text: str) -> Any:
-        """Return the object with an address that arrived: the object itself if this process serves it, or a proxy."""
+        """Resolve a received address to the object itself if this process serves it, or else to a proxy."""
         address = Address.parse(text)
         here = objects.found_at(address)
         return Proxy(self, address) if here is None else here
 
 
 class Call:
-    """One call, which is sent when this is made. For one thread; only `cancel` may be called from others.
+    """A single call, sent on construction. Only `cancel` is thread-safe.
 
-    After `result`, `held` says whether the server holds the answer for us. Then `confirm` accepts it, and `cancel`
-    gives it back.
+    If `held` is true after `result()`, the server is holding the result: `confirm` accepts it and `cancel` releases it.
     """
 
     def __init__(
@@ -197,7 +198,7 @@ class Call:
         self._within = total_seconds(within) if within else client.timeout
         self.held = self._cancelled = self._sent = self._done = False
         self._value: Any = None
-        self._lock = threading.Lock()  # so that `cancel` never aborts a connection that is in use for another call
+        self._lock = threading.Lock()  # keeps `cancel` from aborting a connection that another call has reused
         self._connection = client._calling.connection = client._pool.acquire(address, self._within)
         try:
             request = client._codec.dumps([address.object_id, method, list(args), dict(kwargs or {})])
@@ -207,17 +208,17 @@ class Call:
         try:
             self._connection.send(Kind.CALL, request, self._within)
             self._sent = True
-        except BaseException as exc:  # noqa: BLE001 - it is raised again
+        except BaseException as exc:  # noqa: BLE001 - re-raised
             self._fail(exc)
 
     def result(self) -> Any:
-        """Wait for the answer, and return or raise it."""
+        """Wait for the response and return its result, or raise its exception."""
         try:
             kind, body = self._connection.receive(self._within)
             if kind is Kind.STREAM:
                 return RemoteStream(self._client, self._address, self._connection)
             answer = self._client._codec.loads(body)
-        except BaseException as exc:  # noqa: BLE001 - it is raised again
+        except BaseException as exc:  # noqa: BLE001 - re-raised
             self._fail(exc)
         if kind is Kind.HOLD:
             self.held, self._value = True, answer
@@ -225,13 +226,13 @@ class Call:
         return self._end(kind, answer)
 
     def confirm(self) -> None:
-        """Tell the server that we have its answer, and wait until it knows.
+        """Acknowledge the held result, and wait for the server's reply.
 
-        With one round trip instead of two, a broken connection could give the same tuple to two consumers. However many
-        messages there are, the last one can be lost.
+        Without this second round trip, a broken connection could deliver one tuple to two consumers. The last message
+        of any exchange can still be lost.
 
         Raises:
-            ConnectionLost: the connection was lost before the server replied. The error has the answer as its `value`.
+            ConnectionLost: the server did not reply. The exception's `value` is the result.
         """
         self._sent = False
         try:
@@ -239,21 +240,18 @@ class Call:
             self._sent = True
             kind, body = self._connection.receive(self._within)
             answer = self._client._codec.loads(body)
-        except BaseException as exc:  # noqa: BLE001 - it is raised again
+        except BaseException as exc:  # noqa: BLE001 - re-raised
             self._fail(exc)
         self._end(kind, answer)
 
     def cancel(self) -> None:
-        """End the call: a waiting `result` raises `RequestCanceled`, and the server takes back what it holds for us.
-
-        If the call is over, this does nothing.
-        """
+        """Cancel an unfinished call: `result` raises `RequestCanceled`, and the server releases any held result."""
         with self._lock:
             if self._done:
                 return
             self._cancelled = True
             self._connection.abort()
-        if self.held:  # no thread is waiting that would close it
+        if self.held:  # no waiting thread will close it
             self._connection.close()
 
     def _end(self, kind: Kind, answer: Any) -> Any:
@@ -263,43 +261,44 @@ class Call:
         if kind is Kind.ERROR:
             answer = _error(answer)
             if isinstance(answer, ConnectionLost):
-                answer.maybe_executed = True  # the method itself raised this: it had lost a connection of its own
+                answer.maybe_executed = True  # raised by the remote method, about one of its own connections
             raise answer
         return answer
 
     def _fail(self, exc: BaseException) -> NoReturn:
-        """Close the connection, and raise the error. An error of the network becomes one of ours."""
+        """Close the connection and raise `exc`, translating network errors."""
         self._connection.close()
         if not isinstance(exc, OSError):
             raise exc
         if self._cancelled:
-            raise RequestCanceled(f"the call to {self._address.place} was canceled") from None
+            raise RequestCanceled(f"The call to {self._address.place} was canceled") from None
         late = isinstance(exc, TimeoutError)
-        if not late:  # a server that takes long may be well
+        if not late:  # a slow server may still be healthy
             self._client._lost(self._address)
-        text = f"no answer in {self._within} s from" if late else f"{exc}: lost"
-        kind = CallTimeout if late else ConnectionLost
-        raise kind(f"{text} {self._address.place}", maybe_executed=self._sent, value=self._value) from exc
+        place = self._address.place
+        text = f"No response from {place} in {self._within} s" if late else f"Connection to {place} lost: {exc}"
+        error_class = CallTimeout if late else ConnectionLost
+        raise error_class(text, maybe_executed=self._sent, value=self._value) from exc
 
 
 class RemoteStream:
-    """The values that a server sends in batches, such as those of a generator: `for value in proxy.values()`.
+    """Iterator over a streamed result, such as a remote generator: `for value in proxy.values()`.
 
-    For one thread; only `close` may be called from others.
+    Only `close` is thread-safe.
     """
 
     def __init__(self, client: Client, address: Address, connection: MessageSocket) -> None:
         self._client, self._address, self._connection = client, address, connection
         self._asked = self._closed = False
-        self._arrived = list[Any]()  # the rest of the last batch of which `next` has returned a value, in reverse order
+        self._arrived = list[Any]()  # unread values of the current batch, in reverse order
 
     def next_batch(self, timeout: Duration | None = None) -> Any:
         """Return the next batch, or None at the end.
 
         Raises:
-            TimeoutError: no batch came within `timeout` seconds. Call this again to go on waiting.
-            ConnectionLost: the server is gone.
-            BadMessage: the server sent something that is not part of the protocol.
+            TimeoutError: no batch arrived within `timeout` seconds. Call again to keep waiting.
+            ConnectionLost: the server disconnected.
+            BadMessage: the server violated the protocol.
         """
         if self._closed:
             return None
@@ -310,7 +309,7 @@ class RemoteStream:
             kind, body = self._connection.receive(total_seconds(timeout))
             batch = self._client._codec.loads(body)
             if kind is Kind.BATCH and type(batch) is not list:
-                raise BadMessage("a batch that is no list")
+                raise BadMessage("Received a batch that is not a list")
         except TimeoutError:
             raise
         except BadMessage:
@@ -320,7 +319,7 @@ class RemoteStream:
             self._connection.close()
             if self._closed:
                 return None
-            raise ConnectionLost(f"lost {self._address.place}: {exc}") from exc
+            raise ConnectionLost(f"Connection to {self._address.place} lost: {exc}") from exc
         self._asked = False
         if kind is not Kind.BATCH:
             self._closed = True
@@ -335,7 +334,7 @@ class RemoteStream:
         self._connection.abort()
 
     def drop(self) -> None:
-        """End the stream and free its connection. Only for the thread that reads."""
+        """End the stream and close its socket. Call this only from the reading thread."""
         self.close()
         self._connection.close()
 
@@ -355,5 +354,4 @@ class RemoteStream:
 
 
 def _error(answer: Any) -> Exception:
-    """Return the error that arrived, or a `BadMessage` if it is not an error."""
-    return answer if isinstance(answer, Exception) else BadMessage("an error that is none")
+    return answer if isinstance(answer, Exception) else BadMessage("Received an error response without an exception")

@@ -1,4 +1,4 @@
-"""The default client and the default server of a process, which `connect` and `serve` use."""
+"""The process-wide default client and server, used by `connect` and `serve`."""
 
 import threading
 from typing import Any
@@ -13,25 +13,25 @@ __all__ = ["connect", "default_client", "default_server", "serve"]
 
 
 def serve(target: Any, name: str | None = None) -> str:
-    """Serve an object on this process's default server, and return its address; see `Server.serve`.
+    """Serve an object on the default server and return its address. See `Server.serve`.
 
-    The server listens on all interfaces from its first use on. For an access list, TLS or a port of your choice, make a
-    `Server` of your own.
+    The default server starts on first use and listens on all interfaces. Create your own `Server` to set an access
+    list, TLS or a port.
     """
     return default_server().serve(target, name)
 
 
 def connect(address: Address | str) -> Proxy:
-    """Return a proxy for the object at that address. It uses no TLS, and calls may take for ever.
+    """Return a proxy for the object at `address`, with no TLS and no call timeout.
 
     Raises:
-        BadAddress: the text is not an address.
+        BadAddress: `address` is malformed.
     """
     return default_client.proxy(address)
 
 
 def default_server() -> Server:
-    """Return the server that `serve` uses. It also serves the objects that the default client sends by reference."""
+    """Return the server behind `serve`, which also serves objects that the default client passes by reference."""
     global _default_server
     with _lock:
         if _default_server is None:
@@ -45,7 +45,7 @@ def _in_child() -> None:
 
 
 class _DefaultClient(Client):
-    """Is pickled by its name. So a proxy that uses it can be given to a process of `multiprocessing`."""
+    """Pickles by name, so its proxies can be passed to `multiprocessing` workers."""
 
     def __reduce__(self) -> str:
         return "default_client"
@@ -54,5 +54,5 @@ class _DefaultClient(Client):
 _lock = threading.Lock()
 _default_server: Server | None = None
 default_client: Client = _DefaultClient(server=default_server)
-"""The client that `connect` uses. It uses no TLS, and calls may take for ever."""
+"""The client behind `connect`. It has no TLS and no call timeout."""
 call_after_fork(_in_child)

@@ -1,4 +1,4 @@
-"""Answers that a served method gives later: one answer as a `Pending`, many as a `Stream`."""
+"""Deferred results of served methods: `Pending` for a single result, `Stream` for many."""
 
 import abc
 from typing import Any
@@ -7,55 +7,55 @@ __all__ = ["Later", "Pending", "Stream"]
 
 
 class Later:
-    """The base of `Pending` and `Stream`. It is not abstract, because that would make `isinstance` slow."""
+    """Base class of `Pending` and `Stream`. Not an ABC, because that would slow down `isinstance` on every call."""
 
 
 class Pending(Later, abc.ABC):
-    """Return this from a served method if the caller may go away before the answer is there.
+    """A cancellable result. Return one from a served method if the client may disconnect while it waits.
 
-    The server calls `wait` on the thread that serves this caller, and `cancel` from another thread if the caller goes
-    away meanwhile. If `held` is True, the server waits until the caller has confirmed that it has the answer, and then
-    calls `confirm`. If the connection breaks before, it calls `put_back`.
+    The server calls `wait` on the client's thread, and `cancel` from another thread if the client disconnects. If
+    `held` is true, it then calls `confirm` once the client acknowledges the result, or `put_back` if the connection
+    breaks first.
     """
 
     held = True
-    ready = False  # True: `wait` returns at once
+    ready = False  # true if `wait` will not block
 
     @abc.abstractmethod
     def wait(self) -> Any:
-        """Block until there is an answer. Return or raise it."""
+        """Block until the result is available, and return or raise it."""
 
     @abc.abstractmethod
     def cancel(self) -> None:
-        """Let `wait` raise any error. Do nothing if it has returned. This must not block."""
+        """Make a blocked `wait` raise. Must not block, and does nothing after `wait` has returned."""
 
     def confirm(self) -> None:
-        """Finish: the caller has the answer."""
+        """Commit: the client has acknowledged the result."""
 
     def put_back(self) -> None:
-        """Take the answer back: the caller has not confirmed it, and may or may not have it. Do nothing without one."""
+        """Roll back the result, if any. The client did not acknowledge it, but may have received it."""
 
 
 class Stream(Later, abc.ABC):
-    """Return this from a served method that has many answers. The caller fetches them batch by batch.
+    """A sequence of results. Return one from a served method, and the client fetches it batch by batch.
 
-    They are fetched and not pushed, so a slow caller delays nobody, and only the stream has to limit what waits.
+    Clients pull, so a slow client delays no one else. The stream is responsible for bounding its backlog.
     """
 
     delays_shutdown = True
     """Whether a graceful shutdown waits for this stream to finish."""
 
     left = False
-    """Whether the caller closed the connection; the system also does that for a process that dies. The server sets this
-    before its last `cancel`. If it is False then, the network may have failed, and the caller may live."""
+    """Whether the client closed the connection, which the OS also does when a process dies. The server sets this before
+    its final `cancel`. If it is still false then, the network may have failed and the client may be alive."""
 
     @abc.abstractmethod
     def next_batch(self) -> list[Any] | None:
-        """Block until there is an answer. Return all that there are, or None at the end."""
+        """Block until results are available and return them all. Return None at the end."""
 
     @abc.abstractmethod
     def cancel(self) -> None:
-        """End the stream: let `next_batch` return None, and free resources.
+        """End the stream and free its resources, so that `next_batch` returns None.
 
-        This may be called from any thread, and twice. It must not block.
+        Must be thread-safe, idempotent and non-blocking.
         """

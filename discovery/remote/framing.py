@@ -1,4 +1,4 @@
-"""The protocol over a connected socket."""
+"""Runs the RPC protocol over a connected socket."""
 
 import contextlib
 import selectors
@@ -14,19 +14,19 @@ from election.runtime.forks import fork_detector
 __all__ = ["STALL", "MessageSocket"]
 
 STALL = 30.0
-"""Seconds without a byte within a message, after which the connection is given up."""
+"""Seconds without progress in the middle of a message before the connection is dropped."""
 
 SLOWEST = 10_000
-"""Bytes a second. A server closes the connection of a client that sends or takes data more slowly."""
+"""The server disconnects clients that send or receive more slowly than this."""
 
 _SELECTOR = getattr(selectors, "PollSelector", selectors.SelectSelector)  # Windows has no poll
 
 _OPTIONS = [
     (socket.IPPROTO_TCP, "TCP_NODELAY", 1),
     (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),
-    # The rest is for a machine that vanishes: the other side notices it after about 15 s, even if it only waits.
+    # Detect a dead host after about 15 s, even on an idle connection.
     (socket.IPPROTO_TCP, "TCP_KEEPIDLE", 5),
-    (socket.IPPROTO_TCP, "TCP_KEEPALIVE", 5),  # macOS has this name for it
+    (socket.IPPROTO_TCP, "TCP_KEEPALIVE", 5),  # macOS name for TCP_KEEPIDLE
     (socket.IPPROTO_TCP, "TCP_KEEPINTVL", 3),
     (socket.IPPROTO_TCP, "TCP_KEEPCNT", 3),
     (socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", 15_000),
@@ -35,15 +35,14 @@ _TCP_RXT_CONNDROPTIME = 0x80  # macOS's TCP_USER_TIMEOUT, in seconds; Python has
 
 
 class MessageSocket:
-    """Sends and receives whole messages over a connected socket. For one thread at a time, except for `abort`.
+    """Sends and receives whole messages over a connected socket. Only `abort` is thread-safe.
 
-    Every method raises an OSError, such as TimeoutError, if the network fails, and `BadMessage` for bytes that are not
-    part of the protocol.
+    Methods raise `OSError` (including `TimeoutError`) on network failure, and `BadMessage` on a protocol violation.
 
     Args:
-        sock: a connected socket. The connection closes it.
-        role: the side that this is.
-        limit: the most bytes in the body of a message, in either direction.
+        sock: a connected socket, which this object takes ownership of.
+        role: client or server.
+        limit: maximum body size in bytes, in either direction.
     """
 
     def __init__(self, sock: socket.socket, role: Role, limit: int = MAX_MESSAGE) -> None:
@@ -52,11 +51,11 @@ class MessageSocket:
         self.peer_closed = self._aborted = False  # which side has closed the connection
         self.in_call = False  # on a server: a call has arrived, and its response is not completely sent
         self._forked = fork_detector()
-        self.since = uptime()  # when the other side's turn began, plus the time that the last message may take
+        self.since = uptime()  # start of the peer's turn, plus an allowance for transfer time
         self._timeout = sock.gettimeout()
         self._selector = _SELECTOR()
         self._selector.register(sock, selectors.EVENT_READ)
-        with contextlib.suppress(OSError):  # macOS refuses them if the other side has gone; the next read notices that
+        with contextlib.suppress(OSError):  # fails on macOS if the peer has disconnected; the next read detects that
             for level, name, value in _OPTIONS:
                 if hasattr(socket, name):
                     sock.setsockopt(level, getattr(socket, name), value)
@@ -64,17 +63,17 @@ class MessageSocket:
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_RXT_CONNDROPTIME, 15)
 
     def accept_tls(self, context: ssl.SSLContext, timeout: float) -> None:
-        """Do the TLS handshake of a server. The client has `timeout` seconds for its part."""
+        """Perform the server side of the TLS handshake within `timeout` seconds."""
         self.sock = context.wrap_socket(self.sock, server_side=True, do_handshake_on_connect=False)
         self._timeout = self.sock.gettimeout()
         self._set_timeout(timeout)
         self.sock.do_handshake()
 
     def send(self, kind: Kind, body: bytes = b"", timeout: float | None = None) -> None:
-        """Send one message within `timeout` seconds; None: without a limit.
+        """Send one message, waiting up to `timeout` seconds (None: no limit).
 
         Raises:
-            CannotTravel: the body is longer than the limit. Nothing was sent.
+            CannotTravel: the body exceeds the size limit. Nothing was sent.
         """
         data = self.protocol.send(kind, body)
         self.since = uptime() + len(data) / SLOWEST
@@ -83,13 +82,11 @@ class MessageSocket:
         self.sock.sendall(data)
 
     def receive(self, timeout: float | None = None, *, whole: float = inf) -> Message:
-        """Wait for one message: `timeout` seconds until it begins, then `STALL` seconds for each piece.
-
-        After a TimeoutError you may call this again. Nothing that has arrived is lost.
+        """Wait for one message. After a `TimeoutError` it is safe to call again, and no data is lost.
 
         Args:
-            timeout: seconds until the message begins; None: for ever.
-            whole: seconds for the whole message, in however many pieces it arrives.
+            timeout: seconds to wait for the first byte (None: no limit). Later reads wait `STALL` seconds each.
+            whole: seconds to wait for the entire message.
         """
         protocol = self.protocol
         end = inf if whole == inf else uptime() + whole
@@ -104,10 +101,10 @@ class MessageSocket:
             except TimeoutError as exc:
                 if exc.errno is None:
                     raise
-                raise ConnectionResetError(f"the other side has vanished: {exc}") from exc  # the kernel's own timeout
+                raise ConnectionResetError(f"the peer is unreachable: {exc}") from exc  # the kernel's own timeout
             if not data:
                 self.peer_closed = not self._aborted
-                raise ConnectionResetError("the other side closed the connection")
+                raise ConnectionResetError("the peer closed the connection")
             message = protocol.receive(data)
             if message is not None:
                 return message
@@ -115,24 +112,24 @@ class MessageSocket:
 
     @property
     def readable(self) -> bool:
-        """Whether bytes have arrived, or the other side has closed the connection."""
+        """Whether data or EOF is waiting to be read."""
         return bool(self._selector.select(0))
 
     def abort(self, how: int = socket.SHUT_RDWR) -> None:
-        """End the connection, from any thread. A `receive` that waits raises OSError at once.
+        """Shut down the connection from any thread, making a blocked `receive` raise `OSError`.
 
-        With `socket.SHUT_RD` you can still send. In a forked child this does nothing: the connection is its parent's.
+        With `socket.SHUT_RD`, sending still works. Does nothing in a forked child, as the parent owns the connection.
         """
         if self._forked():
             return
         self._aborted = True
         try:
-            socket.socket.shutdown(self.sock, how)  # the `shutdown` of TLS is for the thread that reads
+            socket.socket.shutdown(self.sock, how)  # SSLSocket.shutdown is not thread-safe
         except OSError:
-            return  # it has ended already
+            return  # already disconnected
 
     def close(self) -> None:
-        """Close the socket. Only for the thread that uses it."""
+        """Close the socket. Call this only from the thread that uses it."""
         self.sock.close()
 
     def _set_timeout(self, timeout: float | None) -> None:

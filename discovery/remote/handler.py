@@ -1,4 +1,4 @@
-"""The conversation of a server with one client: it reads calls, runs methods and sends answers."""
+"""The server side of one connection: reads calls, runs methods and sends responses."""
 
 import logging
 import ssl
@@ -19,23 +19,23 @@ __all__ = ["HANDSHAKE", "Conversation"]
 log = logging.getLogger(__name__)
 
 HANDSHAKE = 10.0
-"""Seconds that a client may take for the TLS handshake."""
+"""TLS handshake timeout in seconds."""
 
 _NONE = b"null"
 _CALL = (str, str, list, dict)
 
 
 class Conversation:
-    """Serves one client on the thread that calls `run`, until the client goes away or breaks the protocol.
+    """Serves one client until it disconnects or violates the protocol.
 
     Args:
-        connection: the connection to the client.
-        peer: the client's address, for the log.
-        table: the objects that may be called.
-        codec: writes and reads the values.
+        connection: the client's connection.
+        peer: the client's address, for logging.
+        table: the callable objects.
+        codec: serializes values.
         loops: runs async methods.
-        watching: `with watching(connection, gone)` calls `gone` if the client goes away within the block.
-        warn: `warn(kind, text, *args)` logs a warning, unless there were too many of that kind.
+        watching: `with watching(connection, callback)` calls `callback` if the client disconnects inside the block.
+        warn: `warn(key, text, *args)` logs a warning, rate-limited per key.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class Conversation:
         self._table, self._codec, self._loops, self._watching = table, codec, loops, watching
 
     def run(self, context: ssl.SSLContext | None) -> None:
-        """Greet the client, over TLS if there is a context, and answer its calls. Return when it has gone."""
+        """Send the greeting, over TLS if `context` is given, and handle calls until the client disconnects."""
         try:
             if context is not None:
                 self._connection.accept_tls(context, HANDSHAKE)
@@ -64,15 +64,15 @@ class Conversation:
                 self._answer(request)
                 self._connection.in_call = False
         except (BadMessage, CannotTravel, ssl.SSLError) as exc:
-            self._warn("hung up", "hung up on %s: %s", self._peer, exc)
+            self._warn("protocol error", "closed the connection from %s: %s", self._peer, exc)
         except OSError as exc:
-            log.debug("%s has gone: %s", self._peer, exc)
+            log.debug("%s disconnected: %s", self._peer, exc)
 
     def _answer(self, request: bytes | bytearray) -> None:
         try:
             answer = self._invoke(request)
             kind, body = Kind.RESULT, b"" if isinstance(answer, Later) else self._encode(answer)
-        except BaseException as exc:  # noqa: BLE001 - the caller gets it, also that of sys.exit()
+        except BaseException as exc:  # noqa: BLE001 - sent to the client, including SystemExit
             answer, kind, body = None, Kind.ERROR, self._encode_error(exc)
         if not isinstance(answer, Later):
             self._connection.send(kind, body)
@@ -84,7 +84,7 @@ class Conversation:
     def _invoke(self, body: bytes | bytearray) -> Any:
         request = self._codec.loads(body)
         if type(request) is not list or tuple(map(type, request)) != _CALL:
-            raise BadMessage("not a call: an id, a method's name, a list and a dictionary of arguments")
+            raise BadMessage("Malformed call. Expected [object ID, method name, args, kwargs]")
         object_id, name, args, kwargs = request
         target = self._table.find(object_id)
         result = objects.method(target, name)(*args, **kwargs)
@@ -102,7 +102,7 @@ class Conversation:
                 with self._watching(self._connection, pending.cancel):
                     answer = pending.wait()
             kind, body = Kind.HOLD if pending.held else Kind.RESULT, self._encode(answer)
-        except Exception as exc:  # noqa: BLE001 - the caller gets it
+        except Exception as exc:  # noqa: BLE001 - sent to the client
             pending.put_back()
             self._connection.send(Kind.ERROR, self._encode_error(exc))
             return
@@ -117,7 +117,7 @@ class Conversation:
         try:
             pending.confirm()
             kind, body = Kind.RESULT, _NONE
-        except Exception as exc:  # noqa: BLE001 - the caller gets it
+        except Exception as exc:  # noqa: BLE001 - sent to the client
             kind, body = Kind.ERROR, self._encode_error(exc)
         self._connection.send(kind, body)
 
@@ -126,14 +126,14 @@ class Conversation:
         try:
             self._connection.send(Kind.STREAM)
             kind = Kind.BATCH
-            pieces: list[list[Any]] = []  # the rest of a batch that is too long for one message, in reverse order
+            pieces: list[list[Any]] = []  # the remainder of an oversized batch, in reverse order
             while kind is Kind.BATCH:
                 self._connection.receive()  # the protocol allows only a request for the next batch
                 try:
                     with self._watching(self._connection, stream.cancel):
                         batch = pieces.pop() if pieces else stream.next_batch()
                     kind, body = Kind.RESULT if batch is None else Kind.BATCH, self._encode_first(batch, pieces)
-                except BaseException as exc:  # noqa: BLE001 - the caller gets it
+                except BaseException as exc:  # noqa: BLE001 - sent to the client
                     kind, body = Kind.ERROR, self._encode_error(exc)
                 self._connection.send(kind, body)
         finally:
@@ -141,7 +141,7 @@ class Conversation:
             stream.cancel()
 
     def _encode_first(self, batch: list[Any] | None, pieces: list[list[Any]]) -> bytes:
-        """Encode as much of a batch as fits into a message, and add the rest to `pieces`."""
+        """Encode as much of `batch` as fits in one message, and push the rest onto `pieces`."""
         while True:
             try:
                 return self._encode(batch)
@@ -155,14 +155,14 @@ class Conversation:
     def _encode(self, value: Any) -> bytes:
         body, limit = self._codec.dumps(value), self._connection.protocol.limit
         if len(body) > limit:
-            raise CannotTravel(f"an answer of {len(body)} bytes, of {limit} that are allowed: yield it in parts")
+            raise CannotTravel(f"A result of {len(body)} bytes exceeds the limit of {limit}. Yield it in parts")
         return body
 
     def _encode_error(self, error: BaseException) -> bytes:
         trace = error.__traceback__
         while trace is not None and trace.tb_frame.f_code.co_filename == __file__:
-            trace = trace.tb_next  # the caller does not need the lines of this file
+            trace = trace.tb_next  # hide this module's frames from the client
         try:
             return self._encode(error.with_traceback(trace))
-        except Exception:  # noqa: BLE001 - a part of the error cannot be sent, but its name and its text can
+        except Exception:  # noqa: BLE001 - fall back to the exception's name and repr
             return self._codec.dumps(RemoteError(type(error).__name__, repr(error)[:1000]))

@@ -1,4 +1,4 @@
-"""The thread of a server that accepts clients, and notices when one goes away while it waits for an answer."""
+"""The server's accept loop, which also detects clients that disconnect while waiting for a response."""
 
 import contextlib
 import logging
@@ -17,30 +17,26 @@ log = logging.getLogger(__name__)
 
 
 def own_side(sock: socket.socket) -> str:
-    """Return the address of this machine that a client has connected to; "" if the connection is broken."""
+    """Return the socket's local IP address, or "" if the connection is broken."""
     with contextlib.suppress(OSError):
         return _bare(sock.getsockname()[0])
     return ""
 
 
 def _bare(address: str) -> str:
-    """Return an address without what a socket for IPv4 and IPv6 writes before one of IPv4."""
     return address.removeprefix("::ffff:")
 
 
 class RareWarnings:
-    """Logs at most one warning of each kind in ten seconds, and how many others there were.
-
-    A stranger could otherwise fill the log. You can use it from any thread.
-    """
+    """Thread-safe, rate-limited warnings, so that untrusted clients cannot flood the log."""
 
     def __init__(self, log: logging.Logger, *, every: float = 10.0) -> None:
         self._log, self._every = log, every
         self._lock = threading.Lock()
-        self._kinds: dict[str, tuple[float, int]] = {}  # when each kind is logged again, and how many were left out
+        self._kinds: dict[str, tuple[float, int]] = {}  # key -> (muted until, suppressed count)
 
     def __call__(self, kind: str, text: str, *args: object) -> None:
-        """Log a warning, unless one of its kind was logged in the last seconds."""
+        """Log a warning, unless one with the same key was logged in the last `every` seconds."""
         now = uptime()
         with self._lock:
             silent, more = self._kinds.get(kind, (-inf, 0))
@@ -49,20 +45,19 @@ class RareWarnings:
                 return
             self._kinds[kind] = now + self._every, 0
         if more:
-            text, args = f"{text} (and %d more like this before)", (*args, more)
+            text, args = f"{text} (%d similar messages suppressed)", (*args, more)
         self._log.warning(text, *args)
 
 
 class Listener:
-    """Listens on a port, in a thread of its own, from `start` until `close`.
+    """Accepts connections on a dedicated thread, from `start` until `close`.
 
     Args:
-        host: the address of the interface to listen on; empty: all interfaces, with IPv4 and IPv6 where both exist.
-        port: the port; 0: any free one. The attributes `host` and `port` are the address that is used.
-        accepted: called with the socket, the address and the port of each client, on the listener's thread. It must not
-            block.
-        tick: called now and then on the same thread.
-        every: the most seconds between two ticks.
+        host: the address to bind. Empty means all interfaces, dual-stack where available.
+        port: the port to bind, or 0 for any. The `host` and `port` attributes hold the bound address.
+        accepted: called with each client's socket, address and port on the listener thread. Must not block.
+        tick: called periodically on the listener thread.
+        every: maximum seconds between ticks.
 
     Raises:
         OSError: the port cannot be opened.
@@ -86,7 +81,7 @@ class Listener:
         self._accepted, self._tick, self._every = accepted, tick, every
         self._warn = RareWarnings(log)
         self._closed = False
-        self._lock = threading.Lock()  # held to change or read the list of sockets in the selector
+        self._lock = threading.Lock()  # guards the selector's registrations
         self._wake, self._woken = socket.socketpair()
         self._own = [self._listener, self._wake, self._woken]
         self._selector = selectors.DefaultSelector()
@@ -95,32 +90,32 @@ class Listener:
         self._thread = threading.Thread(target=self._run, name=f"server {self.port}", daemon=True)
 
     def start(self) -> None:
-        """Begin to accept clients."""
+        """Start accepting connections."""
         self._thread.start()
 
     def close(self) -> None:
-        """Stop listening, and call `gone` of each `watching`."""
+        """Stop listening, and fire the callback of every active `watching` block."""
         self._closed = True
         self._wake.close()  # this ends the thread
         self._thread.join()
 
     def close_in_child(self) -> None:
-        """Close the copies of the sockets in a forked child, since the port is its parent's."""
+        """Close the sockets inherited by a forked child. The parent keeps the port."""
         self._closed = True
         for sock in self._own:
             sock.close()
 
     @contextlib.contextmanager
     def watching(self, sock: socket.socket, gone: Callable[[], object]) -> Iterator[None]:
-        """Within the block, call `gone` as soon as anything arrives on a socket.
+        """Call `gone` if `sock` becomes readable inside the block.
 
-        While a client waits for an answer it sends nothing. So whatever arrives means that it has gone, and neither
-        side needs to poll. `gone` is called at most once, on the listener's thread, and must not block.
+        A client sends nothing while it waits for a response, so a readable socket means it has disconnected, and
+        neither side needs to poll. `gone` runs at most once, on the listener thread, and must not block.
         """
         selector = self._selector
 
         def forget() -> None:
-            # The socket may be forgotten already, or the listener closed.
+            # The socket may already be unregistered, or the listener closed.
             with self._lock, contextlib.suppress(KeyError, ValueError, RuntimeError):
                 selector.unregister(sock)
 
@@ -130,7 +125,7 @@ class Listener:
 
         with self._lock:
             selector.register(sock, selectors.EVENT_READ, leave)
-        if isinstance(selector, selectors.SelectSelector):  # Windows: a wait that has begun ignores new sockets
+        if isinstance(selector, selectors.SelectSelector):  # Windows: a select() in progress ignores new sockets
             with contextlib.suppress(OSError):
                 self._wake.send(b"!")
         try:
@@ -161,14 +156,14 @@ class Listener:
         try:
             action()
         except Exception:  # the other clients must still be served
-            log.exception("while attending to a client")
+            log.exception("error while handling a client")
 
     def _accept(self) -> None:
         try:
             sock, peer = self._listener.accept()
         except OSError as exc:
             self._warn("accept", "cannot accept a connection: %s", exc)
-            time.sleep(0.05)  # without a file descriptor the client goes on waiting, and this must not spin
+            time.sleep(0.05)  # out of file descriptors, the client stays in the backlog; avoid spinning
             return
         sock.setblocking(True)
         self._accepted(sock, _bare(peer[0]), peer[1])

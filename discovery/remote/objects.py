@@ -1,4 +1,4 @@
-"""The objects that this process serves: their addresses, and which of their methods others can call."""
+"""The objects this process serves: their IDs and addresses, and which of their methods are callable."""
 
 import secrets
 import threading
@@ -17,75 +17,74 @@ __all__ = ["ObjectTable", "address_of", "by_reference", "found_at", "goes_by_ref
 
 T = TypeVar("T")
 
-# The objects of all servers of this process. So a reference that comes back becomes the object itself, whichever server
-# receives it. The host is not in these keys: a machine may have several addresses, and gets others.
+# Shared by all servers in this process, so a returning reference resolves to the original object on any of them.
+# The keys omit the host, because a host can have several addresses and they can change.
 _places: dict[object, tuple["ObjectTable", str]] = {}
 _objects: dict[tuple[str, int], tuple["ObjectTable", Any]] = {}
 
 
 def address_of(target: Any, near: str = "") -> Address | None:
-    """Return the address of an object now; None if it is not served. `near` is explained at `ObjectTable`."""
+    """Return the current address of a served object, or None. See `ObjectTable` for `near`."""
     table, object_id = _places.get(_key(target), (None, ""))
     return None if table is None else table.address(object_id, near)
 
 
 def found_at(address: Address) -> Any:
-    """Return the object with that address if this process serves it; otherwise None."""
+    """Return the object at `address` if this process serves it, or else None."""
     table, target = _objects.get((address.object_id, address.port), (None, None))
     return target if table is not None and table.is_called(address.host) else None
 
 
 def _key(target: Any) -> object:
-    """Return what tells an object from others. Python makes a bound method anew whenever you write `self.heard`."""
+    """Return an identity key. Bound methods need their own, because each attribute access creates a new one."""
     return (id(target.__self__), id(target.__func__)) if type(target) is MethodType else id(target)
 
 
 class ObjectTable:
-    """The objects of one server, by id. You can use it from any thread.
+    """Thread-safe table of one server's objects, by ID.
 
     Args:
-        keep: seconds for which a lent object is kept after its last use.
-        clock: returns the seconds since some fixed moment.
-        host: returns the host to give out now. Its argument `near` is the address of this machine on the connection to
-            the other side, or "" if that is not known.
+        keep: seconds to keep a lent object after its last use.
+        clock: a monotonic clock, in seconds.
+        host: `host(near)` returns the host to advertise. `near` is the local address of the connection, or "".
     """
 
     def __init__(self, *, keep: float, clock: Callable[[], float], host: Callable[[str], str]) -> None:
         self._keep, self._clock, self._host = keep, clock, host
-        self._told = set[str]()  # all hosts that were given out
+        self._told = set[str]()
         self._lock = threading.RLock()
         self._objects: dict[str, Any] = {}
-        self._lent: dict[str, float] = {}  # until when each lent object is kept
-        self._barred: dict[str, Exception] = {}  # the error for calls to each barred id
+        self._lent: dict[str, float] = {}  # ID -> expiry time
+        self._barred: dict[str, Exception] = {}  # ID -> exception that calls raise
         self._next_look = 0.0
         self.port = 0
 
     def address(self, object_id: str, near: str = "") -> Address:
-        """Return the address that an id has now."""
+        """Return the current address for an object ID."""
         host = self._host(near)
         self._told.add(host)
         return Address(object_id, host, self.port)
 
     def is_called(self, host: str) -> bool:
-        """Return whether that host is this machine, as far as others may know it."""
+        """Return whether `host` is a local address, or one that this server has advertised."""
         return host in self._told or host in {str(each.ip) for each in local_interfaces()}
 
     def add(self, target: Any, object_id: str | None = None) -> Address:
-        """Serve an object, by default under an id that nobody can guess.
+        """Serve an object, by default under an unguessable ID.
 
         Raises:
-            ValueError: the id is in use, or cannot be part of an address.
+            ValueError: the ID is in use, or is not valid in an address.
         """
         if object_id is not None:
             Address.parse(str(Address(object_id, "host", self.port)))
         with self._lock:
             if object_id in self._objects:
-                raise ValueError(f"port {self.port} already serves something as {object_id!r}")
+                raise ValueError(f"Port {self.port} already serves an object named {object_id!r}. Choose another name")
             object_id = self._put(target, object_id or secrets.token_urlsafe(16))
         return self.address(object_id)
 
     def lend(self, target: Any, keep: float = 0.0, near: str = "") -> Address:
-        """Serve an object until it has not been used for a while, see `Server.lend`."""
+        """Serve an object until it has been idle for a while. See `Server.lend`."""
         with self._lock:
             table, object_id = _places.get(_key(target), (self, ""))
             if not object_id:
@@ -95,14 +94,14 @@ class ObjectTable:
         return table.address(object_id, near)
 
     def alias(self, target: Any) -> Address:
-        """Return one more address for an object. It is never sent as the reference to the object."""
+        """Create an additional address for an object. Passing the object by reference never reveals it."""
         address = self.address(secrets.token_urlsafe(16))
         with self._lock:
             self._objects[address.object_id] = target
         return address
 
     def bar(self, object_id: str, error: Exception | None) -> None:
-        """Refuse calls to an id with this error; None: refuse them no longer."""
+        """Make calls to `object_id` raise `error`, or accept them again if `error` is None."""
         with self._lock:
             if error is None:
                 self._barred.pop(object_id, None)
@@ -110,11 +109,11 @@ class ObjectTable:
                 self._barred[object_id] = error
 
     def find(self, object_id: Any) -> Any:
-        """Return the object with that id. This counts as a use of it.
+        """Return the object with this ID, and reset its idle timer.
 
         Raises:
-            NoSuchObject: there is none, or no longer.
-            Exception: the error with which the id is barred.
+            NoSuchObject: the ID is unknown or has expired.
+            Exception: the error passed to `bar`.
         """
         with self._lock:
             if object_id in self._barred:
@@ -125,8 +124,8 @@ class ObjectTable:
                 self._used(object_id, 0.0)
             if object_id not in self._objects:
                 raise NoSuchObject(
-                    f"nothing is served as {object_id!r} here, or no longer: a service may be withdrawn, a loan over, "
-                    "and an instance forgotten that nobody used for long"
+                    f"No object is served as {object_id!r}. The service may have been withdrawn, the loan may have "
+                    "ended, or the instance may have expired while idle"
                 )
             return self._objects[object_id]
 
@@ -150,7 +149,7 @@ class ObjectTable:
                 self.remove(target)
 
     def remove_alias(self, address: Address) -> None:
-        """Refuse an address from now on."""
+        """Revoke an address created by `alias`."""
         with self._lock:
             if address.object_id in self._objects:
                 self._remove(address.object_id)
@@ -162,7 +161,7 @@ class ObjectTable:
                 self._remove(object_id)
 
     def let_go(self) -> None:
-        """Stop serving the lent objects that have not been used for a while. You can call this often: it is cheap."""
+        """Drop lent objects that have expired. Cheap enough to call often."""
         now = self._clock()
         with self._lock:
             if now >= self._next_look:
@@ -194,22 +193,22 @@ class ObjectTable:
 
 
 def by_reference(cls: type[T]) -> type[T]:
-    """Mark a class, so that its instances, and those of its subclasses, travel by reference.
+    """Class decorator: pass instances, including those of subclasses, by reference.
 
-    An instance is lent when it is sent, see `Server.lend`.
+    Sending an instance lends it. See `Server.lend`.
     """
     cls._by_reference = True  # type: ignore[attr-defined]
     return cls
 
 
 def readable(*names: str) -> Callable[[type[T]], type[T]]:
-    """Let other processes read attributes of a class's instances: `@readable("admin")`. They write `user.admin()`.
+    """Class decorator: expose attributes to remote callers. With `@readable("admin")`, they call `user.admin()`.
 
     Raises:
         ValueError: a name is not public.
     """
     if private := [name for name in names if name.startswith("_")]:
-        raise ValueError(f"only public attributes can be read from afar, not {private[0]!r}")
+        raise ValueError(f"Cannot expose the private attribute {private[0]!r}. Only public attributes can be readable")
 
     def mark(cls: type[T]) -> type[T]:
         cls._readable = getattr(cls, "_readable", frozenset()) | {*names}  # type: ignore[attr-defined]
@@ -224,13 +223,13 @@ def goes_by_reference(value: Any) -> bool:
 
 
 def method(target: Any, name: str) -> Callable[..., Any]:
-    """Return the public method of that name. Only classes are searched, so this runs no code of the object.
+    """Look up a public method. Only classes are searched, so no `__getattr__` or property runs.
 
-    For a class without a method `new`, that is the name of its constructor. For an attribute that is `readable`, the
-    method returns its value. For what can be called, such as a function, `__call__` is the thing itself.
+    Special cases: `new` is the constructor of a class that does not define it, a `readable` attribute yields a getter,
+    and `__call__` yields a callable target itself.
 
     Raises:
-        NoSuchMethod: there is none.
+        NoSuchMethod: there is no such public method.
     """
     if name == "__call__" and callable(target):
         return target  # type: ignore[no-any-return]
@@ -239,7 +238,7 @@ def method(target: Any, name: str) -> Callable[..., Any]:
         return partial(_is_true, target)
     if kind is not target and name in getattr(kind, "_readable", ()):
         return partial(getattr, target, name)
-    hint = ", and no attribute that is @readable"
+    hint = " and no @readable attribute of that name"
     if not name.startswith("_"):
         found = None
         for cls in kind.__mro__:
@@ -253,12 +252,12 @@ def method(target: Any, name: str) -> Callable[..., Any]:
         if name == "new" and found is None and kind is target:
             return target
         if of_instance and not isinstance(found, type):  # and `target` is the class
-            hint = ": it belongs to the instances, so make one first, with new(...)"
+            hint = ". It is an instance method, so create an instance first with new(...)"
     raise NoSuchMethod(f"{kind.__qualname__} has no public method {name!r}{hint}")
 
 
 def _is_true(target: Any, name: str) -> bool:
-    """Return whether a readable attribute is true, and True for a method; see `RemoteMethod`."""
+    """Return the truth value of a readable attribute, or True for a method. See `RemoteMethod.__bool__`."""
     found = method(target, name)
     return bool(found()) if name in getattr(type(target), "_readable", ()) else True
 

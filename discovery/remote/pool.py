@@ -1,7 +1,7 @@
-"""The connections of a client: opened when needed, kept for the next calls, and closed in a forked child.
+"""The client's connection pool.
 
-Each connection carries one call at a time. So no thread hands a message over to another, and a call that waits for long
-keeps a connection to itself.
+A connection carries one call at a time. Messages are never handed between threads, and a long-blocking call occupies
+only its own connection.
 """
 
 import contextlib
@@ -23,29 +23,27 @@ from election.runtime.forks import call_after_fork
 __all__ = ["ConnectionPool"]
 
 _PER_SERVER, _IN_ALL = 8, 64
-"""The most idle connections to one server, and in all: a stranger may send us references to any number of servers."""
+"""Limits on idle connections. An untrusted peer can send references to any number of servers."""
 
 _RECENT = 1.0
-"""Seconds after which we look whether this machine still has the address of an idle connection. A call on a connection
-without one would never be answered."""
+"""After this idle time, check that a connection's local address still exists. If it is gone, a call would hang."""
 
 _MOVED = 10_000
-"""The most servers of which other places are remembered: as many as a registry hears."""
+"""Maximum number of servers with alternative endpoints. Matches the capacity of a registry."""
 
 _KEPT = 60.0
-"""Seconds for which an idle connection is used again. A server closes one after 120 seconds. So a call is never sent on
-a connection that the server is about to close."""
+"""Idle connections are reused for this long. Servers close them after 120 s, so a call never races with that close."""
 
 
 class ConnectionPool:
-    """Idle connections. You can use it from any thread.
+    """Thread-safe pool of idle connections.
 
     Args:
-        context: the settings of TLS; None: no TLS.
-        connect_timeout: seconds in which a server must be reached and send its greeting.
-        max_message: the most bytes in one message.
-        lost: called with the address when a server cannot be reached, on the thread that tried.
-        clock: returns the seconds since some fixed moment.
+        context: the TLS context, or None for plain TCP.
+        connect_timeout: seconds to connect and receive the server's greeting.
+        max_message: maximum message size in bytes.
+        lost: called with the address, on the connecting thread, when a server is unreachable.
+        clock: a monotonic clock, in seconds.
     """
 
     def __init__(
@@ -60,17 +58,17 @@ class ConnectionPool:
         self._context, self._connect_timeout = context, connect_timeout
         self._max_message, self._lost, self._clock = max_message, lost, clock
         self._lock = threading.Lock()
-        self._idle: dict[tuple[str, int], list[tuple[float, MessageSocket]]] = {}  # each with the time of its last use
+        self._idle: dict[tuple[str, int], list[tuple[float, MessageSocket]]] = {}  # (last used, connection)
         self._size = 0
-        self._places: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}  # where a server may be, see `follow`
+        self._places: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}  # see `follow`
         self._closed = False  # whether `close` was called since the last call
         call_after_fork(self._in_child)
 
     def acquire(self, address: Address, within: float | None) -> MessageSocket:
-        """Return a connection that is open: an idle one, or a new one that is made within so many seconds.
+        """Return an idle connection, or open one in at most `within` seconds.
 
         Raises:
-            ConnectionLost: the server cannot be reached or refuses us. Nothing was sent.
+            ConnectionLost: the server is unreachable or rejected the connection. Nothing was sent.
         """
         while True:
             with self._lock:
@@ -86,7 +84,7 @@ class ConnectionPool:
             connection.close()  # the server has closed it, or may soon
 
     def release(self, address: Address, connection: MessageSocket) -> None:
-        """Take back a connection whose call is over."""
+        """Return a connection to the pool after its call has finished."""
         with self._lock:
             idle = self._idle.setdefault(address[1:], [])
             kept = len(idle) < _PER_SERVER and not self._closed
@@ -107,13 +105,13 @@ class ConnectionPool:
             connection.close()
 
     def follow(self, server: tuple[str, int], places: Sequence[tuple[str, int]]) -> None:
-        """See `Client.follow`. If the server has moved, those who know it by an earlier place follow, too."""
+        """See `Client.follow`. If the server has moved, its earlier endpoints are redirected too."""
         if [*places] == [server]:
             self._places.pop(server, None)
             return
         known, old = [server], list[tuple[str, int]]()
         if server not in places:
-            self.forget(Address("", *server))  # at the old place a call might be sent, and never answered
+            self.forget(Address("", *server))  # a call to the old endpoint could hang
             known += [key for key, before in list(self._places.items()) if server in before]
             old = [server]
         with self._lock:
@@ -124,7 +122,7 @@ class ConnectionPool:
                 del self._places[next(iter(self._places))]
 
     def close(self) -> None:
-        """Close the idle connections, and the others when they are released. You can go on using the pool."""
+        """Close idle connections now, and busy ones on release. The pool remains usable."""
         with self._lock:
             idle, self._idle, self._size, self._closed = self._idle, {}, 0, True
         for connections in idle.values():
@@ -132,7 +130,7 @@ class ConnectionPool:
                 connection.close()
 
     def tidy(self) -> None:
-        """Close the connections that have ended or were idle for long, and the oldest ones if there are too many."""
+        """Close dead and expired connections, and the oldest ones beyond the limit."""
         now, ended = self._clock(), []
         with self._lock:
             idle = [(used, place, each) for place, known in self._idle.items() for used, each in known]
@@ -147,7 +145,7 @@ class ConnectionPool:
             connection.close()
 
     def _connect(self, address: Address, within: float) -> MessageSocket:
-        """Connect to a server at the first of its places that answers, and remember that one."""
+        """Connect to the first of the server's endpoints that responds, and remember it."""
         server, lost, end = address[1:], list[ConnectionLost](), self._clock() + within
         places = self._places.get(server) or [
             (host, address.port) for host in sort_by_reachability(address.host.split(","))
@@ -169,13 +167,12 @@ class ConnectionPool:
         try:
             raise ConnectionLost("; ".join(map(str, lost))) from lost[-1].__cause__
         finally:
-            lost.clear()  # their tracebacks refer to this list, and to all that our callers have, such as open sockets
+            lost.clear()  # break the traceback cycle, which would keep the callers' sockets open
 
     def _connect_to(self, address: Address, reached: float, within: float) -> MessageSocket:
-        """Connect in `reached` seconds, and wait for the greeting.
+        """Connect within `reached` seconds, and wait for the greeting.
 
-        The server speaks first. So we know of each refusal before we send a call, and can say with certainty that the
-        call was not executed.
+        The server speaks first, so a rejection always arrives before the call is sent and the call cannot have run.
         """
         self.tidy()
         sock: socket.socket | None = None
@@ -186,23 +183,23 @@ class ConnectionPool:
                 sock = self._context.wrap_socket(sock, server_hostname=address.host)
             connection = MessageSocket(sock, Role.CLIENT, self._max_message)
             connection.receive(within, whole=within)
-        except (OSError, UnicodeError, BadMessage) as exc:  # UnicodeError: `host` cannot be the name of a host
+        except (OSError, UnicodeError, BadMessage) as exc:  # UnicodeError: invalid host name
             if sock is not None:
                 sock.close()
-            hint = " (its access list may not admit us, or only one side speaks TLS)"
+            hint = " (check the server's access list, and that both sides or neither use TLS)"
             if sock is None or (isinstance(exc, ssl.SSLError) and re.search("CERTIFICATE|ALERT", exc.reason or "")):
-                hint = ""  # there was no connection, or TLS itself says why
-            raise ConnectionLost(f"cannot connect to {address.place}: {exc}{hint}") from exc
+                hint = ""  # never connected, or the TLS error is self-explanatory
+            raise ConnectionLost(f"Cannot connect to {address.place}: {exc}{hint}") from exc
         return connection
 
     def _in_child(self) -> None:
-        """Close the copies in a forked child: whatever it sent on them would arrive as part of its parent's calls."""
+        """Close inherited connections. Writing to them would corrupt the parent's calls."""
         self._lock = threading.Lock()
         self.close()
 
 
 def _is_ours(sock: socket.socket) -> bool:
-    """Return whether this machine still has the address from which it has connected, as far as the system tells."""
+    """Return whether this host still has the socket's local address. True if the interfaces are unknown."""
     ours = {str(each.ip) for each in local_interfaces()}
     with contextlib.suppress(OSError):  # macOS, if the connection is broken
         return not ours or str(sock.getsockname()[0]).partition("%")[0] in ours

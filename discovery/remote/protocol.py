@@ -1,16 +1,14 @@
-"""The remote protocol: the messages, who may send which of them when, and their form as bytes. Pure.
+"""The RPC protocol as a sans-I/O state machine, in the style of h11. `framing.py` connects it to a socket.
 
-Bytes go in and messages come out; `wire.py` connects this to a socket. So the tests can attack both sides without one.
-The idea is that of h11 (Nathaniel Smith).
+Both sides track the same state, and in each state exactly one side may send (see `TRANSITIONS`). A message is an 8-byte
+big-endian header followed by a body, by default of at most 16 MB:
 
-A conversation has one state, which both sides know, and in each state exactly one side may send (see `TRANSITIONS`). A
-message has a header of eight bytes and a body of at most 16 MB. The header is big-endian: two bytes of magic (`AB 52`),
-one for the version (1), one for the kind, and four for the length of the body. Any other bytes are a `BadMessage`, and
-end the connection. That includes a second message out of turn.
+    magic (2 bytes, AB 52) | version (1 byte) | kind (1 byte) | body length (4 bytes)
 
-Why not the protocol of a library such as Pyro5: its daemon tells everybody the ids of all objects, has its settings and
-its TLS in one global object, does the TLS handshake in the thread that accepts, refuses the 81st client, and inflates
-compressed messages without a limit.
+Anything else, including a message sent out of turn, raises `BadMessage` and ends the connection.
+
+Why not Pyro5: its daemon lists all object IDs to any client, keeps settings and TLS in one global, performs the TLS
+handshake on the accept thread, rejects the 81st client, and decompresses messages without a limit.
 """
 
 import struct
@@ -22,49 +20,49 @@ from discovery.errors import BadMessage, CannotTravel
 __all__ = ["HEADER", "MAX_MESSAGE", "TRANSITIONS", "ConversationState", "Kind", "Message", "Protocol", "Role"]
 
 MAX_MESSAGE = 16 * 1024 * 1024
-"""The most bytes in the body of one message, unless a client or server sets another limit."""
+"""Default maximum size of a message body, in bytes."""
 
-MAGIC = b"\xabR"  # neither a text nor TLS begins with the first byte
+MAGIC = b"\xabR"  # neither text nor a TLS record starts with this byte
 VERSION = 1
 HEADER = struct.Struct("!2sBBI")
 
 _OURS = MAGIC, VERSION
-_READ_AHEAD = 16_384  # as much as TLS delivers at once, so that nothing is left behind in its buffer
-_PIECE = 1 << 20  # the most bytes of a large body that are read at once
+_READ_AHEAD = 16_384  # one full TLS record, so no data stays behind in the TLS buffer
+_PIECE = 1 << 20
 
 
 class Role(IntEnum):
-    """The two sides of a conversation."""
+    """The two sides of a connection."""
 
     CLIENT = 0
     SERVER = 1
 
 
 class Kind(IntEnum):
-    """The kinds of messages. The comments say what is in the body."""
+    """Message types. The comments describe the body."""
 
     GREETING = 1  # nothing
     CALL = 2  # [object id, method, arguments, keyword arguments]
-    RESULT = 3  # the answer. After CONFIRM it is None. After NEXT it is None too, and ends the stream
+    RESULT = 3  # the return value; None after CONFIRM, and after NEXT at the end of the stream
     ERROR = 4  # the error that the method raised
-    HOLD = 5  # an answer that the server holds until CONFIRM
+    HOLD = 5  # a result that the server holds until CONFIRM
     CONFIRM = 6  # nothing
-    STREAM = 7  # nothing: the answers come in batches
+    STREAM = 7  # nothing: the results follow in batches
     NEXT = 8  # nothing
-    BATCH = 9  # a list of answers
+    BATCH = 9  # a list of results
 
 
 class ConversationState(IntEnum):
-    """The states of a conversation."""
+    """Connection states."""
 
     OPENING = 0  # the server sends its greeting, or closes the connection
     IDLE = 1  # the client may call a method
     CALLED = 2  # the method runs
-    HELD = 3  # the client has an answer, which it has not confirmed yet
+    HELD = 3  # the client has a result that it has not confirmed
     CONFIRMED = 4  # the server removes what it held
     STREAMING = 5  # the client may ask for the next batch
     FETCHING = 6  # the server waits for the next batch
-    BROKEN = 7  # bytes arrived that are not allowed; neither side may send
+    BROKEN = 7  # after a protocol violation; neither side may send
 
 
 _ANSWERED = {Kind.RESULT: ConversationState.IDLE, Kind.ERROR: ConversationState.IDLE}
@@ -81,32 +79,29 @@ TRANSITIONS: dict[ConversationState, tuple[Role, dict[Kind, ConversationState]]]
     ConversationState.STREAMING: (Role.CLIENT, {Kind.NEXT: ConversationState.FETCHING}),
     ConversationState.FETCHING: (Role.SERVER, {**_ANSWERED, Kind.BATCH: ConversationState.STREAMING}),
 }
-"""For each state: the side that may send, and the state that follows each message which is allowed.
-
-Either side may close the connection at any time."""
+"""State -> (the side that may send, message type -> next state). Either side may disconnect at any time."""
 
 _TURNS = {
     role: {state: allowed for state, (turn, allowed) in TRANSITIONS.items() if turn is role} for role in Role
-}  # the same table for each side
-_KINDS = {int(kind): kind for kind in Kind}  # faster than to call `Kind`
+}  # TRANSITIONS, split by role
+_KINDS = {int(kind): kind for kind in Kind}  # faster than calling `Kind`
 
 
 class Message(NamedTuple):
-    """A message that has arrived."""
+    """A received message."""
 
     kind: Kind
     body: bytes | bytearray
 
 
 class Protocol:
-    """One side of a conversation.
+    """One side of a connection.
 
-    It keeps at most one message: the one that is arriving. The work is linear in the number of bytes, in whatever
-    pieces they arrive.
+    Buffers at most one message. Parsing takes linear time, however the input is fragmented.
 
     Args:
-        role: the side that this is. It accepts only messages of the other side.
-        limit: the most bytes in the body of a message, in either direction.
+        role: client or server.
+        limit: maximum body size in bytes, in either direction.
     """
 
     def __init__(self, role: Role, limit: int = MAX_MESSAGE) -> None:
@@ -115,32 +110,31 @@ class Protocol:
         self.partial = False  # whether a part of a message has arrived
         self.wanted = _READ_AHEAD  # how many bytes to read from the socket next
         self._role, self._ours, self._theirs = role, _TURNS[role], _TURNS[Role(1 - role)]
-        self._partial = bytearray()  # that part
-        self._size = 0  # the size of that message, as soon as its header is known
+        self._partial = bytearray()  # the bytes received so far
+        self._size = 0  # the size of the incomplete message, once its header is known
 
     def send(self, kind: Kind, body: bytes = b"") -> bytes:
-        """Return the bytes of a message. You must send them now, since the state has changed.
+        """Advance the state and return the encoded message, which the caller must then send.
 
         Raises:
-            CannotTravel: the body is longer than the limit. The state has not changed.
-            RuntimeError: this side may not send that now: there is a mistake in our program.
+            CannotTravel: the body exceeds the size limit. The state is unchanged.
+            RuntimeError: the message is not allowed in this state, which is a bug in the caller.
         """
         allowed = self._ours.get(self.state, {})
         if kind not in allowed:
-            raise RuntimeError(f"the {self._role.name.lower()} may not send {kind.name} when {self.state.name}")
+            raise RuntimeError(f"The {self._role.name.lower()} may not send {kind.name} in state {self.state.name}")
         if len(body) > self.limit:
-            raise CannotTravel(f"a message of {len(body)} bytes, of {self.limit} that are allowed: send it in parts")
+            raise CannotTravel(f"A message of {len(body)} bytes exceeds the limit of {self.limit}. Send it in parts")
         self.state = allowed[kind]
         return HEADER.pack(MAGIC, VERSION, kind, len(body)) + body
 
     def receive(self, data: bytes | bytearray) -> Message | None:
-        """Take in bytes that have arrived. Return the message if they complete it, or else None.
+        """Feed received bytes. Return the message once it is complete, or else None.
 
-        There can only be one message, because it is our turn after it. The header is checked as soon as it is complete,
-        before any of the body is kept.
+        The sides alternate, so at most one message can arrive. The header is validated before the body is buffered.
 
         Raises:
-            BadMessage: the other side may not send these bytes now. Nothing can be sent or received any more.
+            BadMessage: the peer violated the protocol. The connection is no longer usable.
         """
         allowed = self._theirs.get(self.state)
         if allowed and not self.partial and len(data) >= HEADER.size:
@@ -151,9 +145,9 @@ class Protocol:
                 and size <= self.limit
                 and len(data) == HEADER.size + size
             ):
-                kind = _KINDS[number]  # the short way for a message that arrives in one piece, as nearly all do
+                kind = _KINDS[number]  # fast path: nearly all messages arrive in one piece
                 self.state = allowed[kind]
-                return tuple.__new__(Message, (kind, data[HEADER.size :]))  # `Message(...)` is one more call
+                return tuple.__new__(Message, (kind, data[HEADER.size :]))  # saves a call over `Message(...)`
         try:
             return self._receive(data, allowed)
         except BadMessage:
@@ -163,7 +157,7 @@ class Protocol:
 
     def _receive(self, data: bytes | bytearray, allowed: dict[Kind, ConversationState] | None) -> Message | None:
         if allowed is None:
-            raise BadMessage(f"bytes that arrive out of turn, when {self.state.name}: {bytes(data[:8])!r}")
+            raise BadMessage(f"Received data out of turn, in state {self.state.name}: {bytes(data[:8])!r}")
         frame = data
         if self.partial:
             self._partial += data
@@ -176,7 +170,7 @@ class Protocol:
             self.wanted = min(size - len(frame), _PIECE) if size else _READ_AHEAD
             return None
         if len(frame) > size:
-            raise BadMessage(f"{len(frame) - size} bytes more than one message")
+            raise BadMessage(f"Received {len(frame) - size} extra bytes after a message")
         kind = _KINDS[frame[3]]
         if frame is data:
             body = data[HEADER.size :]
@@ -189,22 +183,18 @@ class Protocol:
 
 
 def _frame_size(frame: bytes | bytearray, allowed: dict[Kind, ConversationState], limit: int) -> int:
-    """Return the size of the message that begins with these bytes, header included; 0 if its header is incomplete.
-
-    Raises:
-        BadMessage: no message that is allowed begins like this.
-    """
+    """Return the size of the message, including its header, or 0 if the header is incomplete. Raises `BadMessage`."""
     magic = frame[: len(MAGIC)]
     if magic != MAGIC and not MAGIC.startswith(magic):
-        raise BadMessage(f"not one of our messages: it begins with {bytes(frame[:8])!r}")
+        raise BadMessage(f"Unrecognized protocol: the message starts with {bytes(frame[:8])!r}")
     if len(frame) < HEADER.size:
         return 0
     _, version, kind, size = HEADER.unpack_from(frame)
     if version != VERSION:
-        raise BadMessage(f"version {version} of the protocol, and this is version {VERSION}")
+        raise BadMessage(f"Unsupported protocol version {version}. Supported: {VERSION}")
     if kind not in allowed:
         name = Kind(kind).name if kind in Kind.__members__.values() else f"a message of kind {kind}"
-        raise BadMessage(f"{name}, where only {' or '.join(each.name for each in allowed)} may arrive")
+        raise BadMessage(f"Received {name}. Expected {' or '.join(expected.name for expected in allowed)}")
     if size > limit:
-        raise BadMessage(f"a message of {size} bytes, of {limit} that are allowed")
+        raise BadMessage(f"A message of {size} bytes exceeds the limit of {limit}")
     return HEADER.size + int(size)

@@ -1,4 +1,4 @@
-"""`Proxy`: the local stand-in for an object in another process."""
+"""Proxies for objects in other processes."""
 
 import copy
 from collections.abc import Collection, Mapping, Sequence
@@ -15,10 +15,10 @@ from election.durations import Duration, total_seconds
 __all__ = ["TRUTH", "Caller", "Proxy", "RemoteMethod", "address_of", "within"]
 
 _DATA = (Number, Collection, date, time, timedelta, Enum, UUID)
-"""What no method is equal to, but an attribute may be."""
+"""Comparing a `RemoteMethod` with one of these means the caller forgot the parentheses."""
 
 TRUTH = "__bool__"
-"""The method that says whether a method is there, or an attribute true. It is given the name."""
+"""Pseudo-method that takes a name, and returns True for a method or the truth value of a readable attribute."""
 
 
 class Caller(Protocol):
@@ -33,15 +33,14 @@ class Caller(Protocol):
         *,
         within: float | None = None,
     ) -> Any:
-        """Call a method as `Client.call` does."""
+        """See `Client.call`."""
         ...
 
 
 class Proxy:
-    """Calls the public methods of an object in another process, as if it were here. You can use it from any thread.
-    One that `connect` has made can be given to a process of `multiprocessing`.
+    """Thread-safe proxy that forwards public method calls to an object in another process.
 
-    Two proxies are equal if they stand for the same object. The idea is DRb's.
+    Proxies for the same address are equal. A proxy from `connect` can be passed to a `multiprocessing` worker.
     """
 
     __slots__ = ("_address", "_client", "_within")
@@ -52,14 +51,12 @@ class Proxy:
 
     def __getattr__(self, name: str) -> "RemoteMethod":
         if name.startswith("_"):
-            raise AttributeError(f"only public methods can be called from afar, not {name!r}")
+            raise AttributeError(f"Cannot call {name!r} remotely. Only public methods are exposed")
         return RemoteMethod(self, name)
 
     def __setattr__(self, name: str, value: Any) -> None:
         if not name.startswith("_"):
-            raise AttributeError(
-                f"{name} of a remote object cannot be set from afar: give its class a method that does it"
-            )
+            raise AttributeError(f"Cannot set {name} on a remote object. Add a setter method to its class")
         super().__setattr__(name, value)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -78,14 +75,14 @@ class Proxy:
         return hash(self._address)
 
     def __deepcopy__(self, memo: object) -> "Proxy":
-        return self  # as of a function: `dataclasses.asdict` copies what it finds
+        return self  # atomic like a function, because `dataclasses.asdict` deep-copies fields
 
 
 class RemoteMethod:
-    """A method of an object in another process. It runs there when you call this.
+    """A bound method of a remote object.
 
-    To Python, `user.admin` looks the same as the method in `user.rename("ann")`, and a debugger or `hasattr` must not
-    use the network. So an attribute is read by a call, too: `user.admin()`. Its class must allow that, see `readable`.
+    A proxy cannot tell the attribute `user.admin` from the method `user.rename`, and `hasattr` or a debugger must not
+    cause network I/O. Attributes are therefore read with a call, `user.admin()`, if the class marks them `readable`.
     """
 
     __slots__ = ("__weakref__", "_name", "_proxy")
@@ -103,24 +100,24 @@ class RemoteMethod:
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
-        raise AttributeError(f"{self._name} of a remote object is read by a call: write {self._name}().{name}")
+        raise AttributeError(f"Remote attribute {self._name} must be read with a call. Write {self._name}().{name}")
 
     def __bool__(self) -> bool:
-        """Ask the other process: True for a method, and for an attribute whether its value is true.
+        """Query the server: True for a method, or the truth value of a readable attribute.
 
         Raises:
-            NoSuchMethod: there is no such method, and no such attribute that may be read.
+            NoSuchMethod: there is no such method or readable attribute.
         """
         try:
             return bool(self._proxy._call(TRUTH, [self._name], {}))
         except NoSuchMethod as exc:
             if repr(TRUTH) in str(exc):
-                return True  # a process of an earlier version cannot say, and programs test whether there is a callback
+                return True  # older servers lack this query, and `if proxy.callback:` must keep working
             raise
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, _DATA):
-            raise TypeError(f"{self._name} of a remote object is compared with {other!r:.40}: write {self._name}()")
+            raise TypeError(f"Cannot compare remote attribute {self._name} with {other!r:.40}. Write {self._name}()")
         return isinstance(other, RemoteMethod) and (self._proxy, self._name) == (other._proxy, other._name)
 
     def __hash__(self) -> int:
@@ -131,7 +128,7 @@ class RemoteMethod:
 
 
 def address_of(proxy: Proxy) -> Address:
-    """Return the address of the object that a proxy stands for."""
+    """Return the address of a proxy's remote object."""
     return proxy._address
 
 
@@ -139,12 +136,12 @@ P = TypeVar("P", bound=Proxy)
 
 
 def within(proxy: P, seconds: Duration) -> P:
-    """Return a proxy for the same object whose calls raise `CallTimeout` if they take longer than `seconds`.
+    """Return a copy of `proxy` whose calls raise `CallTimeout` after `seconds`.
 
-    Such a call may or may not have been executed.
+    A call that timed out may still have been executed.
 
     Raises:
-        BadTime: `seconds` is not more than 0.
+        BadTime: `seconds` is not positive.
     """
     limited = copy.copy(proxy)
     limited._within = validate_timeout(seconds)
@@ -152,8 +149,8 @@ def within(proxy: P, seconds: Duration) -> P:
 
 
 def validate_timeout(seconds: Duration) -> float:
-    """Return the seconds that a call may take. Raise `BadTime` if they are not more than 0."""
+    """Convert a call timeout to seconds. Raises `BadTime` unless it is positive."""
     seconds = total_seconds(seconds)
     if not seconds > 0:
-        raise BadTime(f"a call takes more than 0 seconds, so it cannot be done within {seconds!r}")
+        raise BadTime(f"Invalid call timeout {seconds!r}. Expected more than 0 seconds")
     return seconds

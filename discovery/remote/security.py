@@ -1,4 +1,4 @@
-"""`Access`, the list of addresses that may connect, and `TLS`, the certificates of both sides."""
+"""IP access lists and TLS settings."""
 
 import dataclasses
 import ipaddress
@@ -13,29 +13,27 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class Access:
-    """An access list: `Access("deny all allow 127.0.0.1 allow 10.0.0.0/8")`, in one text or several.
+    """An IP access list: `Access("deny all allow 127.0.0.1 allow 192.0.2.0/24")`, as one string or several.
 
-    The order of the rules does not matter. Of the rules that match an address, the one for the smallest network
-    decides; of two for the same network, `deny` does. If no rule matches, the address is admitted, unless the list has
-    an `allow`.
+    Rule order is irrelevant. The most specific matching rule wins, and `deny` wins a tie. An address that matches no
+    rule is admitted only if the list has no `allow` rule.
 
-    So `allow all deny X` keeps X out, in either order. (In DRb's ACL, where the idea is from, `allow all` silently
-    overrides every `deny`.) A rule cannot have a host name, because anybody who controls the DNS answers for that name
-    could get admitted.
+    Unlike in DRb's ACL, `allow all deny X` therefore blocks X. Host names are not supported, because whoever controls
+    the DNS responses could gain access.
 
     Raises:
-        BadAccessRule: the message names the text that is not a rule.
+        BadAccessRule: a rule is malformed.
     """
 
     def __init__(self, *rules: str) -> None:
         words = " ".join(rules).split()
         if len(words) % 2:
-            raise BadAccessRule(f"not pairs of allow or deny and an address: {' '.join(rules)!r}")
+            raise BadAccessRule(f"Invalid access list {' '.join(rules)!r}. Expected pairs of allow or deny and address")
         self._rules = [_rule(verb, where) for verb, where in zip(words[::2], words[1::2], strict=True)]
         self._text = " ".join(words)
 
     def admits(self, host: str) -> bool:
-        """Return whether that address (IPv4 or IPv6, as text) may connect."""
+        """Return whether the IPv4 or IPv6 address `host` may connect."""
         address = ipaddress.ip_address(host.partition("%")[0])
         if isinstance(address, ipaddress.IPv6Address):
             address = address.ipv4_mapped or address
@@ -49,29 +47,28 @@ class Access:
 
 
 def _rule(verb: str, where: str) -> tuple[int, bool, list[Network]]:
-    """Return the length of a rule's prefix, whether it denies, and its networks."""
+    """Parse a rule into `(prefix length, is deny, networks)`."""
     if verb not in ("allow", "deny"):
-        raise BadAccessRule(f"not allow or deny: {verb!r}")
+        raise BadAccessRule(f"Invalid access rule {verb!r}. Expected allow or deny")
     if where == "all":
         return -1, verb == "deny", [ipaddress.ip_network("0.0.0.0/0"), ipaddress.ip_network("::/0")]
     try:
         network = ipaddress.ip_network(where)
     except ValueError as exc:
-        raise BadAccessRule(f"not an address, a network or all: {where!r} ({exc})") from exc
-    # Prefixes of IPv4 and IPv6 are never compared with each other: an address is only in networks of its own family.
+        raise BadAccessRule(f"Invalid access rule {where!r} ({exc}). Expected an IP address, a network or all") from exc
+    # IPv4 and IPv6 prefix lengths never compete, because an address only matches networks of its own family.
     return network.prefixlen, verb == "deny", [network]
 
 
 @dataclasses.dataclass(frozen=True)
 class TLS:
-    """Certificates, as PEM files. The same settings work for a server and for a client.
+    """TLS settings, as paths of PEM files. The same settings work for servers and clients.
 
     Args:
-        certificate: the certificate of this side. A server needs one. A client shows its certificate if it has one.
-        key: the key of the certificate, if it is in another file.
-        authority: the certificate of the authority to trust. A client needs one, and checks by it the server's
-            certificate and the host name or address in that. A server that has one admits only clients whose
-            certificate the authority has signed.
+        certificate: this side's certificate. Required for a server. A client presents it if set.
+        key: the private key, if it is in a separate file.
+        authority: the CA certificate. Required for a client, which verifies the server's certificate and host name.
+            On a server it enables mutual TLS: only clients with a certificate signed by this CA are admitted.
     """
 
     certificate: str | Path | None = None
@@ -82,10 +79,10 @@ class TLS:
         """Return a context for a server.
 
         Raises:
-            ValueError: the message says what is wrong with the settings or the files.
+            ValueError: `certificate` is missing, or a file cannot be loaded.
         """
         if self.certificate is None:
-            raise ValueError("a server with TLS needs a certificate and its key")
+            raise ValueError("A TLS server needs a certificate and its key. Pass TLS(certificate=…, key=…)")
         context = self._context(ssl.PROTOCOL_TLS_SERVER)
         if self.authority is not None:
             context.verify_mode = ssl.CERT_REQUIRED
@@ -95,27 +92,27 @@ class TLS:
         """Return a context for a client.
 
         Raises:
-            ValueError: the message says what is wrong with the settings or the files.
+            ValueError: `authority` is missing, or a file cannot be loaded.
         """
         if self.authority is None:
-            raise ValueError("a client with TLS needs the authority that signed the server's certificate")
+            raise ValueError("A TLS client needs the CA that signed the server's certificate. Pass TLS(authority=…)")
         return self._context(ssl.PROTOCOL_TLS_CLIENT)
 
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         if protocol == ssl.PROTOCOL_TLS_SERVER:
-            context.num_tickets = 0  # on an idle connection the server must send nothing, see `ConnectionPool.acquire`
+            context.num_tickets = 0  # `ConnectionPool.acquire` treats a readable idle connection as closed
         try:
             if self.certificate is not None:
                 context.load_cert_chain(self.certificate, self.key)
             if self.authority is not None:
                 context.load_verify_locations(self.authority)
-        except OSError as exc:  # this includes the errors of ssl, and none of these names the file
-            raise ValueError(f"cannot use {self}: {exc}") from exc
+        except OSError as exc:  # includes SSLError; neither names the file
+            raise ValueError(f"Cannot use {self}: {exc}") from exc
         return context
 
 
 def client_tls(tls: TLS | None) -> TLS | None:
-    """Return the settings with which a server calls others: its own if they name an authority, or else no TLS."""
+    """Return the TLS settings for a server's outgoing calls: its own if they include a CA, or else None."""
     return tls if tls is not None and tls.authority is not None else None

@@ -1,4 +1,4 @@
-"""The serving side: `Server` serves objects on one port."""
+"""The RPC server."""
 
 import errno
 import logging
@@ -40,34 +40,35 @@ log = logging.getLogger(__name__)
 
 
 class Server:
-    """Serves objects on one port. You can use it from any thread.
+    """Thread-safe server that exposes objects on one port.
 
-    It listens from `start`, `with` or the first `serve` on, until `close`. Methods run in a thread for each client. A
-    child that is forked after the start serves nothing.
+        with Server(access=Access("allow 192.0.2.0/24")) as server:
+            address = server.serve(Hello())
+
+    It starts listening on `start`, `with` or the first `serve`. Each client gets its own thread. A child forked after
+    the start serves nothing.
 
     Args:
-        host: the address of the interface to listen on; empty: that of `interfaces`, or all.
-        port: the port; 0: any free one.
-        advertise: the host in the addresses that the server gives out. Set it if others reach this machine under an
-            address that it does not know. By default it is one that the machine has at that moment. If you give neither
-            `host` nor `port` nor this, `$POLITICS_ADVERTISE` does, as `HOST:PORT` or `HOST:PORT-PORT`.
-        interfaces: the interfaces to use, by name, address or network; by default `$POLITICS_INTERFACES`, or all.
-        toward: hosts that the clients reach, too, such as that of a store. The server gives out the address from which
-            this machine reaches them.
-        access: who may connect; None: everybody.
-        tls: the certificates of both sides; None: nothing is encrypted.
-        client: the client for calls to references that arrive here.
-        keep: seconds for which a lent object is kept after its last use. An object is lent if it is served only because
-            it was sent by reference.
-        max_connections: the most clients. Others are refused. Clients are also refused while this process has few file
-            descriptors left (a quarter, at most 256): the program itself needs some.
-        silence: seconds without a call, or without taking an answer, after which the server closes the connection of a
-            client. Clients of this project use no connection again that was idle for 60 seconds.
-        max_message: the most bytes in one message. The server closes the connection of a client that sends more.
-        clock: returns the seconds since some fixed moment.
+        host: the address to bind. By default it follows from `interfaces`, or is all interfaces.
+        port: the port to bind, or 0 for any.
+        advertise: the host to put in addresses, e.g. behind NAT. The default is a current address of this host. If
+            `host`, `port` and `advertise` are all unset, `$POLITICS_ADVERTISE` (`HOST:PORT[-PORT]`) applies.
+        interfaces: interface names, addresses or networks to use. Default: `$POLITICS_INTERFACES`, or all.
+        toward: hosts that clients can also reach, such as the store. The local address that routes to them is
+            advertised.
+        access: the access list. By default any client may connect.
+        tls: TLS settings. Without them, traffic is not encrypted.
+        client: the client used to call references that this server receives.
+        keep: seconds to keep a lent object (one served only because it was passed by reference) after its last use.
+        max_connections: maximum number of clients. Clients are also rejected when the process is low on file
+            descriptors: a quarter of the limit, up to 256, is reserved for the application.
+        silence: idle timeout in seconds for a client that neither calls nor reads its response. `Client` does not
+            reuse a connection after 60 idle seconds.
+        max_message: maximum message size in bytes. A client that exceeds it is disconnected.
+        clock: a monotonic clock, in seconds.
 
     Raises:
-        BadAddress: `advertise` is no host, or has a port; or `$POLITICS_ADVERTISE` has another form.
+        BadAddress: `advertise` is not a bare host, or `$POLITICS_ADVERTISE` is malformed.
     """
 
     def __init__(
@@ -88,7 +89,7 @@ class Server:
         clock: Callable[[], float] = uptime,
     ) -> None:
         if advertise and any(sign in advertise for sign in ":/ ") and not is_ip_address(advertise):
-            raise BadAddress(f"advertise is a host alone, and its port is that of port=; got {advertise!r}")
+            raise BadAddress(f"Invalid advertise={advertise!r}. Pass only a host, and set the port with port=")
         keep, silence = total_seconds(keep), total_seconds(silence)
         self._ports = range(port, port + 1)
         if not (host or port or advertise) and (named := os.environ.get("POLITICS_ADVERTISE")):
@@ -104,7 +105,7 @@ class Server:
         self._codec = Codec(self._refer, self._client.resolve)
         self._keep, self._table = keep, objects.ObjectTable(keep=keep, clock=clock, host=self._host_now)
         self._loops = Loops()
-        self._conversation = threading.local()  # of this thread: the `connection`, and `near`, our address on it
+        self._conversation = threading.local()  # this thread's `.connection`, and `.near`, its local address
         self._max_connections, self._max_message, self._silence = max_connections, max_message, silence
         self._warn = RareWarnings(log)
         self._every, self._next_tick = min(max(keep, 1.0), 10.0, silence / 4), 0.0
@@ -116,17 +117,17 @@ class Server:
 
     @property
     def advertise(self) -> str:
-        """The host in the addresses that the server gives out now."""
+        """The host that the server currently puts in addresses."""
         return self.hosts[0]
 
     @property
     def bound(self) -> str:
-        """The address on which the server listens, if `host` is a name; otherwise `host`."""
+        """`host`, resolved to the bound address if it is a name."""
         return self.host if self._listener is None or self.host in WILDCARD_HOSTS else self._listener.host
 
     @property
     def hosts(self) -> list[str]:
-        """The hosts under which others reach the server now, the most likely one first."""
+        """The hosts at which clients can currently reach the server, best first."""
         if self._advertise:
             return [self._advertise]
         found = advertised_hosts(self._only, self.toward)
@@ -144,10 +145,10 @@ class Server:
             return sum(connection.in_call or connection.protocol.partial for connection in self._connections)
 
     def start(self) -> "Server":
-        """Begin to listen. A second call does nothing.
+        """Start listening. Idempotent.
 
         Raises:
-            OSError: the port cannot be opened, or this machine has none of the interfaces.
+            OSError: the port cannot be opened, or none of the configured interfaces exists.
             RuntimeError: the server is closed.
         """
         with self._lock:
@@ -160,9 +161,7 @@ class Server:
                 self.port = self._table.port = self._listener.port
                 self._listener.start()
                 if self._listener.host.startswith("127.") and not is_ip_address(self.host) and self.host != "localhost":
-                    text = (
-                        "%s is %s on this machine, as /etc/hosts says, so no other machine reaches %r: name its address"
-                    )
+                    text = "%s resolves to %s (see /etc/hosts), so other hosts cannot reach %r; bind to an IP address"
                     log.warning(text, self.host, self._listener.host, self)
         return self
 
@@ -174,41 +173,41 @@ class Server:
             except OSError as exc:
                 if exc.errno != errno.EADDRINUSE or self.port or not port:
                     raise
-        raise OSError(errno.EADDRINUSE, "all ports in $POLITICS_ADVERTISE are in use: publish more")
+        raise OSError(errno.EADDRINUSE, "All ports in $POLITICS_ADVERTISE are in use. Publish a larger range")
 
     def serve(self, target: Any, name: str | None = None) -> str:
-        """Serve an object, a function or a class until `unserve` or `close`, and return its address.
+        """Serve an object, function or class until `unserve` or `close`, and return its address.
 
-        From now on it travels by reference. Of a class, others can call the public class methods and static methods,
-        and the class itself: that makes an instance in this process and lends it.
+        From then on, `target` is passed by reference. A served class exposes its public class and static methods and
+        its constructor, which creates an instance in this process and lends it.
 
-        The caller gets what a generator yields one by one, as it goes on. An async method runs in the event loop in
-        which you call this; if there is none, in one that the served objects of this process share. Let a generator
-        that takes items from a queue be async, or a `Stream`: these do not take one more after the caller has gone.
+        Generators are streamed value by value. Async methods run in the event loop that called `serve`, or else in a
+        shared background loop. A generator that consumes a queue should be async, or a `Stream`: a plain generator can
+        take one more item after the client has disconnected.
 
         Args:
             target: the object, function or class.
-            name: the id in the address. By default nobody can guess the id; a name can be guessed.
+            name: the ID in the address. The default is unguessable, whereas a name can be guessed.
 
         Raises:
-            ValueError: another object has that name, or it cannot be part of an address.
+            ValueError: `name` is in use, or is not valid in an address.
         """
         self.start()
         self._loops.notice()
         return str(self._table.add(target, name))
 
     def lend(self, target: Any, keep: Duration = 0.0) -> Address:
-        """Serve an object for as long as it is used, and return its address.
+        """Serve an object for as long as it is in use, and return its address.
 
         Args:
             target: the object.
-            keep: seconds for which to serve it at least, if nobody uses it; by default the `keep` of the server.
+            keep: minimum seconds to serve it even if unused. Defaults to the server's `keep`.
         """
         self.start()
         return self._table.lend(target, total_seconds(keep))
 
     def unserve(self, target: Any) -> None:
-        """Stop serving an object: calls to its address are refused from now on. Do nothing if it is not served."""
+        """Stop serving an object and reject calls to its addresses. Does nothing if it is not served."""
         self._table.remove(target)
 
     def unserve_address(self, address: Address) -> None:
@@ -216,23 +215,21 @@ class Server:
         self._table.remove_address(address)
 
     def lend_alone(self, target: Any, address: Address | None, error: Exception) -> Address:
-        """Return a new address for an object, which nobody can guess. Until `take_back`, calls to `address` raise
-        `error`.
-        """
+        """Return a new, exclusive address for an object. Until `take_back`, calls to `address` raise `error`."""
         if address is not None:
             self._table.bar(address.object_id, error)
         return self._table.alias(target)
 
     def take_back(self, alone: Address, address: Address | None) -> None:
-        """End a `lend_alone`: refuse calls to its address `alone`, and accept calls to `address` again."""
+        """Undo `lend_alone`: revoke the exclusive address `alone`, and accept calls to `address` again."""
         self._table.remove_alias(alone)
         if address is not None:
             self._table.bar(address.object_id, None)
 
     def close(self) -> None:
-        """Stop at once: clients get an error, and waiting calls are cancelled. Methods that are running run on.
+        """Stop immediately: disconnect clients and cancel waiting calls. Running methods are not interrupted.
 
-        If a served method calls this, its caller still gets the answer.
+        If a served method calls this, its client still receives the result.
         """
         with self._lock:
             self._closed = True
@@ -260,14 +257,14 @@ class Server:
         return str(self._table.lend(value, near=getattr(self._conversation, "near", "")))
 
     def _host_now(self, near: str) -> str:
-        """Return the host to tell a client that has reached us at `near`, since it will do so again.
+        """Return the host to advertise to a client that connected to `near`: normally `near`, which is known to work.
 
-        A client on this machine may pass the address on to others, so it gets one that they can use.
+        A local client gets a routable address instead, because it may pass the address on to other hosts.
         """
         return near if near and not self._advertise and is_advertisable(near, self._only) else self.advertise
 
     def _uses(self, address: str) -> bool:
-        """Return whether an address of this machine is one of the interfaces to use."""
+        """Return whether a local address belongs to one of the configured interfaces."""
         return not self._only or address in (*self._only, *(str(each.ip) for each in local_interfaces(self._only)))
 
     def _accepted(self, sock: socket.socket, peer: str, port: int) -> None:
@@ -289,23 +286,23 @@ class Server:
             self._forget(connection)
 
     def _refusal(self, sock: socket.socket, host: str) -> str:
-        """Return why a client is refused; "" if it is accepted."""
+        """Return the reason to reject a client, or "" to accept it."""
         if not self._access.admits(host):
             return "not on the access list"
         if not self._uses(own_side(sock)):
-            return "it came through an interface that is not to be used"
+            return "connected through an excluded interface"
         if len(self._connections) >= self._max_connections:
             return "too many connections"
         most = _most_descriptors()
-        # A new socket gets the lowest free number, so the number says how many descriptors the whole process uses.
+        # A new socket gets the lowest free descriptor, so its number is a lower bound on how many are in use.
         if sock.fileno() >= most - min(256, most / 4):
             return "too few file descriptors are left"
         return ""
 
     def _tick(self) -> None:
-        """Release unused objects and connections, and close the connections of silent clients.
+        """Release expired objects and connections, and disconnect idle clients.
 
-        This is done every few seconds, and not by a timeout of each socket, so that a call needs no more system calls.
+        A periodic sweep is used instead of socket timeouts, which would add system calls to every request.
         """
         now = uptime()
         if now < self._next_tick:
@@ -345,7 +342,7 @@ class Server:
         connection.close()
 
     def _in_child(self) -> None:
-        """Close the copies of the sockets in a forked child: the port and the clients are its parent's."""
+        """Close the sockets inherited by a forked child. The parent keeps the port and the clients."""
         self._lock = threading.RLock()
         if self._listener is not None:
             self._closed = True
@@ -355,12 +352,11 @@ class Server:
 
 
 def _waits_for_a_call(connection: MessageSocket) -> bool:
-    """Return whether the client may begin a call now. While it holds an answer or reads a stream, it may be silent."""
+    """Return whether the idle timeout applies. It does not while a client holds a result or reads a stream."""
     return connection.protocol.state in (ConversationState.OPENING, ConversationState.IDLE)
 
 
 def _most_descriptors() -> float:
-    """Return how many file descriptors this process may open."""
     try:
         import resource
     except ModuleNotFoundError:  # Windows has no such limit

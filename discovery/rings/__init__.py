@@ -1,9 +1,10 @@
-"""Rings are tuple spaces that are shared over the network. Any process can find them. The idea is Rinda's.
+"""Rings: tuple spaces that are shared over the network and can be discovered, as in Ruby's Rinda.
 
-    with RingServer(TupleSpace()) as server: ...           # on one machine
+    with RingServer(TupleSpace()) as server: ...           # on one host
     ring = RingFinger.primary()                            # on any other: a space to read, take and write
 
-`Registration` keeps a named service in a ring; `find` and `services` find it there. The idea is RingyDingy's.
+`Registration` keeps a named service in a ring, and `find` and `services` look it up, as in RingyDingy.
+Start with `server.py` and `space.py`, the two ends of a connection.
 """
 
 from discovery.rings.finder import BROADCAST, RingFinger

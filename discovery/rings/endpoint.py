@@ -1,4 +1,4 @@
-"""The methods of a ring that others can call. `discovery.rings.space` calls them."""
+"""The RPC interface of a ring, called by `RemoteSpace`. Method names are part of the wire protocol."""
 
 import secrets
 import threading
@@ -14,26 +14,26 @@ from discovery.tuples.template import Fields, Stored
 __all__ = ["RingEndpoint", "plain"]
 
 MAX_EVENTS = 10_000
-"""The most events that wait for one listener, whatever limit it asks for."""
+"""Maximum backlog per listener, whatever limit it requests."""
 
 _TIDY = 64
-"""The least number of writes between two searches for entries that are gone."""
+"""Minimum number of writes between scans for dead entries."""
 
 
 class RingEndpoint:
-    """Serves a tuple space: others can call these methods and nothing else."""
+    """Exposes a tuple space to remote clients, through these methods only."""
 
     def __init__(self, space: TupleSpace, identity: str) -> None:
         self._space, self._identity = space, identity
-        # The numbers of entries begin at random. So a writer that kept a number from an earlier ring on this port can
-        # neither renew nor cancel the tuple of somebody else.
+        # Entry numbers start at a random offset, so that a number from an earlier ring on this port cannot renew or
+        # cancel another client's tuple.
         self._first = secrets.randbits(48)
         self._entries: dict[int, Entry] = {}
         self._lock = threading.Lock()
         self._until_tidy = _TIDY
 
     def identity(self) -> str:
-        """Return the unique name of this ring, which is the same under all of its addresses."""
+        """Return the ring's unique ID, which is the same at all of its addresses."""
         return self._identity
 
     def write(self, fields: Fields, expires: Any) -> int:
@@ -58,7 +58,7 @@ class RingEndpoint:
         return _Batch(self._space.taking_all(template, limit))
 
     def read_all(self, template: Fields, after: int, limit: int) -> list[Any]:
-        """Return a page of at most `limit` tuples, and the `after` of the next page, which is None after the last.
+        """Return up to `limit` tuples, and the `after` cursor of the next page (None after the last page).
 
         A `limit` of 0 skips one tuple.
         """
@@ -71,14 +71,14 @@ class RingEndpoint:
     def entry(self, number: int, what: str, expires: Any) -> bool:
         """Call `alive`, `renew` or `cancel` of an entry, and return its result; False if the entry is gone."""
         if what not in ("alive", "renew", "cancel"):
-            raise ValueError(f"expected alive, renew or cancel, got {what!r}")
+            raise ValueError(f"Unsupported entry operation {what!r}. Supported: alive, renew, cancel")
         entry = self._entries.get(number)
         if entry is None:
             return False
         return {"alive": lambda: entry.alive, "renew": lambda: entry.renew(expires), "cancel": entry.cancel}[what]()
 
     def _remember(self, *entries: Entry) -> None:
-        """Keep entries for the method `entry`, and now and then remove those that are gone."""
+        """Record entries for `entry`, and periodically prune dead ones."""
         with self._lock:
             for entry in entries:
                 self._entries[self._first + entry.number] = entry
@@ -90,7 +90,7 @@ class RingEndpoint:
 
 
 class _Held(Pending):
-    """A request in the space, for a client that may die before it has the answer."""
+    """Adapts a request to `Pending`, so that its tuples are put back if the client dies."""
 
     def __init__(self, request: Holding) -> None:
         self._request = request
@@ -130,7 +130,7 @@ class _Batch(_Held):
 
 
 class _Listening(Stream):
-    """The events that a client fetches."""
+    """Adapts an `EventStream` to `Stream`."""
 
     def __init__(self, stream: EventStream) -> None:
         self._stream = stream
@@ -151,5 +151,5 @@ class _Listening(Stream):
 
 
 def plain(stored: Stored) -> Stored:
-    """Return a named tuple as an ordinary one, because the other side does not know its class."""
+    """Convert a named tuple to a plain one, because the peer may not know its class."""
     return tuple(stored) if isinstance(stored, tuple) else stored

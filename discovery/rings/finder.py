@@ -1,4 +1,4 @@
-"""Find rings: on hosts that you name, and on the local network."""
+"""Ring discovery, on named hosts and over mDNS."""
 
 import contextlib
 import queue
@@ -21,10 +21,10 @@ from election.durations import Duration, total_seconds
 __all__ = ["BROADCAST", "RingFinger", "Stop"]
 
 BROADCAST = "<broadcast>"
-"""In a list of hosts, this stands for all rings on the port that announce themselves on the local network."""
+"""Pseudo-host that stands for every ring announced on the local network with the finger's port."""
 
 MANY = 100
-"""The most addresses that one search asks, however many are announced."""
+"""Maximum addresses probed per search, however many are announced."""
 
 _PLACE = re.compile(
     r"(?P<bare>[^\s\[\]:]*:[^\s\[\]:]*:[^\s\[\]]*)"  # an IPv6 address without brackets
@@ -33,21 +33,21 @@ _PLACE = re.compile(
 
 
 class Stop(threading.Event):
-    """An event that also ends a search when it is set, although the search waits for answers and not for an event."""
+    """An event with callbacks, so that setting it can interrupt a search that is blocked on a queue."""
 
     def __init__(self) -> None:
         super().__init__()
         self._calls: set[Callable[[], object]] = set()
 
     def set(self) -> None:
-        """Set the event and call everything that is `calling` now. You can do so from any thread."""
+        """Set the event and run the registered callbacks. Thread-safe."""
         super().set()
         for call in list(self._calls):
             call()
 
     @contextlib.contextmanager
     def calling(self, call: Callable[[], object]) -> Iterator[None]:
-        """Within the block, call `call` as soon as the event is set. It must not block."""
+        """Run `call` if the event is set inside the block. It must not block."""
         self._calls.add(call)
         try:
             if self.is_set():
@@ -58,7 +58,7 @@ class Stop(threading.Event):
 
 
 class _Primary:
-    """The attribute `primary`: `finger.primary` is the ring that was found last; `RingFinger.primary()` finds one."""
+    """Descriptor: `finger.primary` is the last ring found, and `RingFinger.primary()` searches for one."""
 
     @overload
     def __get__(self, finger: None, owner: "type[RingFinger]") -> Callable[..., RemoteSpace]: ...
@@ -73,26 +73,27 @@ class _Primary:
         def primary(
             hosts: Sequence[str] = (BROADCAST, "localhost"), port: int = PORT, timeout: Duration = 5
         ) -> RemoteSpace:
-            """Return the first ring that answers. Raise `RingNotFound` if none does within `timeout` seconds."""
+            """Return the first ring that responds, or raise `RingNotFound` after `timeout` seconds."""
             return owner(hosts, port).lookup_ring_any(timeout)
 
         return primary
 
 
 class RingFinger:
-    """Finds rings on one port: on the hosts that you name, and with "<broadcast>" on the local network.
+    """Finds rings on named hosts and, with "<broadcast>", on the local network.
 
-    Named hosts are asked directly, all at the same time. That works without multicast.
+        ring = RingFinger(["ring.example.com"]).lookup_ring_any()
+
+    Named hosts are probed directly and concurrently, which works without multicast.
 
     Args:
-        hosts: names and addresses; "host:port" means a ring on another port.
-        port: the port of the other hosts, and of the rings on the local network.
-        client: the client, with settings such as TLS. The spaces that are found use it too.
-        interfaces: the addresses of the interfaces on which to listen for announcements; by default
-            `$POLITICS_INTERFACES`, or all.
+        hosts: host names or addresses. Use "host:port" to override `port`.
+        port: the default port, also used for rings on the local network.
+        client: the client to use, e.g. for TLS. The returned spaces use it too.
+        interfaces: where to listen for announcements. Default: `$POLITICS_INTERFACES`, or all.
 
     Raises:
-        BadAddress: one of the hosts cannot be a host. The message shows it.
+        BadAddress: a host is malformed.
     """
 
     primary = _Primary()
@@ -110,18 +111,17 @@ class RingFinger:
         self.client = client or default_client
         self._primary: RemoteSpace | None = None
         for host in self.hosts:
-            self._address(host)  # so that a bad one raises here
+            self._address(host)  # fail early on a malformed host
 
     def lookup_ring_any(self, timeout: Duration = 5, *, stop: "Stop | None" = None) -> RemoteSpace:
-        """Return the ring that answers first. From now on it is `primary`.
+        """Return the first ring that responds, and store it as `primary`.
 
         Args:
-            timeout: seconds to look for it.
-            stop: ends the search at once when it is set.
+            timeout: seconds to search.
+            stop: set it to abort the search.
 
         Raises:
-            RingNotFound: no ring answers within `timeout` seconds. The message says which hosts were asked, and what
-                they answered.
+            RingNotFound: no ring responded in time. The message lists the hosts and their errors.
         """
         timeout = total_seconds(timeout)
         reasons: list[str] = []
@@ -129,16 +129,15 @@ class RingFinger:
             for ring in found:
                 self._primary = ring
                 return ring
-        looked = ", ".join(map(self._place, self.hosts)) or "no host at all"
+        looked = ", ".join(map(self._place, self.hosts)) or "an empty host list"
         because = f" ({'; '.join(reasons)})" if reasons else ""
-        raise RingNotFound(f"no ring at {looked} within {timeout:g} s{because}")
+        raise RingNotFound(f"Found no ring at {looked} within {timeout:g} s{because}")
 
     def rings(self, timeout: Duration = 2) -> Iterator[RemoteSpace]:
-        """Yield the rings that answer within `timeout` seconds, each once.
+        """Yield each ring that responds within `timeout` seconds, once.
 
-        If only named hosts are asked, this ends as soon as all have answered.
-
-        On the local network one second is too short, because the answers may take that long.
+        Without "<broadcast>", this finishes as soon as all hosts have responded. With it, allow more than one second,
+        because mDNS responses can take that long.
         """
         seen = set()
         for ring in self._search(total_seconds(timeout), []):
@@ -155,9 +154,9 @@ class RingFinger:
     def _search(
         self, timeout: float, reasons: list[str], stop: "Stop | None" = None
     ) -> Generator[RemoteSpace, None, None]:
-        """Yield the rings that answer, as `rings` does. Add the errors of the others to `reasons`."""
+        """Yield the rings that respond, and append the errors of other hosts to `reasons`."""
         deadline = uptime() + timeout
-        patience = max(0.9 * timeout, 0.01)  # less than `timeout`, so that the error of a silent host is reported
+        patience = max(0.9 * timeout, 0.01)  # leaves time to report an unresponsive host
         answers: queue.SimpleQueue[RemoteSpace | Exception | None] = queue.SimpleQueue()
         asked: set[Address] = set()
 
@@ -165,7 +164,7 @@ class RingFinger:
             try:
                 identity = self.client.call(address, "identity", within=patience)
                 answers.put(RemoteSpace(self.client, address, str(identity)))
-            except Exception as exc:  # noqa: BLE001 - the server there may be anything, and may raise anything
+            except Exception as exc:  # noqa: BLE001 - an untrusted server can raise anything
                 answers.put(exc)
 
         def start(address: Address) -> None:
@@ -213,5 +212,5 @@ class RingFinger:
         found = _PLACE.fullmatch(host)
         port = int(found["port"] or self.port) if found else 0
         if not found or (found["port"] and not 1 <= port <= 65535):
-            raise BadAddress(f"{host!r} names no ring: write HOST or HOST:PORT")
+            raise BadAddress(f"Invalid ring address {host!r}. Expected HOST or HOST:PORT")
         return Address(OBJECT_ID, found["bare"] or found["six"] or found["name"], port)

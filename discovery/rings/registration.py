@@ -1,9 +1,7 @@
-"""Register services in rings, find them by name, and list them by host.
+"""Service registration and lookup in rings, modeled on RingyDingy.
 
     with Registration(Logger()): ...                   # in one process
     find("Logger").info("hello")                       # in another
-
-The idea is RingyDingy's.
 """
 
 import logging
@@ -30,31 +28,29 @@ __all__ = ["ANY_SERVICE", "Registration", "ServiceTuple", "find", "services"]
 log = logging.getLogger("discovery")
 
 ServiceTuple = tuple[Any, Any, Any, Any]
-"""The tuple of a service: `("name", its name, the object, its description)`."""
+"""A registered service: `("name", name, object, description)`."""
 
 ANY_SERVICE: ServiceTuple = ("name", None, None, None)
 """The template that matches every service."""
 
 
 class Registration:
-    """Keeps a service in a ring, from `start` or `with` on until `close`, in a thread of its own.
+    """Keeps a service registered in a ring, on a background thread, from `start` or `with` until `close`.
 
-    The service travels by reference. If the ring goes away, or drops the tuple, the service is registered again as soon
-    as a ring is found. If somebody takes the tuple, it is not written again.
+    The service is passed by reference. It is registered again if the ring restarts or drops the tuple, or if this
+    host's address changes, but not if another process takes the tuple.
 
-    No message is sent to poll. The ring asks the renewer of the tuple whether this process is there, and this process
-    follows the ring's events, which end with the ring. If this machine gets another address, the service is registered
-    again with that one.
+    The registration does not poll. The ring checks liveness through the tuple's renewer, and this process detects a
+    lost ring by the end of its event stream.
 
     Args:
         service: the object, function or class to register.
-        name: the name under which others find it; by default the name of its class.
-        description: a text for people; by default "host_pid".
-        finger: finds the ring; by default on the local network and on this machine.
-        period: seconds after which the ring asks again whether this process is there. Without an answer it drops the
-            service. After as long this process looks whether its machine has another address.
-        retry: the most seconds between two attempts to find a ring. The first pauses are shorter, and all are random,
-            so that many services do not come back at the same moment.
+        name: the lookup name. Default: the class name.
+        description: free text. Default: "host_pid".
+        finger: finds the ring. By default it searches the local network and localhost.
+        period: seconds between the ring's liveness checks, and between checks for a changed local address. The ring
+            drops a service that misses a liveness check.
+        retry: maximum seconds between attempts to find a ring. The backoff has jitter, to avoid a thundering herd.
     """
 
     def __init__(
@@ -68,18 +64,18 @@ class Registration:
         retry: Duration = 5.0,
     ) -> None:
         if not isinstance(name, str):
-            raise TypeError(f"write Registration(service, name): {name!r} is no name")
+            raise TypeError(f"Invalid service name {name!r}. Write Registration(service, name)")
         name = name or (service if isinstance(service, type) else type(service)).__name__
         self.tuple: ServiceTuple = ("name", name, service, description or f"{socket.gethostname()}_{os.getpid()}")
         self._finger = finger or RingFinger()
         self._period, self._retry = total_seconds(period), total_seconds(retry)
         self._registered, self._stopped = threading.Event(), Stop()
         self._entered: tuple[RemoteSpace, RemoteEntry, RemoteEvents] | None = None
-        self._told: Address | None = None  # where the service is, as the ring was told
+        self._told: Address | None = None
         self._thread = threading.Thread(target=self._keep, name=f"registration {name}", daemon=True)
 
     def start(self) -> "Registration":
-        """Begin, and return at once. `wait` waits until the service is registered."""
+        """Start registering in the background. Use `wait` to block until the service is registered."""
         if not isinstance(self.tuple[2], Proxy):
             self._finger.client.lend(self.tuple[2], keep=inf)
         self._thread.start()
@@ -110,13 +106,13 @@ class Registration:
             retry_forever(self._stopped, longest=self._retry, failed=self._failed)(self._step)
 
     def _step(self) -> None:
-        """Find a ring and stay in it for `retry` seconds. In the next steps, stay in it until it is lost."""
+        """Join a ring and follow it for `retry` seconds, or, if already joined, follow it until it is lost."""
         until = inf
         if self._entered is None:
             if self._stopped.is_set():
                 return
             self._enter(self._finger.lookup_ring_any(timeout=2.0, stop=self._stopped))
-            until = uptime() + self._retry  # a ring that is lost before counts as not found, so the pauses grow
+            until = uptime() + self._retry  # losing the ring sooner counts as a failure, so the backoff grows
         assert self._entered is not None
         stays = False
         try:
@@ -129,27 +125,27 @@ class Registration:
                 events.drop()
 
     def _stay(self, ring: RemoteSpace, entry: RemoteEntry, events: RemoteEvents, until: float) -> bool:
-        """Follow the ring. Return True at the time `until`, and False after `close`. Raise if the ring is lost."""
+        """Follow the ring's events. Return True at `until` and False after `close`. Raise if the ring is lost."""
         while not events.closed:
             try:
                 event = events.get(min(self._period, max(0.01, until - uptime())))
             except RequestExpired:
                 if self._address(ring) != self._told:
-                    self._finger.client.forget(ring.address)  # its connections are those of the old address
+                    self._finger.client.forget(ring.address)  # pooled connections use the old address
                     entry.cancel()
-                    raise RequestCanceled(f"this machine has another address than {ring!r} was told") from None
+                    raise RequestCanceled(f"This host's address changed after registering in {ring!r}") from None
                 if uptime() >= until:
                     return True
                 continue
             if event.kind != "close" and not entry.alive:
-                raise RequestExpired(f"{ring!r} has dropped it")
+                raise RequestExpired(f"{ring!r} dropped the registration")
         if not self._stopped.is_set():
             raise RequestCanceled(f"{ring!r} was closed")
         entry.cancel()
         return False
 
     def _address(self, ring: RemoteSpace) -> Address | None:
-        """Return the address that a ring is told for the service; None if the service is elsewhere."""
+        """Return the service's address as seen from `ring`, or None if another process serves it."""
         return objects.address_of(self.tuple[2], source_address_for(ring.address.host))
 
     def _enter(self, ring: RemoteSpace) -> None:
@@ -169,31 +165,31 @@ class Registration:
 
     def _failed(self, error: BaseException, attempt: int) -> None:
         if attempt == 1:
-            log.warning("%s is in no ring, and will be as soon as one is found: %s", self.tuple[1], error)
+            log.warning("%s is not registered in a ring, retrying: %s", self.tuple[1], error)
 
 
 def find(name: str, *, finger: RingFinger | None = None, timeout: Duration | None = 5) -> Any:
-    """Return the object that is registered under a name. If there are several, it is the oldest one.
+    """Return the object registered under `name`, or the oldest if there are several.
 
-    Only the ring that answers first is searched.
+    Only the first ring that responds is searched.
 
     Args:
-        finger: finds the ring; by default on the local network and on this machine.
-        timeout: seconds to wait for the service; None: for ever.
+        finger: finds the ring. By default it searches the local network and localhost.
+        timeout: seconds to wait for the service, or None to wait forever.
 
     Raises:
-        RingNotFound: no ring answers.
-        RequestExpired: the ring had no such service within `timeout` seconds.
+        RingNotFound: no ring responded.
+        RequestExpired: the service was not registered within `timeout` seconds.
     """
     ring = (finger or RingFinger()).lookup_ring_any()
     return ring.read(("name", name, None, None), timeout)[2]
 
 
 def services(finger: RingFinger | None = None, timeout: Duration = 2) -> dict[str, list[ServiceTuple]]:
-    """Return all services of the rings that are found within `timeout` seconds, by the host on which each runs.
+    """Return the services of all rings found within `timeout` seconds, grouped by the host they run on.
 
     Raises:
-        RingNotFound: no ring answers.
+        RingNotFound: no ring responded.
     """
     finger = finger or RingFinger()
     by_host: dict[str, list[ServiceTuple]] = {}
@@ -206,8 +202,8 @@ def services(finger: RingFinger | None = None, timeout: Duration = 2) -> dict[st
 
 
 def services_in(ring: RemoteSpace) -> list[ServiceTuple]:
-    """Return the services in one ring, without those that cannot be sent."""
+    """Return the services in one ring, skipping any that cannot be serialized."""
     found = ring.read_all(ANY_SERVICE, skip=True)
     if not all(isinstance(service, tuple) and len(service) == 4 for service in found):
-        raise BadMessage(f"{ring!r} lists what is no service")
+        raise BadMessage(f"{ring!r} returned a malformed service tuple")
     return found

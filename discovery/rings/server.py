@@ -1,4 +1,4 @@
-"""`RingServer` shares a tuple space on a port, and announces it on the local network."""
+"""The server that hosts a ring."""
 
 import logging
 import secrets
@@ -16,26 +16,25 @@ from discovery.tuples.space import TupleSpace
 __all__ = ["PORT", "RingServer"]
 
 PORT = 7647
-"""The default port. Rinda's rings have the same number, but in UDP and not in TCP, so both can run on a machine."""
+"""The default TCP port. Rinda uses the same number over UDP, so both can run on one host."""
 
 OBJECT_ID = "ring"
-"""The id in the address of every ring, so host and port are enough to find one."""
+"""Every ring has this object ID, so a host and port are enough to address one."""
 
 log = logging.getLogger(__name__)
 
 
 class RingServer:
-    """Shares a tuple space on a port, and announces it on the local network.
+    """Serves a tuple space on a port and announces it over mDNS, from `start` or `with` until `close`.
 
-    It listens from `start` or `with` on, until `close`. Renewers in other processes have five seconds to answer.
+    Remote renewers have five seconds to respond.
 
     Args:
-        space: the tuple space; by default a new one, which is closed with the server.
-        port: the port; 0: any free one.
-        host: the address of the interface to listen on, and to announce the ring on; by default those that
-            `$POLITICS_INTERFACES` names, or all.
-        access, tls, max_message: as for `remote.Server`.
-        announce: whether to announce the ring. If that fails, a warning is logged.
+        space: the tuple space. By default the server creates one, and closes it on `close`.
+        port: the port to bind, or 0 for any.
+        host: the address to bind and announce on. Default: `$POLITICS_INTERFACES`, or all interfaces.
+        access, tls, max_message: see `remote.Server`.
+        announce: whether to announce the ring. A failure to announce only logs a warning.
     """
 
     def __init__(
@@ -59,7 +58,7 @@ class RingServer:
 
     @property
     def port(self) -> int:
-        """The port. After `start` it is the one that is used, also if you gave 0."""
+        """The port. After `start`, this is the bound port even if you passed 0."""
         return self._server.port
 
     def start(self) -> "RingServer":
@@ -72,11 +71,11 @@ class RingServer:
             try:
                 self._beacon.start().announce("ring", {"port": str(self.port)}, port=self.port)
             except MulticastUnavailable as exc:
-                log.warning("%r cannot announce itself, and is found by its host's name only: %s", self, exc)
+                log.warning("%r cannot announce itself, so clients must specify its host: %s", self, exc)
         return self
 
     def close(self) -> None:
-        """Stop at once. Waiting clients get an error."""
+        """Stop immediately. Waiting clients get an error."""
         if self._beacon is not None:
             self._beacon.close()
         self._server.close()

@@ -1,4 +1,4 @@
-"""`RemoteSpace`: a tuple space in another process, with the methods of a local one."""
+"""The client side of a ring: a tuple space in another process."""
 
 from collections.abc import Callable, Iterable, Iterator
 from datetime import timedelta
@@ -19,20 +19,19 @@ from election.durations import Duration, total_seconds
 __all__ = ["RemoteBatch", "RemoteEntry", "RemoteEvents", "RemoteRequest", "RemoteSpace"]
 
 FIRST_PAGE, LONGEST_PAGE = 1000, 16_000
-"""Tuples in one message of `read_all`, at first and at most. There are fewer if they do not fit."""
+"""Initial and maximum tuples per `read_all` page. Pages shrink if they exceed the message size limit."""
 
 
 class RemoteSpace:
-    """A tuple space in another process. Its methods are those of `TupleSpace`. You can use it from any thread.
+    """Thread-safe client for a remote tuple space, with the methods of `TupleSpace`.
 
-    Every method raises `ConnectionLost` if the server cannot be reached or dies, even while the method waits. It raises
-    `CannotTravel` for a value that cannot be sent: plain data and dataclasses travel by value, served objects by
-    reference.
+    Every method raises `ConnectionLost` if the server is unreachable or dies, and `CannotTravel` for a value that
+    cannot be serialized. Plain data and dataclasses are passed by value, and served objects by reference.
 
-    A `take` is safe over the network. The server holds the tuple, unseen by others, until this process has confirmed
-    that it has it. If the connection breaks before, the tuple is back in its place. So no tuple is lost if this process
-    dies, and no two processes get the same one. If the connection breaks during the confirmation, this process cannot
-    know whether that arrived. Then `ConnectionLost` has `maybe_executed` set, and the tuple as its `value`.
+    `take` has two phases: the server hides the tuple until this process confirms receipt, and puts it back if the
+    connection breaks first. A crash therefore loses no tuple, and no two processes get the same one. If the connection
+    breaks during the confirmation, the outcome is unknown: `ConnectionLost.maybe_executed` is true and `value` is the
+    tuple.
     """
 
     def __init__(self, client: Client, address: Address, identity: str = "") -> None:
@@ -40,30 +39,30 @@ class RemoteSpace:
         self._client = client
 
     def write(self, fields: Fields, expires: Expiry = None) -> "RemoteEntry":
-        """Write a tuple, as `TupleSpace.write`. A renewer stays here, and the ring asks it over the network."""
+        """See `TupleSpace.write`. A renewer stays in this process, and the ring calls it remotely."""
         renewer = self._lent(expires)
         return RemoteEntry(self, self._call("write", plain(freeze(fields)), renewer), fields)
 
     def write_all(self, tuples: Iterable[Fields], expires: Duration | None = None) -> "list[RemoteEntry]":
-        """Write many tuples in one message, in their order. If one is no tuple, none is written."""
+        """Write tuples in order, in one message. If any is invalid, none is written."""
         many = [plain(freeze(fields)) for fields in tuples]
         numbers = self._call("write_all", many, total_seconds(expires))
         return [RemoteEntry(self, number, fields) for number, fields in zip(numbers, many, strict=True)]
 
     def read(self, template: Fields, timeout: Duration | None = None) -> Any:
-        """Return the oldest tuple that matches, as `TupleSpace.read`."""
+        """Return the oldest matching tuple. See `TupleSpace.read`."""
         return self.reading(template, timeout).result()
 
     def take(self, template: Fields, timeout: Duration | None = None) -> Any:
-        """Remove and return a tuple, as `TupleSpace.take`. The class says what happens if the connection breaks."""
+        """Remove and return the oldest matching tuple. See `TupleSpace.take`."""
         with self.taking(template, timeout) as taken:
             return taken
 
     def take_all(self, template: Fields, limit: int | None = None) -> list[Any]:
-        """Remove and return the tuples that match now, oldest first, in one message. Never wait.
+        """Remove and return the matching tuples, oldest first, without waiting.
 
-        You get at most `limit` tuples, at most 16,000, and fewer if they do not fit into the message. Call this again
-        until it returns none. All tuples are held until they are confirmed, as with a `take`.
+        One call returns at most `limit` tuples, at most 16,000, and no more than fit in a message, so repeat it until
+        the result is empty. As with `take`, the server holds the tuples until they are confirmed.
 
         Raises:
             CannotTravel: the oldest tuple cannot be sent. It stays in the space.
@@ -72,24 +71,23 @@ class RemoteSpace:
             return list(taken)
 
     def move(self, port: Callable[[Any], object], template: Fields, timeout: Duration | None = None) -> Any:
-        """Call `port(tuple)`, and remove the tuple when that has returned, as `TupleSpace.move`.
+        """Call `port(tuple)`, and remove the tuple once it returns. See `TupleSpace.move`.
 
-        If this process dies in `port`, the tuple is back in the space. So `port` gets each tuple at least once.
+        Delivery is at least once: if this process dies inside `port`, the tuple is put back.
         """
         with self.taking(template, timeout) as taken:
             port(taken)
             return taken
 
     def read_all(self, template: Fields, limit: int | None = None, *, skip: bool = False) -> list[Any]:
-        """Return the tuples that match, oldest first.
+        """Return the matching tuples, oldest first.
 
-        They come in several messages if they do not fit into one. If the space changes meanwhile, the change may be
-        missing.
+        Large results are paged, so they are not a consistent snapshot.
 
         Args:
             template: as for `read`.
-            limit: the most tuples to return; None: all.
-            skip: leave out a tuple that cannot be sent, or does not fit into a message, instead of raising.
+            limit: maximum number of tuples, or None for all.
+            skip: omit tuples that are unserializable or too large, instead of raising.
 
         Raises:
             CannotTravel: a tuple cannot be sent.
@@ -116,26 +114,25 @@ class RemoteSpace:
     def notify(
         self, kind: TupleEventKind | None, template: Fields, expires: Duration | None = None, *, limit: int = 1000
     ) -> "RemoteEvents":
-        """Return a stream of events, as `TupleSpace.notify`.
+        """Return a stream of events. See `TupleSpace.notify`.
 
-        Events wait at the server until you fetch them. If there are more than `limit`, at most 10,000, it drops the
-        oldest, and the next event says how many.
+        The server buffers up to `limit` events (at most 10,000) and then drops the oldest. The next event's `missed`
+        counts the dropped ones.
         """
         arguments = [kind, _sendable(template), total_seconds(expires), limit]
         return RemoteEvents(self._client.stream(self.address, "notify", arguments))
 
     def reading(self, template: Fields, timeout: Duration | None = None) -> "RemoteRequest":
-        """Send a `read`, and return it as a request that can be cancelled."""
+        """Start a `read` and return it as a cancellable request."""
         return self._request("reading", template, timeout)
 
     def taking(self, template: Fields, timeout: Duration | None = None) -> "RemoteRequest":
-        """Send a `take`, and return it as a request. The server holds the tuple until you confirm or cancel that."""
+        """Start a `take` and return it as a request. The server holds the tuple until you confirm or cancel."""
         return self._request("taking", template, timeout)
 
     def taking_all(self, template: Fields, limit: int | None = None) -> "RemoteBatch":
         """Send a `take_all`, and return it as a request. The server holds the tuples until you confirm or cancel it."""
-        # In one message and never in several. If the connection broke between two of them, a part of the tuples would
-        # be removed, and the caller would have none.
+        # Never paged: a connection failure between pages would remove some tuples without delivering any.
         pattern, wanted = _sendable(template), LONGEST_PAGE if limit is None else min(limit, LONGEST_PAGE)
         while True:
             call = Call(self._client, self.address, "taking_all", [pattern, wanted])
@@ -167,15 +164,14 @@ class RemoteSpace:
         if expires is None or isinstance(expires, int | float | timedelta):
             return total_seconds(expires)
         if not hasattr(type(expires), "renew"):
-            return expires  # a proxy, which the server can ask, or a mistake, which the server reports
+            return expires  # either a proxy that the server can call, or an invalid value that it rejects
         return _Lent(expires, self._client)
 
 
 class RemoteRequest:
-    """A `read` or `take` that was sent.
+    """A pending remote `read` or `take`.
 
-    As a context manager it confirms at the end of the block, and cancels if the block raises. Only `cancel` may be
-    called from another thread.
+    As a context manager it confirms on success and cancels on an exception. Only `cancel` is thread-safe.
     """
 
     def __init__(self, call: Call) -> None:
@@ -187,8 +183,8 @@ class RemoteRequest:
         Raises:
             RequestExpired: no tuple matched in time.
             RequestCanceled: the request was cancelled, or the space closed.
-            BadTemplate: the template is not one.
-            ConnectionLost: the server is gone. Then nothing was taken.
+            BadTemplate: the template is invalid.
+            ConnectionLost: the server disconnected. Nothing was taken.
         """
         return self._receive("tuple", _is_tuple)
 
@@ -202,20 +198,20 @@ class RemoteRequest:
             self._call.cancel()
             if isinstance(answer, RemoteStream):
                 answer.drop()
-            raise BadMessage(f"no {what}: {answer!r:.100}")
+            raise BadMessage(f"Expected {what} from the ring, got {answer!r:.100}")
         return answer
 
     def confirm(self) -> None:
-        """Tell the server that the tuple has arrived. If this was a `take`, the server now removes the tuple.
+        """Acknowledge the tuple. For a `take`, the server now removes it.
 
         Raises:
-            ConnectionLost: the server may or may not have been told. The error has the tuple as its `value`.
+            ConnectionLost: the acknowledgement may not have arrived. The exception's `value` is the tuple.
         """
         if self._call.held:
             self._call.confirm()
 
     def cancel(self) -> None:
-        """Stop waiting, or give back the tuple that the server holds for us."""
+        """Stop waiting, or put back the held tuple."""
         self._call.cancel()
 
     def __enter__(self) -> Any:
@@ -231,7 +227,7 @@ class RemoteRequest:
 
 
 class RemoteBatch(RemoteRequest):
-    """A `take_all` that was answered. The server holds the tuples until you confirm or cancel it."""
+    """The result of `taking_all`. The server holds the tuples until you confirm or cancel."""
 
     def __init__(self, call: Call) -> None:
         super().__init__(call)
@@ -243,7 +239,7 @@ class RemoteBatch(RemoteRequest):
 
 
 class RemoteEntry:
-    """A tuple that you wrote into a remote space. Each method asks the server."""
+    """Handle for a tuple written to a remote space. Every method makes a remote call."""
 
     def __init__(self, space: RemoteSpace, number: int, fields: Fields) -> None:
         self._space, self._number, self._fields = space, number, fields
@@ -266,7 +262,7 @@ class RemoteEntry:
 
 
 class RemoteEvents:
-    """The events of a remote space, as an `EventStream` has them. Only `cancel` may be called from another thread."""
+    """The remote counterpart of `EventStream`. Only `cancel` is thread-safe."""
 
     def __init__(self, stream: RemoteStream) -> None:
         self._stream = stream
@@ -277,23 +273,23 @@ class RemoteEvents:
         """Return the next event.
 
         Raises:
-            RequestExpired: no event came within `timeout` seconds.
-            RequestCanceled: you have fetched the last event, `close`.
-            ConnectionLost: the server is gone.
+            RequestExpired: no event arrived within `timeout` seconds.
+            RequestCanceled: the final `close` event was already returned.
+            ConnectionLost: the server disconnected.
         """
         if self.closed:
-            raise RequestCanceled("the stream is closed")
+            raise RequestCanceled("The stream is closed")
         if not self._events:
             timeout = total_seconds(timeout)
             try:
                 batch = self._stream.next_batch(timeout)
             except TimeoutError:
-                raise RequestExpired(f"no event in {timeout} s") from None
+                raise RequestExpired(f"No event arrived in {timeout} s") from None
             try:
                 self._events = [TupleEvent(*event) for event in reversed(batch or [["close", None]])]
             except TypeError as exc:
                 self.drop()
-                raise BadMessage(f"not events: {exc}") from exc
+                raise BadMessage(f"Received malformed events: {exc}") from exc
         event = self._events.pop()
         if event.kind == "close":
             self.closed = True
@@ -311,14 +307,14 @@ class RemoteEvents:
         return not ended
 
     def drop(self) -> None:
-        """End the stream and free its connection. Only for the thread that reads."""
+        """End the stream and close its socket. Call this only from the reading thread."""
         self.closed = True
         self._stream.drop()
 
 
 @by_reference
 class _Lent:
-    """A renewer of this process that the server can ask. Each answer keeps it served until after the next question."""
+    """Exposes a local renewer to the ring. Each renewal keeps it served until after the next one is due."""
 
     def __init__(self, renewer: Any, client: Client) -> None:
         self._renewer, self._client = renewer, client
@@ -336,7 +332,7 @@ def _page(answer: Any, after: int) -> tuple[list[Any], int | None]:
         tuples, following = answer
         if following is None or (type(following) is int and following > after):
             return tuples, following
-    raise BadMessage(f"no page of tuples: {answer!r:.100}")
+    raise BadMessage(f"Expected a page of tuples, got {answer!r:.100}")
 
 
 def _is_tuple(answer: Any) -> bool:
@@ -348,10 +344,10 @@ def _are_tuples(answer: Any) -> bool:
 
 
 def _sendable(template: Fields) -> Stored:
-    """Return a template that the server can match. Raise `CannotTravel` if it has a pattern of a user's own class."""
+    """Return a template that the server can evaluate. Raise `CannotTravel` if it contains a custom matcher."""
     pattern = freeze(template, BadTemplate)
     for wanted in pattern.values() if isinstance(pattern, dict) else pattern:
         kind = type(wanted)
         if kind not in PLAIN and kind is not ForeignPattern and callable(getattr(kind, "matches", None)):
-            raise CannotTravel(f"{wanted!r} cannot be sent: a pattern of one's own only matches where it is")
+            raise CannotTravel(f"{wanted!r} cannot be sent: custom matchers only work in a local space")
     return plain(pattern)

@@ -1,7 +1,9 @@
-"""Tuple spaces: you write tuples, and read or take them by template. A tuple may expire.
+"""Tuple spaces: write tuples, then read or take them by template.
 
-A tuple is *alive* until its expiry has passed on the clock of the process that keeps the space. A tuple with a renewer
-is alive until the renewer says no, or does not answer in time.
+A tuple is *alive* until it expires on the clock of the process that hosts the space. With a renewer, it lives until the
+renewer declines or fails to respond in time.
+
+Start with `space.py`, the public API. The rules are in `state.py`.
 """
 
 from discovery.tuples.entry import Entry, Expiry, Renewer, SimpleRenewer

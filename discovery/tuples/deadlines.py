@@ -1,4 +1,4 @@
-"""Deadlines, earliest first. Pure: the time is an argument."""
+"""A priority queue of deadlines."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ T = TypeVar("T", bound=Hashable)
 
 
 class Deadlines(Generic[T]):
-    """A heap with at most one deadline for each item. Moving or dropping a deadline costs no more than setting one.
+    """A heap with at most one deadline per item.
 
-    The heap keeps outdated deadlines until they are half of it, and then removes them all. So it stays small, however
-    often an item is renewed.
+    Moving or dropping a deadline leaves a stale heap entry. These are purged once they make up half of the heap, so it
+    stays small however often items are renewed.
     """
 
     def __init__(self) -> None:
-        self._latest: dict[T, int] = {}  # for each item the number of its valid deadline in the heap
+        self._latest: dict[T, int] = {}  # item -> sequence number of its current heap entry
         self._heap: list[tuple[float, int, T]] = []
         self._count = 0
-        self.next = inf  # no item is due before this moment; infinity: there is no deadline
+        self.next = inf  # no item is due before this time
 
     def set(self, item: T, when: float) -> None:
         """Set or replace the item's deadline; infinity means none."""
@@ -41,7 +41,7 @@ class Deadlines(Generic[T]):
             self.next = self._heap[0][0] if self._heap else inf
 
     def pop(self, now: float) -> T | None:
-        """Return an item that is due, the earliest first, and remove its deadline. Return None if none is due."""
+        """Remove and return the earliest item that is due, or None."""
         while self._heap and self._heap[0][0] <= now:
             _, number, item = heapq.heappop(self._heap)
             self.next = self._heap[0][0] if self._heap else inf

@@ -1,7 +1,7 @@
-"""A tuple that was written, and how long it lives.
+"""Entries (handles for written tuples) and their expiry.
 
-An `Entry` is the record that `discovery.tuples.state` keeps of the tuple, with methods added: a handle beside each
-record would cost memory for each tuple. It knows its space by a protocol, because `space` imports this module.
+`Entry` subclasses the state's `Item` instead of wrapping it, which saves one object per tuple. It refers to its space
+through a protocol, to avoid an import cycle.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from election.durations import Duration, total_seconds
 class Renewer(Protocol):
     """An object that decides how long a tuple lives: `renew() -> seconds | None | False`.
 
-    Seconds prolong the tuple's life, None lets it live for ever. False ends it, and so does an exception. If `renew`
-    takes an argument, it gets the tuple. It is called on your thread when you write the tuple, and after that on a
-    background thread, shortly before each expiry. If it answers late, nobody sees the tuple until then.
+    Return seconds to extend the tuple's life, None to keep it forever, or False to expire it. An exception also expires
+    it. If `renew` accepts an argument, it receives the tuple. The first call runs on the writer's thread, and later
+    calls on a background thread shortly before each expiry. While a renewal is overdue, the tuple is hidden.
     """
 
     @property
     def renew(self) -> Callable[..., Duration | Literal[False] | None]:
-        """The function that is called, with the tuple or without arguments."""
+        """The callback, which takes the tuple or no arguments."""
         ...
 
 
 Expiry = Duration | Renewer | None
-"""How long a tuple lives: a number of seconds, as long as a renewer says, or for ever (None)."""
+"""A tuple's lifetime: a duration, a renewer, or None for no expiry."""
 
 
 class SimpleRenewer:
-    """Keeps a tuple alive as long as the process that wrote it answers. It is asked every `seconds` seconds."""
+    """Keeps a tuple alive while the writing process responds. The space checks every `seconds`."""
 
     def __init__(self, seconds: Duration = 180) -> None:
         self.seconds = seconds_or_forever(seconds)
@@ -60,7 +60,7 @@ class EntryOwner(Protocol):
 
 
 class Entry(Item):
-    """A tuple that you wrote. `TupleSpace.write` returns it."""
+    """Handle for a written tuple, returned by `TupleSpace.write`."""
 
     __slots__ = ("space",)
 
@@ -70,7 +70,7 @@ class Entry(Item):
 
     @property
     def alive(self) -> bool:
-        """Whether the tuple is in the space and has not expired. A tuple that a take holds is alive too."""
+        """Whether the tuple is in the space and unexpired, even if a take is holding it."""
         return self.listed and self.expires > self.space.now()
 
     def renew(self, expires: Expiry) -> bool:
@@ -78,37 +78,34 @@ class Entry(Item):
         return self.space._renew(self, expires)
 
     def cancel(self) -> bool:
-        """Remove the tuple, which is a `delete` event.
+        """Remove the tuple and emit a `delete` event.
 
-        Return False if the tuple is gone, or if a take holds it. In the second case the take can still confirm the
-        tuple, but not put it back.
+        Return False if the tuple is gone or a take is holding it. That take can still confirm the tuple, but can no
+        longer put it back.
         """
         return self.space._withdraw(self)
 
     def __repr__(self) -> str:
-        remaining = "for ever" if self.expires == inf else f"{self.expires - self.space.now():.1f} s left"
+        remaining = "no expiry" if self.expires == inf else f"{self.expires - self.space.now():.1f} s left"
         return f"<Entry {self.stored!r}, {remaining if self.alive else 'gone'}>"
 
 
 def seconds_or_forever(value: Any) -> float:
-    """Return a number of seconds, infinity for None.
+    """Convert a duration to seconds, and None to infinity.
 
     Raises:
-        BadTime: `value` is anything else, such as a bool or a negative number.
+        BadTime: `value` is not a duration, or is negative.
     """
     if value is None:
         return inf
     value = total_seconds(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)) or isnan(value) or value < 0:
-        raise BadTime(f"expected a number of seconds or a timedelta, 0 or more, or None for ever; got {value!r}")
+        raise BadTime(f"Invalid duration {value!r}. Expected 0 or more seconds, a timedelta, or None for no limit")
     return float(value)
 
 
 def first_answer(expires: Expiry, stored: Stored) -> tuple[float, Renewer | None]:
-    """Return the seconds that a new tuple lives, and the renewer to ask after that, if any.
-
-    Whatever the renewer raises is raised here.
-    """
+    """Return a new tuple's lifetime and the renewer to call next, if any. Renewer exceptions propagate."""
     if expires is None:
         return inf, None
     if not isinstance(expires, (int, float)) and hasattr(expires, "renew"):
@@ -117,7 +114,7 @@ def first_answer(expires: Expiry, stored: Stored) -> tuple[float, Renewer | None
 
 
 def answer(renewer: Renewer, stored: Stored) -> tuple[float, Renewer | None]:
-    """Ask a renewer. Return its seconds, and the renewer if it is to be asked again: not after None or False."""
+    """Call a renewer. Return the new lifetime and the renewer to call next, which is None after a final response."""
     given = renewer.renew(stored) if _wants_the_tuple(renewer.renew) else renewer.renew()
     if given is False:
         return 0.0, None
@@ -127,7 +124,7 @@ def answer(renewer: Renewer, stored: Stored) -> tuple[float, Renewer | None]:
 
 def _wants_the_tuple(renew: Callable[..., Any]) -> bool:
     unevaluated: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):  # an annotation may name what is imported for type checkers only
+    if sys.version_info >= (3, 14):  # annotations may refer to TYPE_CHECKING imports
         from annotationlib import Format
 
         unevaluated["annotation_format"] = Format.STRING

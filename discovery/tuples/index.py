@@ -1,9 +1,8 @@
-"""Indexes that find tuples by template, and templates by tuple, without a scan. Pure.
+"""Indexes that look up tuples by template, and templates by tuple, without a scan.
 
-Both return candidates, oldest first. Every match is among them, but you must still check each candidate.
+Both return candidates, oldest first. These are a superset of the matches, so the caller must check each one.
 
-The dictionaries are `OrderedDict`s because a plain one is slow to find its first item: it walks over all entries that
-were removed before it.
+Buckets are `OrderedDict`s, because finding the first item of a plain dict means skipping over all deleted slots.
 """
 
 from __future__ import annotations
@@ -34,15 +33,15 @@ class HasTemplate(Protocol):
 
 T = TypeVar("T", bound=HasTuple)
 W = TypeVar("W", bound=HasTemplate)
-_UNHASHABLE = object()  # the key under which all values without a hash are filed
+_UNHASHABLE = object()  # the bucket key for all unhashable values
 _number = attrgetter("number")
 
 
 class _Table(Generic[T]):
-    """The tuples of one shape, with an index by value for each field in which a template had a literal.
+    """The tuples of one shape, indexed by each field that a template has queried with a literal.
 
-    The index keeps the only tuple of a value itself, and a dictionary as soon as there are several. Most indexes are
-    over names, numbers and addresses that all differ, and a dictionary for each of them would take 400 bytes.
+    A value with a single tuple maps directly to that tuple. Most indexed values are unique, and a dictionary for each
+    would cost 400 bytes.
     """
 
     def __init__(self) -> None:
@@ -69,14 +68,13 @@ class _Table(Generic[T]):
 
     def by_value(self, field: Any, value: Any) -> list[Collection[T]]:
         if field not in self.fields:
-            # All at once, while nobody else can use the space. If the index were built in pieces, each search would
-            # have to look at all tuples until it is complete.
+            # Built in one go, under the space's lock. With a partial index, every search would still need a full scan.
             made = dict[Any, T | OrderedDict[int, T]]()
             for item in self.all.values():
                 self.file(made, field, item)
-            self.fields[field] = made  # after Ctrl-C a part of them would hide the others
+            self.fields[field] = made  # assigned last, so Ctrl-C cannot leave a partial index
         values = self.fields[field]
-        # A value without a hash may equal one with a hash: {1} == frozenset({1}).
+        # An unhashable value can equal a hashable one: {1} == frozenset({1}).
         found: list[Collection[T]] = []
         for there in (values.get(value), values.get(_UNHASHABLE)):
             if there is not None:
@@ -85,7 +83,7 @@ class _Table(Generic[T]):
 
 
 class TupleIndex(Generic[T]):
-    """Finds tuples by template. A field gets its index when a template first has a literal in it."""
+    """Finds tuples by template. A field is indexed the first time a template queries it with a literal."""
 
     def __init__(self) -> None:
         self._tables: dict[Shape, _Table[T]] = {}
@@ -131,7 +129,7 @@ class TupleIndex(Generic[T]):
 
 
 class TemplateIndex(Generic[W]):
-    """Finds the waiting requests and listeners that a new tuple concerns. Each is filed under its first literal."""
+    """Finds the waiting requests or listeners that may match a new tuple. Each is indexed by its first literal."""
 
     def __init__(self) -> None:
         self._tables: dict[Shape, dict[Any, dict[Any, OrderedDict[int, W]]]] = {}

@@ -1,6 +1,6 @@
-"""The threads that ask renewers: as many as there is work for, up to a limit.
+"""A bounded, on-demand thread pool for calling renewers.
 
-`concurrent.futures` has a pool too, but a program that ends would wait there for a renewer that hangs.
+`concurrent.futures` is unsuitable, because it joins its threads at exit and a hung renewer would block shutdown.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 MAX_RENEWER_THREADS = 64
-"""How many renewers one space asks at the same time. The others wait for their turn."""
+"""Maximum concurrent renewer calls per space. Further calls are queued."""
 IDLE = 1.0
-"""Seconds after which a thread without work ends."""
+"""An idle thread exits after this long."""
 
 
 class ThreadPool(Generic[T]):
-    """Call `work(item)` for each item, on daemon threads. Every method may be called from any thread.
+    """Thread-safe pool that calls `work(item)` for each item on daemon threads.
 
     A call that hangs delays no other, as long as fewer than `max_threads` calls hang.
     """
@@ -31,9 +31,9 @@ class ThreadPool(Generic[T]):
         self._added = threading.Condition()
 
     def add(self, items: Iterable[T]) -> bool:
-        """Queue these items. Return False if no thread works on the queue, because the machine starts none.
+        """Queue `items`. Return False if work is queued but no thread could be started.
 
-        The queue is kept then: call this again after a while, without items.
+        In that case the queue is kept. Retry later with no items.
         """
         with self._added:
             self._queue.extend(items)
@@ -43,7 +43,7 @@ class ThreadPool(Generic[T]):
                     threading.Thread(target=self._run, name="tuplespace-renewer", daemon=True).start()
                     self._threads, self._idle = self._threads + 1, self._idle + 1
             except RuntimeError:
-                pass  # the threads that exist do the work, one item after the other
+                pass  # thread limit reached; existing threads drain the queue
             return not self._queue or self._threads > 0
 
     def _run(self) -> None:

@@ -1,6 +1,6 @@
-"""The handles of a tuple space: a request for one tuple, a batch of tuples, and a stream of events.
+"""Handles returned by a tuple space: requests, batches and event streams.
 
-They are the records of `discovery.tuples.state`, with methods added. See `discovery.tuples.entry` for the reason.
+Like `Entry`, they subclass the records of `discovery.tuples.state` instead of wrapping them.
 """
 
 from __future__ import annotations
@@ -41,9 +41,7 @@ class BatchOwner(Protocol):
 
 
 class Holding(abc.ABC):
-    """A request that holds tuples for you. As a context manager it confirms at the end of the block, and cancels if the
-    block raises.
-    """
+    """A request that holds tuples. As a context manager it confirms on success and cancels on an exception."""
 
     __slots__ = ()
 
@@ -70,11 +68,11 @@ class Holding(abc.ABC):
 
 
 class Request(Waiter, Holding):
-    """One `read` or `take` that may have to wait, made by `TupleSpace.reading` and `taking`.
+    """A pending `read` or `take`, returned by `TupleSpace.reading` and `taking`.
 
-    A take has two steps. First the tuple is *held*, which hides it from everybody else. Then `confirm` removes it, or
-    `cancel` puts it back into its place. As a context manager the request confirms at the end of the block, and cancels
-    if the block raises:
+    A take has two phases. The tuple is first *held*, which hides it from other requests. Then `confirm` removes it, or
+    `cancel` restores it to its original position. As a context manager it confirms on success and cancels on an
+    exception:
 
         with space.taking(("job", None)) as job:
             work(job)  # if this raises, the next take gets the job
@@ -86,14 +84,14 @@ class Request(Waiter, Holding):
 
     def __init__(self, space: RequestOwner, template: Template, takes: bool) -> None:
         super().__init__(template, takes)
-        self.answered: threading.Event | None = None  # None: answered at once, as most are; an event takes time to make
+        self.answered: threading.Event | None = None  # created only if the request has to wait, which most do not
         self.callbacks: tuple[Callable[[Request], object], ...] = ()
         self._space = space
 
     def wait(self, seconds: Duration | None = None) -> bool:
-        """Wait up to `seconds` of real time. Return whether the request is answered, with a tuple or with an error.
+        """Wait up to `seconds` of real time, and return whether the request has succeeded or failed.
 
-        If it is not, it goes on waiting in the space.
+        A request that is still pending stays active.
         """
         return self.answered is None or self._space._wait(self.answered, total_seconds(seconds))
 
@@ -119,10 +117,10 @@ class Request(Waiter, Holding):
         return self._space._cancel(self)
 
     def add_done_callback(self, callback: Callable[[Request], object]) -> None:
-        """Call `callback(self)` once, as soon as the request is answered.
+        """Call `callback(self)` once, when the request succeeds or fails.
 
-        If it is answered already, the callback runs at once. Otherwise it runs on the thread that answers the request:
-        one that writes or cancels, or the space's own. No lock is held meanwhile. An exception is logged.
+        If it already has, the callback runs immediately. Otherwise it runs on the thread that completes the request: a
+        writer, a canceller or the space's background thread. No lock is held, and exceptions are logged.
         """
         if not self._space._call_back(self, callback):
             self._call(callback)
@@ -145,10 +143,10 @@ class Request(Waiter, Holding):
 
 
 class BatchRequest(Batch, Holding):
-    """One `take_all`, made by `TupleSpace.taking_all`: tuples that are held together. It never waits.
+    """Tuples held together, returned by `TupleSpace.taking_all`. It never waits.
 
-    `confirm` removes them, and `cancel` puts each back into its place. As a context manager it confirms at the end of
-    the block, and cancels if the block raises.
+    `confirm` removes them, and `cancel` restores them to their original positions. As a context manager it confirms on
+    success and cancels on an exception.
     """
 
     __slots__ = ("_space",)
@@ -176,9 +174,9 @@ class BatchRequest(Batch, Holding):
 
 
 class EventStream(BoundedStream[TupleEvent], EventListener):
-    """The events that match a template, made by `TupleSpace.notify`. The last one is `close`.
+    """The events that match a template, returned by `TupleSpace.notify`. The last event is `close`.
 
-    `BoundedStream` says how to fetch them, and what happens if you do not.
+    See `BoundedStream` for reading and overflow.
     """
 
     def __init__(self, space: RequestOwner, kind: TupleEventKind | None, template: Template, limit: int) -> None:

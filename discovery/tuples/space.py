@@ -1,7 +1,6 @@
-"""A tuple space that threads share: write tuples, read or take them by template, wait for them, listen for events.
+"""The in-process tuple space: Linda's model (Gelernter, 1985) with the API of Ruby's Rinda (Masatoshi Seki).
 
-The idea is Linda's (Gelernter, 1985); the calls are those of Ruby's Rinda (Masatoshi Seki). The rules are in
-`discovery.tuples.state`. This module adds the lock, the clock and the background thread.
+The rules are in `discovery.tuples.state`. This module adds the lock, the clock and the background thread.
 """
 
 from __future__ import annotations
@@ -22,24 +21,28 @@ from election.clock import uptime
 from election.durations import Duration
 
 log = logging.getLogger("discovery")
-_IDLE = 10.0  # seconds without work after which the background thread ends
-_AGAIN = 1.0  # seconds until the next attempt, if the machine starts no thread
+_IDLE = 10.0  # an idle background thread exits after this long
+_AGAIN = 1.0  # retry interval when a thread cannot be started
 
 
 class TupleSpace:
     """A thread-safe tuple space in this process.
 
-    It promises:
+        with TupleSpace() as space:
+            space.write(("job", 1))
+            _, number = space.take(("job", int))
 
-    - Of several tuples that match, you get the oldest. An expired tuple is never returned.
-    - All waiting reads get a new tuple, and then the take that has waited longest.
-    - A literal in a template is found without a scan, whatever its field.
-    - A sequence comes back as a tuple, and a mapping as a dictionary that you may change.
+    Guarantees:
+
+    - The oldest matching tuple is returned first. An expired tuple is never returned.
+    - A new tuple goes to all waiting reads, and then to the longest-waiting take.
+    - A literal in any field of a template is looked up without a scan.
+    - Sequences are returned as tuples, and mappings as dictionaries that you may modify.
 
     Args:
         now: the clock, in seconds.
-        background: False: never start a thread. Then requests expire, and renewers are asked, only when you call
-            `sweep`. Expired tuples are never returned all the same.
+        background: if False, no thread is started, and you must call `sweep` to expire requests and run renewers.
+            Expired tuples are still never returned.
     """
 
     def __init__(self, now: Callable[[], float] = uptime, *, background: bool = True) -> None:
@@ -51,17 +54,17 @@ class TupleSpace:
         self._wake = threading.Condition(self._lock)
         self._sweeper: threading.Thread | None = None
         self._sweeper_wakes = inf  # when the background thread runs next; -inf while it runs
-        self._sweeper_missing = False  # whether it is needed and could not be started
+        self._sweeper_missing = False  # the thread is needed but could not be started
         self._renewals = ThreadPool(self._ask)
 
     def write(self, fields: Fields, expires: Expiry = None) -> Entry:
-        """Add a tuple that lives for `expires` seconds, for ever (None), or as long as a renewer says.
+        """Add a tuple. `expires` is its lifetime in seconds, a renewer, or None for no expiry.
 
-        A renewer is first asked before the tuple is written. If it raises, so does this, and nothing is written.
+        A renewer is called once before the write. If it raises, the exception propagates and nothing is written.
 
         Raises:
             BadTuple: `fields` is neither a sequence nor a mapping with string keys.
-            BadTime: `expires` is no time.
+            BadTime: `expires` is invalid.
             RequestCanceled: the space is closed.
         """
         stored = freeze(fields)
@@ -73,7 +76,7 @@ class TupleSpace:
         return entry
 
     def write_all(self, tuples: Iterable[Fields], expires: Duration | None = None) -> list[Entry]:
-        """Write many tuples at once, in their order. If one is no tuple, or `expires` no time, none is written."""
+        """Write tuples atomically, in order. If any tuple or `expires` is invalid, none is written."""
         entries = [Entry(self, freeze(fields)) for fields in tuples]
         seconds = seconds_or_forever(expires)
         with self._done, self._lock:
@@ -83,22 +86,22 @@ class TupleSpace:
         return entries
 
     def read(self, template: Fields, timeout: Duration | None = None) -> Any:
-        """Return the oldest tuple that matches. Wait for one up to `timeout` seconds; None: for ever.
+        """Return the oldest matching tuple, waiting up to `timeout` seconds for one (None: forever).
 
         Raises:
             RequestExpired: no tuple matched in time.
             RequestCanceled: the space is closed.
-            BadTemplate: `template` is not a template, or one of its patterns raised.
-            BadTime: `timeout` is no time.
+            BadTemplate: `template` is invalid, or one of its patterns raised.
+            BadTime: `timeout` is invalid.
         """
         return self._answer(Request(self, Template(template), takes=False), timeout)
 
     def take(self, template: Fields, timeout: Duration | None = None) -> Any:
-        """Return a tuple as `read` does, and remove it: no other take gets it. Ctrl-C while it waits takes nothing."""
+        """Like `read`, but also remove the tuple. If Ctrl-C interrupts the wait, nothing is taken."""
         return self._answer(Request(self, Template(template), takes=True), timeout)
 
     def take_all(self, template: Fields, limit: int | None = None) -> list[Any]:
-        """Remove and return the tuples that match now, oldest first, at most `limit` of them. Never wait."""
+        """Remove and return up to `limit` matching tuples, oldest first, without waiting."""
         batch = BatchRequest(self)
         try:
             self._hold_all(batch, template, limit)
@@ -110,20 +113,20 @@ class TupleSpace:
         return taken
 
     def move(self, port: Callable[[Any], object], template: Fields, timeout: Duration | None = None) -> Any:
-        """Take a tuple that cannot get lost: call `port(tuple)`, and remove the tuple only when that has returned.
+        """Call `port(tuple)` with the oldest matching tuple, and remove the tuple once it returns.
 
-        If `port` raises, the tuple stays in its place, and this raises the same.
+        If `port` raises, the tuple stays in place and the exception propagates.
         """
         return self._answer(Request(self, Template(template), takes=True), timeout, port)
 
     def read_all(self, template: Fields, limit: int | None = None) -> list[Any]:
-        """Return the tuples that match now, oldest first, at most `limit` of them."""
+        """Return up to `limit` matching tuples, oldest first."""
         return self.read_page(template, -1, limit)[0]
 
     def read_page(self, template: Fields, after: int, limit: int | None) -> tuple[list[Any], int | None]:
-        """Return at most `limit` of the tuples that match, oldest first, and the `after` for the next page.
+        """Return up to `limit` matching tuples, oldest first, and the `after` cursor of the next page.
 
-        Begin with an `after` of -1. After the last page the second result is None.
+        Start with `after=-1`. The cursor is None after the last page.
         """
         wanted = Template(template)
         _check(limit)
@@ -137,18 +140,18 @@ class TupleSpace:
     def notify(
         self, kind: TupleEventKind | None, template: Fields, expires: Duration | None = None, *, limit: int = 1000
     ) -> EventStream:
-        """Return a stream of the events of tuples that match, from now on.
+        """Return a stream of future events for matching tuples.
 
         Every stream ends with a `close`: after `expires` seconds, or when you cancel it or close the space.
 
         Args:
             kind: `write`, `take`, `delete` (the tuple expired or was cancelled), `close`, or None for all of them.
             template: as for `read`.
-            expires: seconds; None: for ever.
-            limit: how many events may wait to be fetched. If there are more, the oldest are dropped.
+            expires: the stream's lifetime in seconds, or None for no limit.
+            limit: maximum number of buffered events. Beyond that, the oldest are dropped.
         """
         if kind not in (None, "write", "take", "delete", "close"):
-            raise ValueError(f"expected write, take, delete, close or None, got {kind!r}")
+            raise ValueError(f"Unsupported event kind {kind!r}. Supported: write, take, delete, close, None")
         seconds = seconds_or_forever(expires)
         stream = EventStream(self, kind, Template(template), limit)
         with self._done, self._lock:
@@ -157,11 +160,11 @@ class TupleSpace:
         return stream
 
     def reading(self, template: Fields, timeout: Duration | None = None) -> Request:
-        """Begin a `read` and return it as a request, at once. You can wait for it, cancel it, or be called back."""
+        """Start a `read` without blocking, and return it as a request."""
         return self._request(template, timeout, takes=False)
 
     def taking(self, template: Fields, timeout: Duration | None = None) -> Request:
-        """Begin a `take` and return it as a request. It holds the tuple until you confirm or cancel the request."""
+        """Start a `take` and return it as a request. It holds the tuple until you confirm or cancel the request."""
         return self._request(template, timeout, takes=True)
 
     def taking_all(self, template: Fields, limit: int | None = None) -> BatchRequest:
@@ -171,7 +174,7 @@ class TupleSpace:
         return batch
 
     def sweep(self) -> None:
-        """Expire tuples, requests and streams, and ask renewers, as far as that is due. It happens on this thread."""
+        """Expire overdue tuples, requests and streams, and call due renewers, all on this thread."""
         with self._done, self._lock:
             self._settled()
             due, self._state.to_ask = self._state.to_ask, []
@@ -231,7 +234,7 @@ class TupleSpace:
                 request.answered = threading.Event()
 
     def _answer(self, request: Request, timeout: Duration | None, port: Callable[[Any], object] | None = None) -> Any:
-        """Ask, and return the answer. Wherever Ctrl-C interrupts this, no request remains that would take a tuple."""
+        """Submit a request and return its result. Ctrl-C at any point leaves no orphaned request behind."""
         seconds = seconds_or_forever(timeout)
         try:
             self._ask_for(request, seconds)
@@ -248,7 +251,7 @@ class TupleSpace:
         return answer
 
     def _wait(self, answered: threading.Event, seconds: float | None) -> bool:
-        """Wait for an answer. If the background thread could not be started, do its work here from time to time."""
+        """Wait for a request. If the background thread could not be started, do its work here periodically."""
         remaining = inf if seconds is None else seconds
         while self._sweeper_missing and remaining > 0 and not answered.wait(min(_AGAIN, remaining)):
             remaining -= _AGAIN
@@ -284,7 +287,7 @@ class TupleSpace:
             return self._state.cancel_all(batch, now)
 
     def _call_back(self, request: Request, callback: Callable[[Request], object]) -> bool:
-        """Keep a callback for a request that waits. Return False if the request is answered already."""
+        """Register a callback on a waiting request. Return False if the request has already completed."""
         with self._done, self._lock:
             self._settled()
             waiting = request.state == "waiting"
@@ -298,7 +301,7 @@ class TupleSpace:
             return self._state.leave(stream)
 
     def _settled(self) -> float:
-        """Expire what is due, and return the time. The lock is held."""
+        """Expire whatever is due, and return the current time. The caller holds the lock."""
         now = self.now()
         if self._state.deadlines.next <= now:
             self._state.settle(now)
@@ -307,7 +310,7 @@ class TupleSpace:
     # The background thread
 
     def _ask(self, item: Item) -> None:
-        """Ask a renewer. No lock is held, because the renewer may be in another process."""
+        """Call a renewer, without the lock because it may be remote."""
         renewer = item.renewer
         if renewer is None:
             return
@@ -321,7 +324,7 @@ class TupleSpace:
             self._state.renewed(item, renewer, seconds, again, now)
 
     def _deliver(self) -> None:
-        """Append events to their streams. The lock is held: two threads could otherwise swap events."""
+        """Append events to their streams. The caller holds the lock, which keeps the events in order."""
         events, self._state.events = self._state.events, []
         for stream, event in events:
             if event.kind == "close":
@@ -330,10 +333,10 @@ class TupleSpace:
                 stream.put(event)
 
     def _wake_sweeper(self) -> None:
-        """Start or wake the background thread if something is due before it would run. The lock is held.
+        """Start or wake the background thread if something is due before it would run. The caller holds the lock.
 
-        If the machine starts no thread, the next use of the space tries again, and so does a request that waits. So a
-        limit on processes never stops a space for good.
+        If the thread cannot be started, the next operation or waiting request retries, so hitting a process limit does
+        not stall the space permanently.
         """
         if self._background and self._state.next_look < self._sweeper_wakes and not self._state.closed:
             if self._sweeper is None:
@@ -342,7 +345,7 @@ class TupleSpace:
                     sweeper.start()
                 except RuntimeError as exc:
                     if not self._sweeper_missing:
-                        log.warning("%r expires nothing by itself, and tries again with its next use: %s", self, exc)
+                        log.warning("%r cannot start its expiry thread, retrying on next use: %s", self, exc)
                     self._sweeper_missing = True
                     return
                 self._sweeper, self._sweeper_missing = sweeper, False
@@ -350,7 +353,7 @@ class TupleSpace:
             self._wake.notify()
 
     def _keep(self) -> None:
-        """Run the background thread, until it has had no work for `_IDLE` seconds."""
+        """Run the background thread until it has been idle for `_IDLE`."""
         while True:
             with self._done, self._lock:
                 self._settled()
@@ -371,13 +374,13 @@ class TupleSpace:
 
 def _check(limit: int | None) -> None:
     if limit is not None and (type(limit) is not int or limit < 0):
-        raise ValueError(f"expected a limit of 0 or more, or None, got {limit!r}")
+        raise ValueError(f"Invalid limit {limit!r}. Expected 0 or more, or None")
 
 
 class _Done:
-    """What follows each use of a space, when its lock is free again: others learn what has changed.
+    """Context manager that delivers pending notifications after an operation has released the space's lock.
 
-    The lock itself is taken by a `with` of its own. So Ctrl-C never leaves it taken, as it might in a method of ours.
+    It does not take that lock itself. A separate `with lock` is safe against Ctrl-C, and a Python `__enter__` is not.
     """
 
     __slots__ = ("_space",)
@@ -390,7 +393,7 @@ class _Done:
 
     def __exit__(self, *exc: object) -> None:
         space, state = self._space, self._space._state
-        # If another thread has the lock, it may just be passing on what we have changed.
+        # A thread that holds the lock may be delivering our changes right now, so wait for it.
         news = state.answered or state.failed or state.events or state.to_ask or space._lock.locked()
         if not news and state.deadlines.next >= space._sweeper_wakes:
             return

@@ -1,19 +1,17 @@
-"""The rules of a tuple space. Pure: there is no lock, thread, clock or callback.
+"""The rules of a tuple space as a pure state machine, with no locks, threads, clocks or callbacks.
 
-`SpaceState` decides, and `discovery.tuples.space.TupleSpace` acts. So a test can use the rules alone. The separation
-makes a read, a write or a take less than 5 % slower.
+`SpaceState` decides and `TupleSpace` acts, so the rules can be tested alone. The separation costs less than 5%.
 
-`now` is the time in seconds. Call `settle(now)` first, then one other method. The following lists then say what is to
-be done. The caller does it, and empties them:
+Call `settle(now)`, with `now` in seconds, and then one other method. Afterwards, process and clear these lists:
 
-| list | holds | the caller |
+| List | Contents | The caller must |
 |---|---|---|
-| `answered` | requests that had to wait and now have an answer or an error | wakes them |
-| `events` | listeners, each with an event, in order | appends the event to the listener's stream |
-| `failed` | listeners that were closed because their template raised | logs the error |
-| `to_ask` | items whose renewer must be asked | asks it, and calls `renewed` |
+| `answered` | waiting requests that succeeded or failed | wake them |
+| `events` | `(listener, event)` pairs, in order | append each event to the listener's stream |
+| `failed` | listeners closed because their template raised | log the error |
+| `to_ask` | items due for renewal | call the renewer, then `renewed` |
 
-`next_look` says when to call `settle` again.
+`next_look` is the time to call `settle` again.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ BatchState = Literal["new", "held", "done", "failed"]
 
 
 class TupleEvent(NamedTuple):
-    """An event of a tuple. `missed` says how many events before it were dropped, because you fetched too slowly."""
+    """A change in a tuple space. `missed` counts the preceding events that were dropped on buffer overflow."""
 
     kind: TupleEventKind
     tuple: Any
@@ -50,14 +48,14 @@ class Item:
 
     def __init__(self, stored: Stored) -> None:
         self.stored = stored
-        self.expires, self.lead = inf, 0.0  # the renewer is asked `lead` seconds before `expires`
-        self.renewer: Any = None  # only the caller can ask it
-        self.holder: Any = None  # the `Waiter` or `Batch` that holds the tuple; nobody else sees it meanwhile
+        self.expires, self.lead = inf, 0.0  # the renewer is called `lead` seconds before `expires`
+        self.renewer: Any = None  # opaque here; `TupleSpace` calls it
+        self.holder: Any = None  # the `Waiter` or `Batch` that holds, and so hides, the tuple
         self.listed = self.asking = False
 
 
 class Waiter:
-    """One read or take, with its state and its answer."""
+    """A single read or take, with its state and result."""
 
     __slots__ = ("answer", "entry", "error", "number", "state", "takes", "template")
     number: int  # given by `SpaceState.ask`
@@ -71,7 +69,7 @@ class Waiter:
 
 
 class EventListener:
-    """The receiver of the events of one kind (None: of every kind) that match a template."""
+    """A subscription to events that match `template`. A `kind` of None means all kinds."""
 
     number: int  # given by `SpaceState.listen`
     listed = False
@@ -95,13 +93,12 @@ L = TypeVar("L", bound=EventListener)
 
 
 def lead(seconds: float) -> float:
-    """Return how many seconds before the expiry the renewer is asked, for a tuple that lives `seconds`."""
+    """Return how many seconds before expiry to call the renewer of a tuple with this lifetime."""
     return min(1.0, seconds / 10)
 
 
 def _closed() -> RequestCanceled:
-    """Return the error that a closed space raises."""
-    return RequestCanceled("the tuple space was closed")
+    return RequestCanceled("The tuple space was closed")
 
 
 class SpaceState(Generic[W, L]):
@@ -122,11 +119,11 @@ class SpaceState(Generic[W, L]):
 
     @property
     def next_look(self) -> float:
-        """The latest moment at which `settle` must be called next: minus infinity while a renewer must be asked."""
+        """The time by which `settle` must be called again. Minus infinity while a renewal is due."""
         return -inf if self.to_ask else self.deadlines.next
 
     def settle(self, now: float) -> None:
-        """Expire the tuples, requests and listeners that are due, and note the renewers that must be asked."""
+        """Expire overdue tuples, requests and listeners, and queue due renewals."""
         while self.deadlines.next <= now and (due := self.deadlines.pop(now)) is not None:
             if isinstance(due, Item):
                 if due.renewer is None:
@@ -135,7 +132,7 @@ class SpaceState(Generic[W, L]):
                     due.asking = True
                     self.to_ask.append(due)
             elif isinstance(due, Waiter):
-                self._fail(due, RequestExpired(f"no tuple matched {due.template.pattern!r} in time"))
+                self._fail(due, RequestExpired(f"No tuple matched {due.template.pattern!r} in time"))
             else:
                 self._end(due)
 
@@ -147,7 +144,7 @@ class SpaceState(Generic[W, L]):
         self.items.add(item)
         if self.listeners.size:
             self._tell("write", item.stored)
-        if seconds != inf:  # a new item lives for ever
+        if seconds != inf:  # a new item has no expiry
             self._live(item, now, seconds, renewer)
         if self.readers.size or self.takers.size:
             self._offer(item, now)
@@ -160,10 +157,10 @@ class SpaceState(Generic[W, L]):
         return alive
 
     def renewed(self, item: Item, renewer: Any, seconds: float, again: Any, now: float) -> None:
-        """Apply a renewer's answer: the tuple lives `seconds` longer, and then `again` is asked.
+        """Apply a renewer's response: extend the tuple by `seconds`, and make `again` its next renewer.
 
-        An answer is ignored if the tuple has been renewed otherwise meanwhile. After a late answer the tuple can be
-        seen again, in its place.
+        The response is ignored if the tuple was renewed some other way meanwhile. A late response makes the tuple
+        visible again, in its original position.
         """
         if item.listed and item.renewer is renewer and item.asking:
             late = item.expires <= now
@@ -185,10 +182,10 @@ class SpaceState(Generic[W, L]):
         return list(islice(self._visible(template, now, after), limit))
 
     def ask(self, waiter: W, seconds: float, now: float) -> None:
-        """Answer a read or a take at once if a tuple matches. Otherwise let it wait for `seconds`.
+        """Complete a read or take immediately if a tuple matches, or else let it wait up to `seconds`.
 
-        Its `state` says which of the two. `answered` gets it only if it had to wait. Raises `RequestCanceled` if the
-        space is closed, and `BadTemplate`.
+        `waiter.state` shows the outcome. Only a request that had to wait appears in `answered`. Raises `BadTemplate`,
+        or `RequestCanceled` if the space is closed.
         """
         if self.closed:
             raise _closed()
@@ -196,7 +193,7 @@ class SpaceState(Generic[W, L]):
             return self._serve(waiter, item)
         if seconds == 0:
             waiter.state = "failed"
-            waiter.error = RequestExpired(f"no tuple matches {waiter.template.pattern!r}")
+            waiter.error = RequestExpired(f"No tuple matches {waiter.template.pattern!r}")
             return None
         waiter.number = next(self._numbers)
         (self.takers if waiter.takes else self.readers).add(waiter)
@@ -259,14 +256,14 @@ class SpaceState(Generic[W, L]):
         self.deadlines.set(listener, now + seconds)
 
     def leave(self, listener: L) -> bool:
-        """Send a listener its last event, `close`. Return False if it has had that."""
+        """Send a listener its final `close` event. Return False if it was already closed."""
         if not listener.listed:
             return False
         self._end(listener)
         return True
 
     def close(self) -> None:
-        """Fail all waiting requests and end all listeners. From now on writing, asking and listening raise."""
+        """Fail all waiting requests and end all listeners. Later writes, requests and subscriptions raise."""
         self.closed = True
         for waiter in [*self.readers, *self.takers]:
             self._fail(waiter, _closed())
@@ -281,7 +278,7 @@ class SpaceState(Generic[W, L]):
         )
 
     def _offer(self, item: Item, now: float) -> None:
-        """Answer all waiting reads with a tuple that has become visible, then the take that has waited longest."""
+        """Offer a newly visible tuple to all waiting reads, and then to the longest-waiting take."""
         if item.expires <= now:
             return
         for queue in (self.readers, self.takers):
@@ -308,12 +305,11 @@ class SpaceState(Generic[W, L]):
             waiter.state = "done"
 
     def _put_back(self, item: Item, now: float) -> None:
-        item.holder = None  # it was in the index all the time, with its number: so it is in its old place
+        item.holder = None  # it never left the index, so it keeps its position
         self._schedule(item)
         self._offer(item, now)
 
     def _fail(self, waiter: W, error: Exception) -> None:
-        """Answer a waiting request with an error."""
         self._dequeue(waiter)
         waiter.state, waiter.error = "failed", error
         self.answered.append(waiter)

@@ -16,7 +16,7 @@ class StreamItem(Protocol):
 
     @property
     def missed(self) -> int:
-        """How many events before this one were dropped, because they were not fetched in time."""
+        """The number of preceding events that were dropped on buffer overflow."""
         ...
 
     def _replace(self, *, missed: int) -> Self: ...
@@ -26,11 +26,11 @@ E = TypeVar("E", bound=StreamItem)
 
 
 class BoundedStream(Generic[E]):
-    """Events in their order: iterate, or `get` them one by one. You may do so from any thread.
+    """A thread-safe, ordered stream of events. Iterate over it, or call `get`.
 
-    At most `limit` events wait to be fetched. If there are more, the oldest are dropped, and `missed` of the next event
-    that you fetch says how many. So a slow listener never delays the program that causes the events. When a stream has
-    ended you can still fetch the events that wait. After that, iteration ends and `get` raises.
+    It buffers up to `limit` events and then drops the oldest, so a slow consumer never blocks the producer. The next
+    event's `missed` counts the dropped ones. After the stream ends, buffered events can still be read. Then iteration
+    stops and `get` raises.
     """
 
     def __init__(self, limit: int) -> None:
@@ -40,7 +40,7 @@ class BoundedStream(Generic[E]):
         self._ready = threading.Condition()
 
     def get(self, timeout: Duration | None = None) -> E:
-        """Return the next event. Wait for it up to `timeout` seconds of real time; None: for ever.
+        """Return the next event, waiting up to `timeout` seconds of real time (None: forever).
 
         Raises:
             RequestExpired: no event came in time.
@@ -49,9 +49,9 @@ class BoundedStream(Generic[E]):
         timeout = total_seconds(timeout)
         with self._ready:
             if not self._ready.wait_for(lambda: self._events or self.closed, timeout):
-                raise RequestExpired(f"nothing came in {timeout} s from {self!r}")
+                raise RequestExpired(f"No event arrived in {timeout} s from {self!r}")
             if not self._events:
-                raise RequestCanceled(f"there is nothing more to come from {self!r}")
+                raise RequestCanceled(f"{self!r} has ended")
             event, missed, self._missed = self._events.popleft(), self._missed, 0
             return event._replace(missed=missed) if missed else event
 
@@ -70,7 +70,7 @@ class BoundedStream(Generic[E]):
                 self._append(event)
 
     def end(self, *last: E) -> None:
-        """Add a `last` event, if you give one, and end the stream. If it has ended already, this does nothing."""
+        """Append the `last` events, if any, and end the stream. Does nothing if it has already ended."""
         with self._ready:
             if not self.closed:
                 for event in last:

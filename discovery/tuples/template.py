@@ -1,7 +1,4 @@
-"""Templates, and which tuples they match. Pure.
-
-The idea is Linda's (Gelernter, 1985) by way of Ruby's Rinda.
-"""
+"""Matching tuples against templates, as in Linda (Gelernter, 1985) and Ruby's Rinda."""
 
 from __future__ import annotations
 
@@ -15,14 +12,14 @@ Fields = Sequence[Any] | Mapping[str, Any]
 Stored = tuple[Any, ...] | dict[str, Any]
 Shape = int | frozenset[str]
 PLAIN = frozenset({str, int, float, bool, bytes})
-"""Classes whose values always have a hash, and are literals in a template. Looking here first saves time."""
+"""Types that are always hashable and always literals in a template. Checked first, as a fast path."""
 
 
 def freeze(fields: Fields, error: type[BadTuple | BadTemplate] = BadTuple) -> Stored:
-    """Return a copy that does not change when `fields` does. A named tuple remains one.
+    """Return a snapshot of `fields` as a tuple or dict. A named tuple keeps its class.
 
     Raises:
-        BadTuple: or the `error` that you name: `fields` is neither a sequence nor a mapping with string keys.
+        BadTuple: `fields` is neither a sequence nor a mapping with string keys. `error` overrides the class.
     """
     if isinstance(fields, tuple):
         return fields
@@ -30,7 +27,7 @@ def freeze(fields: Fields, error: type[BadTuple | BadTemplate] = BadTuple) -> St
         return dict(fields)
     if isinstance(fields, Sequence) and not isinstance(fields, (str, bytes, bytearray, memoryview)):
         return tuple(fields)
-    raise error(f"expected a sequence or a mapping with string keys, got {fields!r}")
+    raise error(f"Expected a sequence or a mapping with string keys, got {fields!r}")
 
 
 def thaw(stored: Stored) -> Stored:
@@ -44,7 +41,7 @@ def shape(stored: Stored) -> Shape:
 
 
 def hashable(value: Any) -> bool:
-    """Return whether `value` has a hash, by which an index can find it."""
+    """Return whether `value` is hashable."""
     try:
         hash(value)
     except Exception:  # noqa: BLE001 - a user's class may raise anything
@@ -53,7 +50,7 @@ def hashable(value: Any) -> bool:
 
 
 class Template:
-    """A pattern for tuples. A tuple matches if each field does, and it has the same size (a mapping: the same keys).
+    """A pattern for tuples. A tuple matches if it has the same length (for mappings, keys) and every field matches.
 
     | pattern | matches |
     |---|---|
@@ -95,14 +92,14 @@ class Template:
         return shape(stored) == self.shape and self.fits(stored)
 
     def fits(self, stored: Stored) -> bool:
-        """Do the same as `matches`, for a tuple that is known to have this shape."""
+        """Like `matches`, for a tuple already known to have the right shape."""
         for field, test in self._tests:
             try:
                 if not test(stored[field]):
                     return False
             except Exception as exc:
                 wanted = self.pattern[field]
-                raise BadTemplate(f"field {field!r} of the template, {wanted!r}, raised {exc!r}") from exc
+                raise BadTemplate(f"Field {field!r} of the template, {wanted!r}, raised {exc!r}") from exc
         return True
 
     def __repr__(self) -> str:
@@ -110,19 +107,19 @@ class Template:
 
 
 def _description(wanted: Any) -> Callable[[Any], bool] | None:
-    """Return the test for a pattern that describes values; None if it is a literal."""
+    """Return the predicate for a non-literal pattern, or None for a literal."""
     if isinstance(wanted, type):
         if wanted is int:
             return lambda value: value is int or (isinstance(value, int) and not isinstance(value, bool))
         return lambda value: value is wanted or isinstance(value, wanted)
     if isinstance(wanted, range):
-        # Only for whole numbers, since `0.5 in range(10**9)` would compare it with each number.
+        # Whole numbers only, because `0.5 in range(10**9)` is a linear scan.
         return lambda value: (
             (type(value) is int or (type(value) is float and value.is_integer())) and (int(value) in wanted)
         )
     if isinstance(wanted, re.Pattern):
         return lambda value: isinstance(value, type(wanted.pattern)) and wanted.search(value) is not None
-    # On the class, because a proxy for a remote object seems to have every attribute.
+    # Check the class, because a remote proxy appears to have every attribute.
     if callable(getattr(type(wanted), "matches", None)):
         return lambda value: bool(wanted.matches(value))
     return None

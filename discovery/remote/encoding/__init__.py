@@ -1,15 +1,16 @@
-"""Values as bytes: JSON, with tags for all types that JSON does not have. So a value arrives as it was sent.
+"""Type-preserving serialization: JSON, with tags for the types that JSON lacks.
 
-Text, numbers, booleans, None and lists are written as in JSON. Any other value is an object with one key, its tag:
-`{"t": [1, 2]}` is a tuple. The C decoder of `json` calls one function for each tag, so a message that is nested too
-deep ends in an error, and not in a crash.
+Strings, numbers, booleans, None and lists are plain JSON. Any other value is an object whose single key is its tag:
+`{"t": [1, 2]}` is a tuple. The C decoder of `json` calls a hook for each tag, so excessive nesting raises an error
+instead of crashing.
 
-Reading a message evaluates, imports and sends nothing. A tag selects one of the functions below, and an instance is
-made only of a class that this process has named with `by_value`. The work is linear in the length of the message, see
-`budget.py`.
+Decoding never evaluates code, imports modules or uses the network. A tag selects a function in `_UNPACK`, and only
+classes registered with `by_value` are instantiated. Decoding takes linear time (see `budget.py`).
 
-Only exact types can be sent. An instance of a subclass, such as a named tuple or an IntEnum, would arrive as something
-else, so the sender gets an error.
+Types must match exactly. An unregistered subclass, such as a named tuple or an `IntEnum`, would arrive as a different
+type, so the sender gets an error.
+
+Start with `Codec`.
 """
 
 import contextlib
@@ -62,10 +63,10 @@ _TYPES: dict[str, type] = {
 
 
 def _prepared_encoder() -> Callable[[Any], str]:
-    """Return a function that writes JSON.
+    """Return a reusable JSON encoder.
 
-    `json.dumps` makes a new encoder for each value, which takes longer than to write a short value. There is no check
-    for cycles, because `_pack` finds them.
+    `json.dumps` builds a new encoder per call, which costs more than encoding a short value. `_pack` detects cycles,
+    so the encoder does not.
     """
     prepare = getattr(json.encoder, "c_make_encoder", None)
     if prepare is None:
@@ -78,11 +79,11 @@ _encode = _prepared_encoder()
 
 
 class Codec:
-    """Writes and reads the values of one side.
+    """Encodes and decodes values.
 
     Args:
-        refer: returns the address to send in place of an object, or None to send the value itself.
-        resolve: returns the object with an address that arrived, or a proxy for it.
+        refer: returns the address to send instead of an object, or None to send it by value.
+        resolve: turns a received address into the object or a proxy.
     """
 
     def __init__(self, refer: Refer, resolve: Resolve) -> None:
@@ -94,43 +95,43 @@ class Codec:
                 return resolve(text_of(body))
             kind, unpack = _UNPACK[tag]
             if type(body) is not kind:
-                raise BadMessage(f"{kind.__name__} expected in {tag!r:.20}, not {type(body).__name__}")
+                raise BadMessage(f"Expected {kind.__name__} in tag {tag!r:.20}, got {type(body).__name__}")
             return unpack(body)
 
         self._refer = refer
         self._decode = json.JSONDecoder(object_pairs_hook=untag).raw_decode
 
     def dumps(self, value: Any) -> bytes:
-        """Return a value as bytes.
+        """Encode a value.
 
         Raises:
-            CannotTravel: the message names the part of the value that cannot be sent.
+            CannotTravel: part of the value cannot be serialized.
         """
         data = _encode(_pack(value, self._refer, 0)).encode("ascii")
         if data.count(b"[") > MAX_LISTS and lists(data) > MAX_LISTS:
-            raise CannotTravel(f"more than {MAX_LISTS} lists, tuples, sets and so on")
+            raise CannotTravel(f"The value contains more than {MAX_LISTS} lists, tuples, sets and other containers")
         return data
 
     def loads(self, data: bytes | bytearray) -> Any:
-        """Return the value in these bytes, within the limits of `budget.py`.
+        """Decode a value, within the limits in `budget.py`.
 
         Raises:
-            BadMessage: they hold no value, or one beyond the limits. No bytes cause any other error.
+            BadMessage: `data` is malformed or exceeds a limit. No input raises anything else.
         """
         try:
             count = data.count(b"[")
             if count > MAX_LISTS and lists(data) > MAX_LISTS:
-                raise BadMessage(f"more than {MAX_LISTS} lists, tuples, sets and so on")
+                raise BadMessage(f"The message contains more than {MAX_LISTS} lists, tuples, sets and other containers")
             text = data.decode("ascii")
             value, end = self._decode(text)
             if end != len(text):
-                raise BadMessage(f"{len(text) - end} characters more than one value")
+                raise BadMessage(f"Received {len(text) - end} extra characters after the value")
             if count > MAX_DEPTH and too_deep(value):  # only a large message can be too deep
-                raise BadMessage(f"nested more than {MAX_DEPTH} deep")
+                raise BadMessage(f"The message is nested more than {MAX_DEPTH} deep")
         except BadMessage:
             raise
-        except (Exception, RecursionError) as exc:  # noqa: BLE001 - a stranger's bytes may cause any error
-            raise BadMessage(f"unreadable: {type(exc).__name__}: {str(exc)[:200]}") from None
+        except (Exception, RecursionError) as exc:  # noqa: BLE001 - untrusted input can raise anything
+            raise BadMessage(f"Malformed message: {type(exc).__name__}: {str(exc)[:200]}") from None
         return value
 
 
@@ -141,7 +142,7 @@ def _pack(value: Any, refer: Refer, depth: int) -> Any:
     if kind is int:
         return value if -(2**63) <= value < 2**63 else {"i": _hex(value)}
     if depth > MAX_DEPTH:
-        raise CannotTravel(f"nested more than {MAX_DEPTH} deep, or in itself: {kind.__name__}") from RecursionError()
+        raise CannotTravel(f"A {kind.__name__} is circular or nested more than {MAX_DEPTH} deep") from RecursionError()
     depth += 1
     if kind is tuple:
         return {"t": [item if type(item) in _FLAT else _pack(item, refer, depth) for item in value]}
@@ -169,7 +170,7 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
     if isinstance(value, type):
         if _TYPES.get(value.__name__) is value:
             return {"y": value.__name__}
-        raise CannotTravel(f"{value!r} cannot be sent: serve it, to send a reference to it")
+        raise CannotTravel(f"{value!r} cannot be sent. Serve the class to pass it by reference")
     if isinstance(value, BaseException):
         return {"e": pack_error(value, lambda made_of: _pack(made_of, refer, depth))}
     if goes_by_value(value):
@@ -178,8 +179,8 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
             state = state_of(value, lambda held: _pack(held, refer, depth + 1), lambda cls: class_name(cls) in known)
         return _pack_record(class_name(type(value)), fields, state)
     raise CannotTravel(
-        f"{describe(value)} cannot be sent: only plain data and dataclasses travel by value{_advice(value)}; "
-        "serve it, or mark its class by_reference, to send a reference to it"
+        f"{describe(value)} cannot be sent: only plain data and dataclasses are passed by value{_advice(value)}. "
+        "To pass it by reference, serve it or decorate its class with by_reference"
     )
 
 
@@ -202,20 +203,20 @@ def _unpack_dict(body: list[Any]) -> dict[Any, Any]:
 
 
 def _advice(value: Any) -> str:
-    """Say how to make plain data of a value, such as a named tuple or a row, which would arrive as something else."""
+    """Return a hint on converting an unsupported value to plain data, to append to an error message."""
     if isinstance(value, enum.Enum) or (isinstance(value, tuple) and hasattr(value, "_fields")):
         plain = "" if isinstance(value, enum.Enum) else "send tuple(…) of it, or "
-        return f": {plain}decorate {type(value).__qualname__} with by_value on both sides"
+        return f"; {plain}decorate {type(value).__qualname__} with by_value on both sides"
     if type(value).__name__ == "DataFrame":
-        return ": send its rows, as a list of dictionaries"
+        return "; send its rows as a list of dictionaries"
     if hasattr(type(value), "tolist"):  # list() of a matrix or tensor is a list of arrays
-        return ": send its .tolist()"
+        return "; send its .tolist()"
     if hasattr(type(value), "toarray"):
-        return ": send its .toarray().tolist()"
-    if hasattr(type(value), "pk") or hasattr(type(value), "__mapper__"):  # an object of Django or SQLAlchemy
-        return ": send its key, and read it where you use it"
+        return "; send its .toarray().tolist()"
+    if hasattr(type(value), "pk") or hasattr(type(value), "__mapper__"):  # a Django or SQLAlchemy model
+        return "; send its key, and load it in the receiver"
     if callable(getattr(type(value), "keys", None)):
-        return ": send dict(…) of it"
+        return "; send dict(…) of it"
     forms = {
         tuple: "tuple",
         set: "set",
@@ -225,14 +226,14 @@ def _advice(value: Any) -> str:
         os.PathLike: "os.fspath",
         Iterable: "list",
     }
-    return next((f": send {forms[kind]}(…) of it" for kind in forms if isinstance(value, kind)), "")
+    return next((f"; send {forms[kind]}(…) of it" for kind in forms if isinstance(value, kind)), "")
 
 
 def _unpack_object(body: list[Any]) -> Any:
     name, fields = parts(body, str, dict)
     state = fields.pop(_STATE, {})
     if type(state) is not dict or any(type(key) is not str for key in state):
-        raise BadMessage("the state of an instance must be a dict with str keys")
+        raise BadMessage("The state of an instance must be a dict with str keys")
     if name in known:
         return rebuild(known[name], fields, state)
     value = together(name, fields)
@@ -243,11 +244,11 @@ def _offset_only(moment: Any) -> str:
     if moment.tzinfo is not None and type(moment.tzinfo) is not datetime.timezone:
         offset = None
         with contextlib.suppress(Exception):
-            offset = moment.tzinfo.utcoffset(None)  # a fixed one needs no moment, such as that of dateutil's tzutc
+            offset = moment.tzinfo.utcoffset(None)  # works for fixed offsets, such as dateutil's tzutc
         if offset is None:
             raise CannotTravel(
-                f"{moment!r} cannot be sent: of time zones, only fixed offsets (datetime.timezone) and, for a "
-                "datetime, ZoneInfo travel"
+                f"{moment!r} cannot be sent. Supported time zones: fixed offsets (datetime.timezone), "
+                "and ZoneInfo for a datetime"
             )
         moment = moment.replace(tzinfo=datetime.timezone(offset))
     return str(moment.isoformat())
@@ -255,21 +256,21 @@ def _offset_only(moment: Any) -> str:
 
 def _hex(value: int) -> str:
     if not -MAX_INT <= value <= MAX_INT:
-        raise CannotTravel(f"an int of {value.bit_length()} bits cannot be sent: it has more than {MAX_DIGITS} digits")
+        raise CannotTravel(f"An int of {value.bit_length()} bits cannot be sent: it has more than {MAX_DIGITS} digits")
     return hex(value)
 
 
 def _unpack_int(text: str) -> int:
     value = int(text, 16)  # in linear time, because the base is a power of two
     if not -MAX_INT <= value <= MAX_INT:
-        raise BadMessage(f"an int of {value.bit_length()} bits")
+        raise BadMessage(f"An int of {value.bit_length()} bits has more than {MAX_DIGITS} digits")
     return value
 
 
 def _pack_decimal(value: decimal.Decimal) -> str:
     text = str(value)
     if len(text) > MAX_DIGITS or value.is_snan():
-        raise CannotTravel(f"{text:.80} cannot be sent: it has too many digits, or is a NaN that raises errors")
+        raise CannotTravel(f"{text:.80} cannot be sent: it has too many digits or is a signaling NaN")
     return text
 
 
@@ -277,7 +278,7 @@ def _unpack_decimal(text: str) -> decimal.Decimal:
     value = decimal.Decimal(text) if len(text) <= MAX_DIGITS else None
     # A signaling NaN raises an error when it is compared, and has no hash.
     if value is None or value.is_snan() or len(str(value)) > MAX_DIGITS:
-        raise BadMessage(f"no number: {text:.80}")
+        raise BadMessage(f"Invalid Decimal: {text:.80}")
     return value
 
 
@@ -290,7 +291,7 @@ def _pack_pattern(pattern: re.Pattern[Any] | ForeignPattern) -> list[Any]:
 def _unpack_pattern(body: list[Any]) -> ForeignPattern:
     text, flags = parts(body, bytes if type(body[0]) is bytes else str, int)
     if len(text) > MAX_PATTERN:
-        raise BadMessage(f"a regular expression of more than {MAX_PATTERN} characters")
+        raise BadMessage(f"A regular expression has more than {MAX_PATTERN} characters")
     return ForeignPattern(text, flags)
 
 
@@ -306,7 +307,7 @@ def _moment(kind: type[T]) -> Callable[[list[Any]], T]:
     return unpack
 
 
-# For each type its tag, and the function that makes the body.
+# Type -> (tag, function that builds the body).
 _PACK: dict[type, tuple[str, Callable[[Any], Any]]] = {
     bytes: ("b", lambda v: b64encode(v).decode("ascii")),
     bytearray: ("a", lambda v: b64encode(v).decode("ascii")),
@@ -324,8 +325,8 @@ _PACK: dict[type, tuple[str, Callable[[Any], Any]]] = {
     decimal.Decimal: ("decimal", _pack_decimal),
     uuid.UUID: ("uuid", str),
 }
-# For each tag the exact class of its body, and the function that gets the body. The class is exact so that nothing from
-# a message is ever called: a proxy in the place of a text would be called by whatever reads the text.
+# Tag -> (exact type of the body, decoder). Checking the exact type matters: a proxy smuggled in place of a string would
+# make the decoder call the sender.
 _UNPACK: dict[str, tuple[type, Callable[[Any], Any]]] = {
     "t": (list, tuple),
     "d": (list, _unpack_dict),
@@ -350,14 +351,14 @@ _UNPACK: dict[str, tuple[type, Callable[[Any], Any]]] = {
 
 
 def _by_value(value: Any) -> None:
-    """Refuse a value that could only travel as a reference to this process."""
+    """Reject a value that could only be passed by reference."""
     if not isinstance(value, type | BaseException) and not goes_by_value(value):
         raise CannotTravel(f"{describe(value)} is neither plain data nor a dataclass{_advice(value)}")
 
 
 def _no_reference(_: str) -> None:
-    raise ValueError("a reference")
+    raise ValueError("References cannot be stored")
 
 
 by_text = Codec(_by_value, _no_reference)
-"""Writes values that refer to no process. So they can be stored."""
+"""Codec for stored values, which must not contain references."""

@@ -1,10 +1,7 @@
-"""The limits of a message: depth, lists, digits, and comparisons of values that share a hash.
+"""Limits that keep decoding linear in the message size: depth, containers, digits and hash collisions.
 
-The time to read a message is linear in its length. Whatever could take longer is limited here.
-
-The limits for members that share a hash depend on each set alone, and not on the rest of the message. So a value that
-was accepted once can be sent on. If they were for a whole message, a stranger could write a tuple that a ring accepts
-and nobody can take.
+Collision limits apply per set, not per message, so a value that was accepted once can always be forwarded. Otherwise an
+attacker could write a tuple that a ring accepts but no client can take.
 """
 
 import decimal
@@ -20,29 +17,28 @@ from discovery.remote.encoding.values import inside
 __all__ = ["MAX_DEPTH", "MAX_DIGITS", "MAX_INT", "MAX_LISTS", "lists", "spread", "too_deep"]
 
 MAX_DEPTH = 100
-"""The most containers within each other. Data needs fewer, and a stack has room for more."""
+"""Maximum nesting depth: more than real data needs, and less than the stack allows."""
 
 MAX_LISTS = 1_000_000
-"""The most lists, tuples, sets and so on in one message. In memory, an empty set takes 24 times as many bytes."""
+"""Maximum containers per message. An empty set takes 24 times more bytes in memory than on the wire."""
 
 MAX_DIGITS = 4_300
 MAX_INT = 10**MAX_DIGITS - 1
-"""The most digits of a Decimal, and the largest int. Python itself prints no longer ints, and to compare an int with a
-Decimal takes quadratic time."""
+"""Size limits for `Decimal` and `int`. Python refuses to print longer ints, and comparing an int with a `Decimal` takes
+quadratic time."""
 
 MAX_ALIKE, MAX_LEVELS = 16, 3
-"""The limits for the members of a set that share a hash: how many comparisons they may need on average, weighed by
-their size, and how many levels of such sets there may be within each other. A limit of none would refuse honest sets,
-because -1 and -2 share a hash."""
+"""Limits for set members with colliding hashes: average comparisons per member (weighted by size), and nesting levels
+of such sets. Some collisions are legitimate: `hash(-1) == hash(-2)`."""
 
 _FLAT, _LISTS = {str, int, float, bool, type(None), bytes}, {list, tuple}
 _SMALL = 2**53
-"""An int below this has at most 16 digits, and is compared as fast as a float."""
+"""Ints below this have at most 16 digits and compare as fast as floats."""
 _STRINGS = re.compile(rb'"(?:[^"\\]++|\\.)*+"?')
 
 
 def lists(data: bytes | bytearray) -> int:
-    """Return how many lists, tuples, sets and so on are in a message. Count all brackets first, which is faster."""
+    """Count the containers in an encoded message. `data.count(b"[")` is a faster upper bound, so check that first."""
     return _STRINGS.sub(b"", data).count(b"[")
 
 
@@ -58,23 +54,22 @@ def too_deep(value: Any) -> bool:
 
 
 def spread(members: list[Any]) -> list[Any]:
-    """Return the members of a set that is to be built. Raise `BadMessage` if building it would take too long.
+    """Return `members`, or raise `BadMessage` if hash collisions would make building a set of them too slow.
 
-    Everybody can find numbers that share a hash. Half a million of them fit into one message. Building a set of them
-    takes half an hour, and no other thread runs meanwhile.
+    Colliding integers are easy to find, and half a million fit in one message. Building that set would hold the GIL
+    for half an hour.
     """
     if len(members) > 1:
         hashes = [hash(member) for member in members]
         if len(set(hashes)) < len(hashes):
             size, comparisons, levels = _alike(members, hashes)
             if comparisons > MAX_ALIKE * size or levels > MAX_LEVELS:
-                raise BadMessage("too many members of a set, or keys of a dictionary, share a hash")
+                raise BadMessage("Too many set members or dictionary keys share a hash")
     return members
 
 
 def _alike(members: Collection[Any], hashes: list[int]) -> tuple[int, int, int]:
-    """Return, for the members that share a hash: their size, the cost of all comparisons, and the levels of such
-    sets."""
+    """Return the total size, comparison cost and nesting levels of the members whose hashes collide."""
     count = Counter(hashes)
     size = comparisons = levels = 0
     for member, own in zip(members, hashes, strict=True):
@@ -87,13 +82,13 @@ def _alike(members: Collection[Any], hashes: list[int]) -> tuple[int, int, int]:
 
 
 def _cost(value: Any) -> tuple[int, int, int]:
-    """Return the size of a value, the cost of one comparison, and the levels of sets in it whose members share a hash.
+    """Return a value's size, the cost of comparing it once, and its nesting levels of colliding sets.
 
-    The work is linear in the size, because a set of more than `MAX_LEVELS` levels was refused when it was to be built.
+    This takes linear time, because `spread` has already rejected sets with more than `MAX_LEVELS` levels.
     """
     if isinstance(value, int | decimal.Decimal):
         digits = len(str(value)) if isinstance(value, decimal.Decimal) else value.bit_length() * 3 // 10
-        return 1 + digits // 16, 1 + (digits // 16) ** 2 // 10, 0  # an int beside a Decimal is converted
+        return 1 + digits // 16, 1 + (digits // 16) ** 2 // 10, 0  # comparing with a Decimal converts the int
     size, cost, levels = 1, 1, 0
     for held in inside(value):
         kind = type(held)

@@ -1,5 +1,8 @@
-"""Errors as values: the name and the text of any error, and all of an error whose class both sides have: Python's own,
-ours, and those that are named with `by_value`."""
+"""Serialization of exceptions.
+
+Built-in exceptions, `discovery.errors` and classes registered with `by_value` are rebuilt. Any other exception arrives
+as a `RemoteError` with the original name and message.
+"""
 
 import contextlib
 import os
@@ -18,15 +21,15 @@ _ERRORS: dict[str, type[Exception]] = {
     f"{kind.__module__}.{kind.__qualname__}": kind
     for kind in [*vars(__import__("builtins")).values(), *vars(errors).values()]
     if isinstance(kind, type) and issubclass(kind, Exception) and not issubclass(kind, SyntaxError)
-}  # no SyntaxError: when it is printed, it draws as many carets as it says, which may be any number
+}  # SyntaxError is excluded: printing one draws a sender-controlled number of carets
 _ATTRIBUTES: dict[str, type] = {"maybe_executed": bool, "value": object, "type_name": str, "remote_traceback": str}
 
 
 def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:
-    """Return the name of the class, the message, the arguments with the attributes, and the traceback.
+    """Encode an exception as `[class name, message, [args, attributes], traceback]`.
 
-    An argument that cannot be sent is replaced by its `repr`, and such an attribute is left out. So `except` finds an
-    error by its class, whatever it holds. The traceback names the attributes that were left out.
+    An unserializable argument is replaced by its `repr`, and an unserializable attribute is omitted and noted in the
+    traceback. The exception therefore keeps its class, whatever it contains.
     """
     name, attributes, trace = class_name(type(error)), list[Any](), _trace(error)
     notes = {"__notes__": error.__notes__} if hasattr(error, "__notes__") else {}
@@ -36,7 +39,7 @@ def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:
                 attributes += [attribute, pack(value)]
             except CannotTravel:
                 trace += f"The attribute {attribute!r} ({type(value).__name__}) could not be sent.\n" if trace else ""
-    args = OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args  # with the name of the file
+    args = OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args  # includes the filename
     return [name, str(error), [[_packed(value, pack) for value in args], {"d": attributes}], trace]
 
 
@@ -53,7 +56,7 @@ def _packed(value: Any, pack: Callable[[Any], Any]) -> Any:
 
 
 def _trace(error: BaseException) -> str:
-    """Return the end of the traceback of an error and of its causes, without the names of this machine's folders."""
+    """Format the tail of an exception's traceback and its causes, without local directory names."""
     if error.__traceback__ is None:
         return ""
     told = traceback.TracebackException.from_exception(error, limit=-20)
@@ -67,33 +70,33 @@ def _trace(error: BaseException) -> str:
 
 
 def unpack_error(body: list[Any]) -> Exception:
-    """Return the error that was sent, or a `RemoteError` with its name and text."""
+    """Rebuild a received exception, falling back to `RemoteError`."""
     name, message, made_of, trace = body
     error = _rebuilt(text_of(name), made_of) or RemoteError(name, text_of(message), text_of(trace))
     if text_of(trace):
-        error.add_note(f"Raised at the other side:\n{trace.rstrip()}")
+        error.add_note(f"Remote traceback:\n{trace.rstrip()}")
     program, _, kind = name.partition(".")
     if type(error) is RemoteError and program == "__main__" and kind in {each.__qualname__ for each in known.values()}:
-        error.add_note(f'To catch it as {kind}, give that a name on both sides: @by_value(name="...")')
+        error.add_note(f'To catch it as {kind}, give the class a name on both sides: @by_value(name="...")')
     return error
 
 
 def _rebuilt(name: str, made_of: Any) -> Exception | None:
-    """Return the error that was sent; None if its class is unknown here, or refuses the arguments."""
+    """Rebuild an exception, or return None if its class is unknown or rejects the arguments."""
     kind = _ERRORS.get(name) or known.get(name)
     if kind is None or not issubclass(kind, Exception) or made_of is None:
         return None
     args, attributes = made_of
     try:
         error = kind.__new__(kind, *args)
-        # The `__init__` of a program's class may want other arguments than those in `args`.
+        # An application's `__init__` may take different arguments than `args`, so call the built-in one.
         next(each for each in kind.__mro__ if each.__module__ == "builtins").__init__(error, *args)  # type: ignore[misc]
         for attribute, value in attributes.items():
             _restore(error, name, attribute, value)
         if isinstance(error, UnicodeDecodeError | UnicodeEncodeError | UnicodeTranslateError):
-            # If one with a wrong position were printed, Python would read beyond the end of its text.
+            # Printing one with an invalid position would make Python read past the end of its string.
             return error if 0 <= error.start <= error.end <= len(error.object) else None
-    except Exception:  # noqa: BLE001 - a stranger's arguments
+    except Exception:  # noqa: BLE001 - the arguments are untrusted
         return None
     return error
 

@@ -1,9 +1,8 @@
-"""Values of other people's classes, as database drivers and pandas return them: IP addresses, ranges, moments in a time
-zone, and numbers. Paths, too.
+"""Serialization of library types: IP addresses, paths, zoned datetimes, and database, pandas and NumPy values.
 
-Those that are equal to plain data travel as such. The others travel as dataclasses do, as the name of their class and
-their fields. So a process of an earlier version gets an `Unknown`, which it can pass on. Reading a message imports
-nothing: a range of a driver that this process has not imported arrives as an `Unknown`, too.
+Values equal to plain data are sent as plain data. The rest are sent like dataclasses, as a class name and fields, so an
+older release receives an `Unknown` that it can forward. Decoding never imports, so a driver's range type also arrives
+as an `Unknown` unless the receiver has imported that driver.
 """
 
 import datetime
@@ -43,7 +42,7 @@ FOREIGN: dict[tuple[str, str], Callable[[Any], Fields]] = {
         {name: getattr(value, name) for name in ("lower", "upper", "lower_inc", "upper_inc")} | {"empty": value.isempty}
     ),
 }
-"""For each class, by its module and name, the function that returns the arguments which make an equal value."""
+"""(module, class name) -> function that returns a value's constructor arguments."""
 
 _PATH = type(Path())
 
@@ -64,20 +63,20 @@ ROWS: dict[tuple[str, str], Callable[[Any], Any]] = {
     ("pandas", "Timedelta"): lambda value: value.to_pytimedelta(),
     ("pandas.api.typing", "NaTType"): lambda _: None,
     ("pandas.api.typing", "NAType"): lambda _: None,
-    # The same before pandas 3.
+    # Module paths before pandas 3.
     ("pandas._libs.tslibs.timestamps", "Timestamp"): lambda value: value.to_pydatetime(),
     ("pandas._libs.tslibs.timedeltas", "Timedelta"): lambda value: value.to_pytimedelta(),
     ("pandas._libs.tslibs.nattype", "NaTType"): lambda _: None,
     ("pandas._libs.missing", "NAType"): lambda _: None,
     **{("numpy", kind): lambda value: value.item() for kind in _NUMPY.split()},
-    # Of nanoseconds `item` would make a number.
+    # At nanosecond precision, `item()` would return an int.
     **{("numpy", kind): _in_microseconds for kind in ("datetime64", "timedelta64")},
 }
-"""Rows and values that are equal to plain data, each with the function that returns it. What is missing is None."""
+"""(module, class name) -> function that converts a value to plain data. Missing values become None."""
 
 
 def apart(value: Any) -> tuple[str, Fields] | None:
-    """Return the name of a value's class and its fields; None if the value is none of these."""
+    """Return `(class name, fields)` for a supported library type, or else None."""
     kind = type(value)
     if kind is datetime.datetime and (zone := _zone_of(value.tzinfo)):
         offset = datetime.timezone(value.utcoffset())
@@ -89,14 +88,14 @@ def apart(value: Any) -> tuple[str, Fields] | None:
 
 
 def _zone_of(tzinfo: datetime.tzinfo | None) -> str | None:
-    """Return the name of a time zone of `zoneinfo` or of pytz, which arrives as one of `zoneinfo`."""
+    """Return the key of a `zoneinfo` or pytz time zone. Both arrive as `ZoneInfo`."""
     if type(tzinfo) in (NoneType, datetime.timezone):
         return None
     return tzinfo.key if type(tzinfo) is ZoneInfo else getattr(tzinfo, "zone", None)
 
 
 def together(name: str, fields: Fields) -> Any:
-    """Return the value that was taken apart; None if its class is none of these, or not imported here."""
+    """Invert `apart`. Return None if the class is unsupported or its module is not imported."""
     if name == "datetime.datetime":
         return _moment(**fields)
     if name == "pathlib.Path":
@@ -107,22 +106,22 @@ def together(name: str, fields: Fields) -> Any:
 
 
 def _path(path: str) -> Path:
-    """Return a path. Raise `TypeError` for anything but text, such as a proxy, of which `Path` would call a method."""
+    """Build a path from a string only. Given a proxy, `Path` would make a remote call."""
     if type(path) is not str:
-        raise TypeError("no text")
+        raise TypeError("Expected a string")
     return Path(path)
 
 
 def _moment(at: datetime.datetime, zone: str) -> datetime.datetime:
-    """Return a moment in its time zone, with a fixed offset if this machine does not know the zone.
+    """Convert `at` to `zone`, or keep its fixed offset if the zone is unknown here.
 
-    If the machine has other rules for the zone, the moment remains, and not what the clock showed.
+    If this host has different rules for the zone, the instant is preserved rather than the wall-clock time.
 
     Raises:
-        TypeError: this is no moment. It may be a proxy, and a call of its methods would use the network.
+        TypeError: `at` is not a datetime. It could be a proxy, whose methods would use the network.
     """
     if type(at) is not datetime.datetime:
-        raise TypeError("no moment")
+        raise TypeError("Expected a datetime")
     if zone not in _zones():
         return at
     there = at.replace(tzinfo=ZoneInfo(zone))
@@ -131,5 +130,5 @@ def _moment(at: datetime.datetime, zone: str) -> datetime.datetime:
 
 @cache
 def _zones() -> set[str]:
-    """Return the time zones of this machine. Without this list a stranger could make us look for as many files."""
+    """Return the known time zones. Checking this set keeps untrusted names from causing file lookups."""
     return available_timezones()

@@ -1,4 +1,4 @@
-"""Instances as their fields, and back: dataclasses, enums, named tuples, models of pydantic, and classes of attrs."""
+"""Converts records to and from their fields: dataclasses, enums, named tuples, pydantic models and attrs classes."""
 
 import dataclasses
 import enum
@@ -9,7 +9,7 @@ __all__ = ["arguments_of", "fields_of", "has_fields", "is_named_tuple", "made_of
 
 
 def has_fields(cls: type) -> bool:
-    """Return whether a class is a dataclass, a model of pydantic, or a class of attrs."""
+    """Return whether `cls` is a dataclass, a pydantic model or an attrs class."""
     return dataclasses.is_dataclass(cls) or hasattr(cls, "model_construct") or hasattr(cls, "__attrs_attrs__")
 
 
@@ -31,7 +31,7 @@ def arguments_of(cls: Any) -> dict[str, str]:
 
 
 def fields_of(value: Any) -> dict[str, Any]:
-    """Return the arguments with which `made_of` makes an equal instance of the class of a value."""
+    """Return the constructor arguments from which `made_of` builds an equal instance."""
     kind: type = type(value)
     if isinstance(value, enum.Enum):
         return {"value": value.value}
@@ -43,7 +43,7 @@ def fields_of(value: Any) -> dict[str, Any]:
 
 
 def made_of(cls: type, fields: dict[str, Any]) -> Any:
-    """Return an instance with these fields. A model of pydantic checks them."""
+    """Construct an instance from its fields. pydantic models validate them."""
     if hasattr(cls, "model_construct"):
         aliases = {name: field.validation_alias for name, field in cls.model_fields.items()}  # type: ignore[attr-defined]
         fields = {_first(aliases.get(name)) or name: value for name, value in fields.items()}
@@ -51,5 +51,5 @@ def made_of(cls: type, fields: dict[str, Any]) -> Any:
 
 
 def _first(alias: Any) -> str | None:
-    """Return the name under which a model wants a field; None: its own."""
+    """Return the first string in a pydantic validation alias, if any."""
     return next((each for each in getattr(alias, "choices", [alias]) if isinstance(each, str)), None)

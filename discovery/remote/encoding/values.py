@@ -1,4 +1,4 @@
-"""Instances as values. One arrives as an instance if its class is named with `by_value`, or else as an `Unknown`."""
+"""The `by_value` class registry. Instances of unregistered classes arrive as `Unknown`."""
 
 import dataclasses
 import enum
@@ -24,15 +24,14 @@ __all__ = [
 T = TypeVar("T")
 _CONTAINERS = (list, tuple, set, frozenset)
 known: dict[str, type] = {}
-"""The classes that are named with `by_value`, by name."""
+"""Classes registered with `by_value`, by wire name."""
 _given: dict[type, str] = {}
-"""The names that programs have chosen for their classes."""
+"""Names set with `by_value(name=...)`."""
 
 
 @dataclasses.dataclass(frozen=True, repr=False)
 class Unknown:
-    """A value whose class this process has not named with `by_value`. If you send it on, the receiver gets the original
-    value."""
+    """Placeholder for an instance of a class not registered with `by_value`. It can be forwarded without loss."""
 
     class_name: str
     fields: dict[str, Any]
@@ -49,15 +48,15 @@ class Unknown:
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):
-            raise AttributeError(name)  # `copy` and `pickle` ask for these before there is a class name
+            raise AttributeError(name)  # `copy` and `pickle` look these up before `class_name` is set
         module, _, name_there = self.class_name.rpartition(".")
-        hint = f"import {module}" if (module, name_there) in FOREIGN else "decorate it with by_value"
+        hint = f"First import {module}" if (module, name_there) in FOREIGN else "Decorate the class with by_value"
         if self.class_name.startswith("__main__."):
             hint += (
-                ', and if that is done, give it a name on both sides, @by_value(name="..."): '
-                "its module is run as a program by the sender, and is called __main__ only there"
+                '. If you already have, give it a name on both sides with @by_value(name="..."): '
+                "the sender runs its module as a script, so it is called __main__ only there"
             )
-        raise UnknownClass(f"{self.class_name} is not known here, so there is no {name!r}: {hint}")
+        raise UnknownClass(f"Cannot read {name!r}: {self.class_name} is not known in this process. {hint}")
 
 
 @overload
@@ -65,24 +64,29 @@ def by_value(cls: type[T]) -> type[T]: ...
 @overload
 def by_value(*, name: str) -> Callable[[type[T]], type[T]]: ...
 def by_value(cls: type[T] | None = None, *, name: str = "") -> type[T] | Callable[[type[T]], type[T]]:
-    """Name a dataclass, so that its instances arrive in this process as instances.
+    """Class decorator: register a class, so that this process rebuilds the instances it receives.
+
+        @by_value
+        @dataclass
+        class Point:
+            x: int
+            y: int
+
+    Dataclasses, pydantic models and attrs classes can always be sent, and arrive as `Unknown` where they are not
+    registered. Named tuples and enums must be registered on both sides. So must exceptions, or they arrive as
+    `RemoteError`.
 
     An instance arrives with all of its attributes, or the sender gets `CannotTravel`. The receiver calls the
-    constructor and then restores the sender's values. The validators of a pydantic model do not run again.
-
-    You can send any dataclass, model of pydantic, and instance of a class of attrs. A process that has not named the
-    class gets an `Unknown`. A named tuple and the members of an `Enum` travel if both sides have named the class.
-
-    An error arrives as a `RemoteError` unless both sides have named its class. Then `except` finds it by its class, and
-    it has those of its attributes that can be sent.
+    constructor and then restores the sender's values. pydantic validators do not run again. An exception keeps only
+    its serializable attributes.
 
     Args:
-        cls: the dataclass or the like, `Enum`, named tuple or error.
-        name: the name of the class in messages, which must be the same on both sides; by default "module.class". Give a
-            name to a class in a module that one side runs as a program: there the module is called `__main__`.
+        cls: the class to register.
+        name: the wire name, which must match on both sides. Default: "module.class". Set it if one side runs the
+            module as a script, where it is called `__main__`.
 
     Raises:
-        TypeError: the class is none of these.
+        TypeError: `cls` is not a supported kind of class.
         ValueError: another class has that name.
     """
     if cls is None:
@@ -92,29 +96,29 @@ def by_value(cls: type[T] | None = None, *, name: str = "") -> type[T] | Callabl
 
 def _named(cls: type[T], name: str) -> type[T]:
     if not has_fields(cls) and not issubclass(cls, enum.Enum | Exception) and not is_named_tuple(cls):
-        raise TypeError(f"by_value is for dataclasses, enums, named tuples and errors, and {cls!r} is none of them")
+        raise TypeError(f"by_value does not support {cls!r}. Supported: dataclasses, enums, named tuples and errors")
     if name:
         other = known.get(name, cls)
         if (other.__module__, other.__qualname__) != (cls.__module__, cls.__qualname__):
-            raise ValueError(f"{other!r} has the name {name!r} already, so {cls!r} needs another one")
+            raise ValueError(f"{other!r} already has the name {name!r}. Choose another name for {cls!r}")
         _given[cls] = name
     known[class_name(cls)] = cls
     return cls
 
 
 def class_name(cls: type) -> str:
-    """Return the name of a class in messages."""
+    """Return the wire name of a class."""
     return _given.get(cls) or f"{cls.__module__}.{cls.__qualname__}"
 
 
 def goes_by_value(value: Any) -> bool:
-    """Return whether a value has fields, as a dataclass has, or its class is named with `by_value`."""
+    """Return whether a value is a record with fields, or its class is registered with `by_value`."""
     kind = type(value)
     return has_fields(kind) or known.get(class_name(kind)) is kind
 
 
 def describe(value: Any) -> str:
-    """Return a value as text for an error message: its `repr`, shortened, and its class."""
+    """Return a shortened `repr` and the class name, for error messages."""
     text = repr(value)
     return f"{text if len(text) <= 80 else text[:77] + '...'} ({class_name(type(value))})"
 
@@ -122,19 +126,19 @@ def describe(value: Any) -> str:
 def text_of(value: Any) -> str:
     """Return `value` if it is exactly a str. Raise `BadMessage` for anything else, such as a proxy."""
     if type(value) is not str:
-        raise BadMessage(f"text expected, not {type(value).__name__}")
+        raise BadMessage(f"Expected str, got {type(value).__name__}")
     return value
 
 
 def parts(body: list[Any], *kinds: type) -> list[Any]:
-    """Return the parts of a list. Raise `BadMessage` unless they are exactly of these classes."""
+    """Return `body` if its items have exactly these types. Otherwise raise `BadMessage`."""
     if [type(part) for part in body] != [*kinds]:
-        raise BadMessage(f"expected {', '.join(kind.__name__ for kind in kinds)}")
+        raise BadMessage(f"Expected {', '.join(kind.__name__ for kind in kinds)}")
     return body
 
 
 def inside(value: Any) -> Collection[Any]:
-    """Return the values within a value that came from a message."""
+    """Return the direct children of a decoded value."""
     kind = type(value)
     if kind in _CONTAINERS:
         return value  # type: ignore[no-any-return]
