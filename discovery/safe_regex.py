@@ -25,17 +25,17 @@ MAX_PATTERN = 1000
 FLAGS = re.ASCII | re.IGNORECASE | re.LOCALE | re.MULTILINE | re.DOTALL | re.UNICODE | re.VERBOSE
 """Accepted flags. The others do not affect matching, and DEBUG prints to stdout."""
 
-QUICK, LOCKED = 50e-6, 0.005
+FAST_SEARCH_SECONDS, MAX_GIL_SECONDS = 50e-6, 0.005
 """Timeout of the first attempt: for short input, and at most."""
 
-BURST = 0.1
+BUDGET_SECONDS = 0.1
 """Maximum CPU budget shared by all of a pattern's second attempts."""
 
-PER_TEXT, PER_CHARACTER = 10e-6, 10e-9
+SECONDS_PER_SEARCH, SECONDS_PER_CHARACTER = 10e-6, 10e-9
 """Budget added for each search, and for each character searched."""
 
 # Unlike `re`, `regex` treats [:alpha:] and braces without a repeat count (fuzzy matching) as syntax.
-_SAME_MEANING = re.compile(r"(?:\\.|\{\d*,?\d*\}|\[(?!:\^?\w+:\])|[^\\{\[])*+", re.DOTALL)
+_COMPATIBLE_SYNTAX = re.compile(r"(?:\\.|\{\d*,?\d*\}|\[(?!:\^?\w+:\])|[^\\{\[])*+", re.DOTALL)
 
 
 class ForeignPattern:
@@ -53,7 +53,7 @@ class ForeignPattern:
     def __init__(self, pattern: str | bytes, flags: int) -> None:
         self.pattern, self.flags = pattern, int(flags) & FLAGS
         self._compiled: Any = None
-        self._budget = BURST
+        self._budget = BUDGET_SECONDS
 
     def compile(self) -> re.Pattern[Any]:
         """Return the sender's `re.Pattern`, which has no time limit.
@@ -73,16 +73,19 @@ class ForeignPattern:
             return False
         if self._compiled is None:
             self._compiled = _compile(self.pattern, self.flags)
-        long = PER_CHARACTER * len(value)
-        self._budget = min(BURST, self._budget + PER_TEXT + long)
+        length_allowance = SECONDS_PER_CHARACTER * len(value)
+        self._budget = min(BUDGET_SECONDS, self._budget + SECONDS_PER_SEARCH + length_allowance)
         try:
-            return self._compiled.search(value, timeout=min(QUICK + long, LOCKED)) is not None
+            return (
+                self._compiled.search(value, timeout=min(FAST_SEARCH_SECONDS + length_allowance, MAX_GIL_SECONDS))
+                is not None
+            )
         except TimeoutError:
             return self._search_slowly(value)
 
     def _search_slowly(self, value: Any) -> bool:
         """Restart the search with the GIL released, and charge its CPU time to the budget."""
-        began = time.thread_time()
+        started = time.thread_time()
         try:
             if self._budget <= 0:
                 raise TimeoutError
@@ -90,7 +93,7 @@ class ForeignPattern:
         except TimeoutError:
             raise BadTemplate(f"{self!r} takes too long to search") from None
         finally:
-            self._budget -= time.thread_time() - began
+            self._budget -= time.thread_time() - started
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, ForeignPattern):
@@ -107,11 +110,11 @@ class ForeignPattern:
 def _compile(pattern: str | bytes, flags: int) -> Any:
     import regex  # lazy: few processes receive patterns
 
-    if not _SAME_MEANING.fullmatch(pattern if isinstance(pattern, str) else pattern.decode("latin-1")):
+    if not _COMPATIBLE_SYNTAX.fullmatch(pattern if isinstance(pattern, str) else pattern.decode("latin-1")):
         raise BadTemplate(f"Ambiguous pattern {pattern!r:.100}. Escape literal braces and brackets with a backslash")
     # By name, because `re` and `regex` have different numbers for some flags.
-    same = [getattr(regex, name) for name, flag in re.RegexFlag.__members__.items() if flags & FLAGS & flag]
+    regex_flags = [getattr(regex, name) for name, flag in re.RegexFlag.__members__.items() if flags & FLAGS & flag]
     combined = regex.VERSION0
-    for flag in same:
+    for flag in regex_flags:
         combined |= flag
     return regex.compile(pattern, combined, cache_pattern=False)

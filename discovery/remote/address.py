@@ -39,8 +39,13 @@ class Address(NamedTuple):
         Raises:
             BadAddress: `text` is not a valid address.
         """
-        if type(text) is not str or len(text) > MAX_ADDRESS or not _is_plain(text) or not text.startswith(SCHEME):
-            raise _bad(text)
+        if (
+            type(text) is not str
+            or len(text) > MAX_ADDRESS
+            or not _is_printable_word(text)
+            or not text.startswith(SCHEME)
+        ):
+            raise _invalid_address(text)
         place, _, object_id = text[len(SCHEME) :].partition("/")
         host, _, digits = place.rpartition(":")
         if host.startswith("["):
@@ -49,23 +54,23 @@ class Address(NamedTuple):
             host = ""
         port = int(digits) if digits.isascii() and digits.isdecimal() and len(digits) <= 5 else 0
         if not (host and object_id and 0 < port < 65536) or str(port) != digits or any(c in host for c in "[]@"):
-            raise _bad(text)
+            raise _invalid_address(text)
         return cls(object_id, host, port)
 
 
-def published(text: str) -> tuple[str, range]:
+def parse_advertise(text: str) -> tuple[str, range]:
     """Parse `HOST:PORT` or `HOST:PORT-PORT` into a host ("" if omitted) and a port range, or raise `BadAddress`."""
-    found = re.fullmatch(r"(?:\[([^\s\[\]]+)\]|([^\s\[\]:/]*)):([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
-    ports = range(int(found[3]), int(found[4] or found[3]) + 1) if found else range(0)
-    if not found or not ports or not 0 < ports[0] <= ports[-1] < 65536:
+    match = re.fullmatch(r"(?:\[([^\s\[\]]+)\]|([^\s\[\]:/]*)):([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    ports = range(int(match[3]), int(match[4] or match[3]) + 1) if match else range(0)
+    if not match or not ports or not 0 < ports[0] <= ports[-1] < 65536:
         raise BadAddress(f"Invalid $POLITICS_ADVERTISE {text!r}. Expected HOST:PORT or HOST:PORT-PORT")
-    return found[1] or found[2], ports
+    return match[1] or match[2], ports
 
 
-def _is_plain(text: str) -> bool:
+def _is_printable_word(text: str) -> bool:
     return text.isprintable() and " " not in text
 
 
-def _bad(text: object) -> BadAddress:
+def _invalid_address(text: object) -> BadAddress:
     shown = repr(text[:80])[:-1] + "...'" if isinstance(text, str) and len(text) > 80 else repr(text)
     return BadAddress(f"Invalid address {shown}. Expected {FORM}, with at most {MAX_ADDRESS} characters and no spaces")

@@ -12,81 +12,81 @@ from typing import Any
 from discovery.remote.deferred import Stream
 from election.runtime.forks import call_after_fork
 
-__all__ = ["RUNNING", "Loops"]
+__all__ = ["ASYNC_RESULT_TYPES", "AsyncRunner"]
 
 log = logging.getLogger(__name__)
 
-OTHER_LOOP = "If it uses a client of another event loop, serve its object in a coroutine of that loop."
+WRONG_LOOP_HINT = "If it uses a client of another event loop, serve its object in a coroutine of that loop."
 
-LATE = 5.0
+BLOCKED_LOOP_SECONDS = 5.0
 """Delay before checking whether the event loop is blocked, and the time the loop then has to respond."""
 
-RUNNING = frozenset({CoroutineType, GeneratorType, AsyncGeneratorType})
-"""Result types that must be passed to `Loops.finish`."""
+ASYNC_RESULT_TYPES = frozenset({CoroutineType, GeneratorType, AsyncGeneratorType})
+"""Result types that must be passed to `AsyncRunner.finish`."""
 
 _END = object()
 
 
-class Loops:
+class AsyncRunner:
     """Runs async methods in the event loop that served the object, or else in a shared background loop."""
 
     def __init__(self) -> None:
-        self._theirs: asyncio.AbstractEventLoop | None = None
+        self._app_loop: asyncio.AbstractEventLoop | None = None
 
     def notice(self) -> None:
         """Use the current thread's running event loop, if any."""
         with contextlib.suppress(RuntimeError):
-            self._theirs = asyncio.get_running_loop()
+            self._app_loop = asyncio.get_running_loop()
 
-    def finish(self, answer: Any) -> Any:
+    def finish(self, result: Any) -> Any:
         """Wait for a coroutine's result, and wrap a generator in a `Stream`."""
-        if type(answer) is CoroutineType:
-            answer = self._begin(answer).result()
-        if type(answer) is GeneratorType:
-            return _Yielded(answer)
-        if type(answer) is AsyncGeneratorType:
-            return _AsyncYielded(answer, self._begin)
-        return answer
+        if type(result) is CoroutineType:
+            result = self._submit(result).result()
+        if type(result) is GeneratorType:
+            return _GeneratorStream(result)
+        if type(result) is AsyncGeneratorType:
+            return _AsyncGeneratorStream(result, self._submit)
+        return result
 
-    def _begin(self, work: Coroutine[Any, Any, Any]) -> "_Task":
-        theirs = self._theirs
-        return _Task(work, theirs if theirs is not None and theirs.is_running() else _own_loop())
+    def _submit(self, coroutine: Coroutine[Any, Any, Any]) -> "_Task":
+        app_loop = self._app_loop
+        return _Task(coroutine, app_loop if app_loop is not None and app_loop.is_running() else _get_shared_loop())
 
 
 class _Task:
     """A coroutine submitted to an event loop from another thread."""
 
-    def __init__(self, work: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
-        self._loop, self._future = loop, asyncio.run_coroutine_threadsafe(_outcome(work), loop)
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
+        self._loop, self._future = loop, asyncio.run_coroutine_threadsafe(_capture_exit(coroutine), loop)
 
     def cancel(self) -> None:
         self._future.cancel()
 
     def result(self) -> Any:
-        if wait([self._future], LATE).not_done:
+        if wait([self._future], BLOCKED_LOOP_SECONDS).not_done:
             self._warn_if_blocked()
         try:
-            answer, exits = self._future.result()
+            result, exit_error = self._future.result()
         except RuntimeError as exc:
             if "loop" in str(exc):  # asyncio and async clients have no exception class for this
-                exc.add_note(OTHER_LOOP)
+                exc.add_note(WRONG_LOOP_HINT)
             raise
-        if exits is not None:
-            raise exits
-        return answer
+        if exit_error is not None:
+            raise exit_error
+        return result
 
     def _warn_if_blocked(self) -> None:
-        moves = threading.Event()
+        responded = threading.Event()
         with contextlib.suppress(RuntimeError):  # the loop was just closed
-            self._loop.call_soon_threadsafe(moves.set)
-            if not moves.wait(LATE):
+            self._loop.call_soon_threadsafe(responded.set)
+            if not responded.wait(BLOCKED_LOOP_SECONDS):
                 log.warning(
                     "an async method cannot run because something blocks its event loop; "
                     "if that is a proxy call, use await asyncio.to_thread(…)"
                 )
 
 
-class _Yielded(Stream):
+class _GeneratorStream(Stream):
     """Streams a generator on demand, and closes it when the client stops reading.
 
     Each batch holds one value, because the next one could take arbitrarily long.
@@ -105,34 +105,34 @@ class _Yielded(Stream):
             self._generator.close()
 
 
-class _AsyncYielded(Stream):
+class _AsyncGeneratorStream(Stream):
     """Streams an async generator, and cancels it if the client disconnects."""
 
-    def __init__(self, generator: AsyncGenerator[Any], begin: Callable[[Coroutine[Any, Any, Any]], _Task]) -> None:
-        self._generator, self._begin, self._thread = generator, begin, threading.get_ident()
+    def __init__(self, generator: AsyncGenerator[Any], submit: Callable[[Coroutine[Any, Any, Any]], _Task]) -> None:
+        self._generator, self._submit, self._thread = generator, submit, threading.get_ident()
         self._next: _Task | None = None
-        self._gone = False
+        self._cancelled = False
 
     def next_batch(self) -> list[Any] | None:
-        self._next = self._begin(_next(self._generator))
-        if self._gone:
+        self._next = self._submit(_next(self._generator))
+        if self._cancelled:
             self._next.cancel()
         value = self._next.result()
         return None if value is _END else [value]
 
     def cancel(self) -> None:
         """Cancel the wait for the next value. The reading thread also closes the generator."""
-        self._gone = True
+        self._cancelled = True
         if self._next is not None:
             self._next.cancel()
         if threading.get_ident() == self._thread:
-            self._begin(_close(self._generator)).result()
+            self._submit(_close(self._generator)).result()
 
 
-async def _outcome(work: Coroutine[Any, Any, Any]) -> tuple[Any, BaseException | None]:
+async def _capture_exit(coroutine: Coroutine[Any, Any, Any]) -> tuple[Any, BaseException | None]:
     """Return `(result, None)`, or `(None, exception)` for an exception that would stop the event loop."""
     try:
-        return await work, None
+        return await coroutine, None
     except (SystemExit, KeyboardInterrupt) as exc:
         return None, exc
 
@@ -146,21 +146,21 @@ async def _close(generator: AsyncGenerator[Any]) -> None:
 
 
 _lock = threading.Lock()
-_own: asyncio.AbstractEventLoop | None = None
+_shared_loop: asyncio.AbstractEventLoop | None = None
 
 
-def _own_loop() -> asyncio.AbstractEventLoop:
-    global _own
+def _get_shared_loop() -> asyncio.AbstractEventLoop:
+    global _shared_loop
     with _lock:
-        if _own is None:
-            _own = asyncio.new_event_loop()
-            threading.Thread(target=_own.run_forever, name="served async methods", daemon=True).start()
-        return _own
+        if _shared_loop is None:
+            _shared_loop = asyncio.new_event_loop()
+            threading.Thread(target=_shared_loop.run_forever, name="served async methods", daemon=True).start()
+        return _shared_loop
 
 
-def _in_child() -> None:
-    global _lock, _own
-    _lock, _own = threading.Lock(), None
+def _reset_after_fork() -> None:
+    global _lock, _shared_loop
+    _lock, _shared_loop = threading.Lock(), None
 
 
-call_after_fork(_in_child)
+call_after_fork(_reset_after_fork)

@@ -62,12 +62,12 @@ class Client:
         lost: Callable[[Address], object] = lambda address: None,
     ) -> None:
         context = tls.for_client() if tls else None
-        self.timeout, self._server, self._lost = total_seconds(timeout), server, lost
+        self.timeout, self._server, self._on_lost = total_seconds(timeout), server, lost
         self._pool = ConnectionPool(
             context=context, connect_timeout=total_seconds(connect_timeout), max_message=max_message, lost=lost
         )
         self._codec = Codec(self.refer, self.resolve)
-        self._calling = threading.local()  # `.connection`: the connection this thread is encoding arguments for
+        self._local = threading.local()  # `.connection`: the connection this thread is encoding arguments for
 
     def proxy(self, address: Address | str) -> Proxy:
         """Return a proxy for the object at `address`, without connecting.
@@ -99,21 +99,21 @@ class Client:
             ConnectionLost: no response arrived. `maybe_executed` tells whether the method may have run.
         """
         call = Call(self, address, method, args, kwargs, within=within)
-        answer = call.result()
+        result = call.result()
         if call.held:
             call.confirm()
-        return answer
+        return result
 
     def stream(
         self, address: Address, method: str, args: Sequence[Any] = (), within: Duration | None = None
     ) -> "RemoteStream":
         """Call a method that returns a stream."""
         call = Call(self, address, method, args, within=within)
-        answer = call.result()
-        if not isinstance(answer, RemoteStream):
+        result = call.result()
+        if not isinstance(result, RemoteStream):
             call.cancel()  # release any result that the server holds for us
             raise BadMessage(f"{method} of {address} returned no stream")
-        return answer
+        return result
 
     def forget(self, address: Address) -> None:
         """Close idle connections to a server, so that the next call reconnects or fails fast."""
@@ -153,7 +153,7 @@ class Client:
             return str(address_of(value))
         if not objects.goes_by_reference(value):
             return None
-        connection = getattr(self._calling, "connection", None)
+        connection = getattr(self._local, "connection", None)
         near = own_side(connection.sock) if connection else ""  # the server can call back on this address
         address = objects.address_of(value, near)
         if address is None:
@@ -174,8 +174,8 @@ class Client:
     def resolve(self, text: str) -> Any:
         """Resolve a received address to the object itself if this process serves it, or else to a proxy."""
         address = Address.parse(text)
-        here = objects.found_at(address)
-        return Proxy(self, address) if here is None else here
+        local = objects.found_at(address)
+        return Proxy(self, address) if local is None else local
 
 
 class Call:
@@ -199,7 +199,7 @@ class Call:
         self.held = self._cancelled = self._sent = self._done = False
         self._value: Any = None
         self._lock = threading.Lock()  # keeps `cancel` from aborting a connection that another call has reused
-        self._connection = client._calling.connection = client._pool.acquire(address, self._within)
+        self._connection = client._local.connection = client._pool.acquire(address, self._within)
         try:
             request = client._codec.dumps([address.object_id, method, list(args), dict(kwargs or {})])
         except BaseException:
@@ -217,13 +217,13 @@ class Call:
             kind, body = self._connection.receive(self._within)
             if kind is Kind.STREAM:
                 return RemoteStream(self._client, self._address, self._connection)
-            answer = self._client._codec.loads(body)
+            result = self._client._codec.loads(body)
         except BaseException as exc:  # noqa: BLE001 - re-raised
             self._fail(exc)
         if kind is Kind.HOLD:
-            self.held, self._value = True, answer
-            return answer
-        return self._end(kind, answer)
+            self.held, self._value = True, result
+            return result
+        return self._finish(kind, result)
 
     def confirm(self) -> None:
         """Acknowledge the held result, and wait for the server's reply.
@@ -239,10 +239,10 @@ class Call:
             self._connection.send(Kind.CONFIRM, timeout=self._within)
             self._sent = True
             kind, body = self._connection.receive(self._within)
-            answer = self._client._codec.loads(body)
+            result = self._client._codec.loads(body)
         except BaseException as exc:  # noqa: BLE001 - re-raised
             self._fail(exc)
-        self._end(kind, answer)
+        self._finish(kind, result)
 
     def cancel(self) -> None:
         """Cancel an unfinished call: `result` raises `RequestCanceled`, and the server releases any held result."""
@@ -254,16 +254,16 @@ class Call:
         if self.held:  # no waiting thread will close it
             self._connection.close()
 
-    def _end(self, kind: Kind, answer: Any) -> Any:
+    def _finish(self, kind: Kind, result: Any) -> Any:
         with self._lock:
             self._done, self.held = True, False
         self._client._pool.release(self._address, self._connection)
         if kind is Kind.ERROR:
-            answer = _error(answer)
-            if isinstance(answer, ConnectionLost):
-                answer.maybe_executed = True  # raised by the remote method, about one of its own connections
-            raise answer
-        return answer
+            result = _as_exception(result)
+            if isinstance(result, ConnectionLost):
+                result.maybe_executed = True  # raised by the remote method, about one of its own connections
+            raise result
+        return result
 
     def _fail(self, exc: BaseException) -> NoReturn:
         """Close the connection and raise `exc`, translating network errors."""
@@ -272,12 +272,12 @@ class Call:
             raise exc
         if self._cancelled:
             raise RequestCanceled(f"The call to {self._address.place} was canceled") from None
-        late = isinstance(exc, TimeoutError)
-        if not late:  # a slow server may still be healthy
-            self._client._lost(self._address)
+        timed_out = isinstance(exc, TimeoutError)
+        if not timed_out:  # a slow server may still be healthy
+            self._client._on_lost(self._address)
         place = self._address.place
-        text = f"No response from {place} in {self._within} s" if late else f"Connection to {place} lost: {exc}"
-        error_class = CallTimeout if late else ConnectionLost
+        text = f"No response from {place} in {self._within} s" if timed_out else f"Connection to {place} lost: {exc}"
+        error_class = CallTimeout if timed_out else ConnectionLost
         raise error_class(text, maybe_executed=self._sent, value=self._value) from exc
 
 
@@ -289,8 +289,8 @@ class RemoteStream:
 
     def __init__(self, client: Client, address: Address, connection: MessageSocket) -> None:
         self._client, self._address, self._connection = client, address, connection
-        self._asked = self._closed = False
-        self._arrived = list[Any]()  # unread values of the current batch, in reverse order
+        self._requested = self._closed = False
+        self._buffer = list[Any]()  # unread values of the current batch, in reverse order
 
     def next_batch(self, timeout: Duration | None = None) -> Any:
         """Return the next batch, or None at the end.
@@ -303,9 +303,9 @@ class RemoteStream:
         if self._closed:
             return None
         try:
-            if not self._asked:
+            if not self._requested:
                 self._connection.send(Kind.NEXT)
-                self._asked = True
+                self._requested = True
             kind, body = self._connection.receive(total_seconds(timeout))
             batch = self._client._codec.loads(body)
             if kind is Kind.BATCH and type(batch) is not list:
@@ -320,12 +320,12 @@ class RemoteStream:
             if self._closed:
                 return None
             raise ConnectionLost(f"Connection to {self._address.place} lost: {exc}") from exc
-        self._asked = False
+        self._requested = False
         if kind is not Kind.BATCH:
             self._closed = True
             self._connection.close()
         if kind is Kind.ERROR:
-            raise _error(batch)
+            raise _as_exception(batch)
         return batch
 
     def close(self) -> None:
@@ -342,16 +342,16 @@ class RemoteStream:
         return self
 
     def __next__(self) -> Any:
-        while not self._arrived:
+        while not self._buffer:
             batch = self.next_batch()
             if batch is None:
                 raise StopIteration
-            self._arrived = batch[::-1]
-        return self._arrived.pop()
+            self._buffer = batch[::-1]
+        return self._buffer.pop()
 
     def __del__(self) -> None:
         self._connection.close()  # so that the server ends the stream, too
 
 
-def _error(answer: Any) -> Exception:
-    return answer if isinstance(answer, Exception) else BadMessage("Received an error response without an exception")
+def _as_exception(result: Any) -> Exception:
+    return result if isinstance(result, Exception) else BadMessage("Received an error response without an exception")

@@ -39,7 +39,7 @@ def default_server() -> Server:
         return _default_server
 
 
-def _in_child() -> None:
+def _reset_after_fork() -> None:
     global _default_server, _lock
     _default_server, _lock = None, threading.Lock()
 
@@ -55,4 +55,4 @@ _lock = threading.Lock()
 _default_server: Server | None = None
 default_client: Client = _DefaultClient(server=default_server)
 """The client behind `connect`. It has no TLS and no call timeout."""
-call_after_fork(_in_child)
+call_after_fork(_reset_after_fork)

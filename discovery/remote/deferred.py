@@ -3,14 +3,14 @@
 import abc
 from typing import Any
 
-__all__ = ["Later", "Pending", "Stream"]
+__all__ = ["Deferred", "Pending", "Stream"]
 
 
-class Later:
+class Deferred:
     """Base class of `Pending` and `Stream`. Not an ABC, because that would slow down `isinstance` on every call."""
 
 
-class Pending(Later, abc.ABC):
+class Pending(Deferred, abc.ABC):
     """A cancellable result. Return one from a served method if the client may disconnect while it waits.
 
     The server calls `wait` on the client's thread, and `cancel` from another thread if the client disconnects. If
@@ -36,7 +36,7 @@ class Pending(Later, abc.ABC):
         """Roll back the result, if any. The client did not acknowledge it, but may have received it."""
 
 
-class Stream(Later, abc.ABC):
+class Stream(Deferred, abc.ABC):
     """A sequence of results. Return one from a served method, and the client fetches it batch by batch.
 
     Clients pull, so a slow client delays no one else. The stream is responsible for bounding its backlog.

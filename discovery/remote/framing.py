@@ -11,17 +11,17 @@ from discovery.remote.protocol import MAX_MESSAGE, Kind, Message, Protocol, Role
 from election.clock import uptime
 from election.runtime.forks import fork_detector
 
-__all__ = ["STALL", "MessageSocket"]
+__all__ = ["STALL_TIMEOUT_SECONDS", "MessageSocket"]
 
-STALL = 30.0
+STALL_TIMEOUT_SECONDS = 30.0
 """Seconds without progress in the middle of a message before the connection is dropped."""
 
-SLOWEST = 10_000
+MIN_BYTES_PER_SECOND = 10_000
 """The server disconnects clients that send or receive more slowly than this."""
 
 _SELECTOR = getattr(selectors, "PollSelector", selectors.SelectSelector)  # Windows has no poll
 
-_OPTIONS = [
+_SOCKET_OPTIONS = [
     (socket.IPPROTO_TCP, "TCP_NODELAY", 1),
     (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),
     # Detect a dead host after about 15 s, even on an idle connection.
@@ -56,7 +56,7 @@ class MessageSocket:
         self._selector = _SELECTOR()
         self._selector.register(sock, selectors.EVENT_READ)
         with contextlib.suppress(OSError):  # fails on macOS if the peer has disconnected; the next read detects that
-            for level, name, value in _OPTIONS:
+            for level, name, value in _SOCKET_OPTIONS:
                 if hasattr(socket, name):
                     sock.setsockopt(level, getattr(socket, name), value)
             if sys.platform == "darwin":
@@ -76,7 +76,7 @@ class MessageSocket:
             CannotTravel: the body exceeds the size limit. Nothing was sent.
         """
         data = self.protocol.send(kind, body)
-        self.since = uptime() + len(data) / SLOWEST
+        self.since = uptime() + len(data) / MIN_BYTES_PER_SECOND
         if timeout != self._timeout:
             self._set_timeout(timeout)
         self.sock.sendall(data)
@@ -85,13 +85,13 @@ class MessageSocket:
         """Wait for one message. After a `TimeoutError` it is safe to call again, and no data is lost.
 
         Args:
-            timeout: seconds to wait for the first byte (None: no limit). Later reads wait `STALL` seconds each.
+            timeout: seconds to wait for the first byte (None: no limit). Later reads wait `STALL_TIMEOUT_SECONDS` seconds each.
             whole: seconds to wait for the entire message.
         """
         protocol = self.protocol
         end = inf if whole == inf else uptime() + whole
         while True:
-            wait = STALL if protocol.partial else timeout
+            wait = STALL_TIMEOUT_SECONDS if protocol.partial else timeout
             if end != inf:
                 wait = min(whole if wait is None else wait, max(end - uptime(), 0.001))  # 0 would make it non-blocking
             if wait != self._timeout:
@@ -108,7 +108,7 @@ class MessageSocket:
             message = protocol.receive(data)
             if message is not None:
                 return message
-            self.since += len(data) / SLOWEST
+            self.since += len(data) / MIN_BYTES_PER_SECOND
 
     @property
     def readable(self) -> bool:

@@ -8,24 +8,24 @@ from typing import Any
 
 from discovery.errors import BadMessage, CannotTravel, RemoteError
 from discovery.remote import objects
-from discovery.remote.async_results import RUNNING, Loops
-from discovery.remote.deferred import Later, Pending, Stream
+from discovery.remote.async_results import ASYNC_RESULT_TYPES, AsyncRunner
+from discovery.remote.deferred import Deferred, Pending, Stream
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import Kind
 
-__all__ = ["HANDSHAKE", "Conversation"]
+__all__ = ["HANDSHAKE_TIMEOUT_SECONDS", "ConnectionHandler"]
 
 log = logging.getLogger(__name__)
 
-HANDSHAKE = 10.0
+HANDSHAKE_TIMEOUT_SECONDS = 10.0
 """TLS handshake timeout in seconds."""
 
-_NONE = b"null"
-_CALL = (str, str, list, dict)
+_ENCODED_NONE = b"null"
+_CALL_FIELD_TYPES = (str, str, list, dict)
 
 
-class Conversation:
+class ConnectionHandler:
     """Serves one client until it disconnects or violates the protocol.
 
     Args:
@@ -45,7 +45,7 @@ class Conversation:
         *,
         table: objects.ObjectTable,
         codec: Codec,
-        loops: Loops,
+        loops: AsyncRunner,
         watching: Callable[[MessageSocket, Callable[[], None]], AbstractContextManager[None]],
         warn: Callable[..., None],
     ) -> None:
@@ -56,52 +56,52 @@ class Conversation:
         """Send the greeting, over TLS if `context` is given, and handle calls until the client disconnects."""
         try:
             if context is not None:
-                self._connection.accept_tls(context, HANDSHAKE)
+                self._connection.accept_tls(context, HANDSHAKE_TIMEOUT_SECONDS)
             self._connection.send(Kind.GREETING)
             while True:
                 request = self._connection.receive().body
                 self._connection.in_call = True
-                self._answer(request)
+                self._handle_call(request)
                 self._connection.in_call = False
         except (BadMessage, CannotTravel, ssl.SSLError) as exc:
             self._warn("protocol error", "closed the connection from %s: %s", self._peer, exc)
         except OSError as exc:
             log.debug("%s disconnected: %s", self._peer, exc)
 
-    def _answer(self, request: bytes | bytearray) -> None:
+    def _handle_call(self, request: bytes | bytearray) -> None:
         try:
-            answer = self._invoke(request)
-            kind, body = Kind.RESULT, b"" if isinstance(answer, Later) else self._encode(answer)
+            result = self._invoke(request)
+            kind, body = Kind.RESULT, b"" if isinstance(result, Deferred) else self._encode(result)
         except BaseException as exc:  # noqa: BLE001 - sent to the client, including SystemExit
-            answer, kind, body = None, Kind.ERROR, self._encode_error(exc)
-        if not isinstance(answer, Later):
+            result, kind, body = None, Kind.ERROR, self._encode_error(exc)
+        if not isinstance(result, Deferred):
             self._connection.send(kind, body)
-        elif isinstance(answer, Pending):
-            self._answer_later(answer)
-        elif isinstance(answer, Stream):
-            self._answer_in_batches(answer)
+        elif isinstance(result, Pending):
+            self._send_pending(result)
+        elif isinstance(result, Stream):
+            self._send_stream(result)
 
     def _invoke(self, body: bytes | bytearray) -> Any:
         request = self._codec.loads(body)
-        if type(request) is not list or tuple(map(type, request)) != _CALL:
+        if type(request) is not list or tuple(map(type, request)) != _CALL_FIELD_TYPES:
             raise BadMessage("Malformed call. Expected [object ID, method name, args, kwargs]")
         object_id, name, args, kwargs = request
         target = self._table.find(object_id)
         result = objects.method(target, name)(*args, **kwargs)
-        if type(result) in RUNNING:
+        if type(result) in ASYNC_RESULT_TYPES:
             return self._loops.finish(result)
         if name in ("__call__", "new") and isinstance(target, type) and isinstance(result, target):
             self._table.lend(result)
         return result
 
-    def _answer_later(self, pending: Pending) -> None:
+    def _send_pending(self, pending: Pending) -> None:
         try:
             if pending.ready:
-                answer = pending.wait()
+                result = pending.wait()
             else:
                 with self._watching(self._connection, pending.cancel):
-                    answer = pending.wait()
-            kind, body = Kind.HOLD if pending.held else Kind.RESULT, self._encode(answer)
+                    result = pending.wait()
+            kind, body = Kind.HOLD if pending.held else Kind.RESULT, self._encode(result)
         except Exception as exc:  # noqa: BLE001 - sent to the client
             pending.put_back()
             self._connection.send(Kind.ERROR, self._encode_error(exc))
@@ -116,23 +116,23 @@ class Conversation:
             raise
         try:
             pending.confirm()
-            kind, body = Kind.RESULT, _NONE
+            kind, body = Kind.RESULT, _ENCODED_NONE
         except Exception as exc:  # noqa: BLE001 - sent to the client
             kind, body = Kind.ERROR, self._encode_error(exc)
         self._connection.send(kind, body)
 
-    def _answer_in_batches(self, stream: Stream) -> None:
+    def _send_stream(self, stream: Stream) -> None:
         self._connection.in_call = stream.delays_shutdown
         try:
             self._connection.send(Kind.STREAM)
             kind = Kind.BATCH
-            pieces: list[list[Any]] = []  # the remainder of an oversized batch, in reverse order
+            remainder: list[list[Any]] = []  # the remainder of an oversized batch, in reverse order
             while kind is Kind.BATCH:
                 self._connection.receive()  # the protocol allows only a request for the next batch
                 try:
                     with self._watching(self._connection, stream.cancel):
-                        batch = pieces.pop() if pieces else stream.next_batch()
-                    kind, body = Kind.RESULT if batch is None else Kind.BATCH, self._encode_first(batch, pieces)
+                        batch = remainder.pop() if remainder else stream.next_batch()
+                    kind, body = Kind.RESULT if batch is None else Kind.BATCH, self._encode_first(batch, remainder)
                 except BaseException as exc:  # noqa: BLE001 - sent to the client
                     kind, body = Kind.ERROR, self._encode_error(exc)
                 self._connection.send(kind, body)
@@ -140,8 +140,8 @@ class Conversation:
             stream.left = self._connection.peer_closed
             stream.cancel()
 
-    def _encode_first(self, batch: list[Any] | None, pieces: list[list[Any]]) -> bytes:
-        """Encode as much of `batch` as fits in one message, and push the rest onto `pieces`."""
+    def _encode_first(self, batch: list[Any] | None, remainder: list[list[Any]]) -> bytes:
+        """Encode as much of `batch` as fits in one message, and push the rest onto `remainder`."""
         while True:
             try:
                 return self._encode(batch)
@@ -149,7 +149,7 @@ class Conversation:
                 if batch is None or len(batch) < 2:
                     raise
                 half = len(batch) // 2
-                pieces.append(batch[half:])
+                remainder.append(batch[half:])
                 batch = batch[:half]
 
     def _encode(self, value: Any) -> bytes:

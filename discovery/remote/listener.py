@@ -19,11 +19,11 @@ log = logging.getLogger(__name__)
 def own_side(sock: socket.socket) -> str:
     """Return the socket's local IP address, or "" if the connection is broken."""
     with contextlib.suppress(OSError):
-        return _bare(sock.getsockname()[0])
+        return _unmap_ipv4(sock.getsockname()[0])
     return ""
 
 
-def _bare(address: str) -> str:
+def _unmap_ipv4(address: str) -> str:
     return address.removeprefix("::ffff:")
 
 
@@ -31,21 +31,21 @@ class RareWarnings:
     """Thread-safe, rate-limited warnings, so that untrusted clients cannot flood the log."""
 
     def __init__(self, log: logging.Logger, *, every: float = 10.0) -> None:
-        self._log, self._every = log, every
+        self._log, self._interval = log, every
         self._lock = threading.Lock()
-        self._kinds: dict[str, tuple[float, int]] = {}  # key -> (muted until, suppressed count)
+        self._muted: dict[str, tuple[float, int]] = {}  # key -> (muted until, suppressed count)
 
-    def __call__(self, kind: str, text: str, *args: object) -> None:
+    def __call__(self, key: str, text: str, *args: object) -> None:
         """Log a warning, unless one with the same key was logged in the last `every` seconds."""
         now = uptime()
         with self._lock:
-            silent, more = self._kinds.get(kind, (-inf, 0))
-            if now < silent:
-                self._kinds[kind] = silent, more + 1
+            muted_until, suppressed = self._muted.get(key, (-inf, 0))
+            if now < muted_until:
+                self._muted[key] = muted_until, suppressed + 1
                 return
-            self._kinds[kind] = now + self._every, 0
-        if more:
-            text, args = f"{text} (%d similar messages suppressed)", (*args, more)
+            self._muted[key] = now + self._interval, 0
+        if suppressed:
+            text, args = f"{text} (%d similar messages suppressed)", (*args, suppressed)
         self._log.warning(text, *args)
 
 
@@ -72,21 +72,21 @@ class Listener:
         tick: Callable[[], object],
         every: float,
     ) -> None:
-        both = not host and socket.has_dualstack_ipv6()
-        family = socket.AF_INET6 if both or ":" in host else socket.AF_INET
-        self._listener = socket.create_server((host, port), family=family, backlog=512, dualstack_ipv6=both)
+        dual_stack = not host and socket.has_dualstack_ipv6()
+        family = socket.AF_INET6 if dual_stack or ":" in host else socket.AF_INET
+        self._listener = socket.create_server((host, port), family=family, backlog=512, dualstack_ipv6=dual_stack)
         self._listener.setblocking(False)
         self.host: str = own_side(self._listener)
         self.port: int = self._listener.getsockname()[1]
-        self._accepted, self._tick, self._every = accepted, tick, every
+        self._accepted, self._tick, self._interval = accepted, tick, every
         self._warn = RareWarnings(log)
         self._closed = False
         self._lock = threading.Lock()  # guards the selector's registrations
-        self._wake, self._woken = socket.socketpair()
-        self._own = [self._listener, self._wake, self._woken]
+        self._wake_writer, self._wake_reader = socket.socketpair()
+        self._own_sockets = [self._listener, self._wake_writer, self._wake_reader]
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
-        self._selector.register(self._woken, selectors.EVENT_READ, lambda: self._woken.recv(4096))
+        self._selector.register(self._wake_reader, selectors.EVENT_READ, lambda: self._wake_reader.recv(4096))
         self._thread = threading.Thread(target=self._run, name=f"server {self.port}", daemon=True)
 
     def start(self) -> None:
@@ -96,13 +96,13 @@ class Listener:
     def close(self) -> None:
         """Stop listening, and fire the callback of every active `watching` block."""
         self._closed = True
-        self._wake.close()  # this ends the thread
+        self._wake_writer.close()  # this ends the thread
         self._thread.join()
 
     def close_in_child(self) -> None:
         """Close the sockets inherited by a forked child. The parent keeps the port."""
         self._closed = True
-        for sock in self._own:
+        for sock in self._own_sockets:
             sock.close()
 
     @contextlib.contextmanager
@@ -114,45 +114,45 @@ class Listener:
         """
         selector = self._selector
 
-        def forget() -> None:
+        def unregister() -> None:
             # The socket may already be unregistered, or the listener closed.
             with self._lock, contextlib.suppress(KeyError, ValueError, RuntimeError):
                 selector.unregister(sock)
 
-        def leave() -> None:
-            forget()
+        def on_readable() -> None:
+            unregister()
             gone()
 
         with self._lock:
-            selector.register(sock, selectors.EVENT_READ, leave)
+            selector.register(sock, selectors.EVENT_READ, on_readable)
         if isinstance(selector, selectors.SelectSelector):  # Windows: a select() in progress ignores new sockets
             with contextlib.suppress(OSError):
-                self._wake.send(b"!")
+                self._wake_writer.send(b"!")
         try:
             if self._closed:
                 gone()
             yield
         finally:
-            forget()
+            unregister()
 
     def _run(self) -> None:
         while not self._closed:
             ready = []
             with contextlib.suppress(OSError):  # Windows: one of the sockets was closed during the wait
-                ready = self._selector.select(self._every)
+                ready = self._selector.select(self._interval)
             for key, _ in ready:
-                self._attend(key.data)
+                self._run_callback(key.data)
             self._tick()
         with self._lock:
             watched = list(self._selector.get_map().values())
         for key in watched:
-            if key.fileobj not in self._own:
-                self._attend(key.data)
-        for sock in self._own:
+            if key.fileobj not in self._own_sockets:
+                self._run_callback(key.data)
+        for sock in self._own_sockets:
             sock.close()
         self._selector.close()
 
-    def _attend(self, action: Callable[[], object]) -> None:
+    def _run_callback(self, action: Callable[[], object]) -> None:
         try:
             action()
         except Exception:  # the other clients must still be served
@@ -166,4 +166,4 @@ class Listener:
             time.sleep(0.05)  # out of file descriptors, the client stays in the backlog; avoid spinning
             return
         sock.setblocking(True)
-        self._accepted(sock, _bare(peer[0]), peer[1])
+        self._accepted(sock, _unmap_ipv4(peer[0]), peer[1])

@@ -19,13 +19,13 @@ T = TypeVar("T")
 
 # Shared by all servers in this process, so a returning reference resolves to the original object on any of them.
 # The keys omit the host, because a host can have several addresses and they can change.
-_places: dict[object, tuple["ObjectTable", str]] = {}
+_by_identity: dict[object, tuple["ObjectTable", str]] = {}
 _objects: dict[tuple[str, int], tuple["ObjectTable", Any]] = {}
 
 
 def address_of(target: Any, near: str = "") -> Address | None:
     """Return the current address of a served object, or None. See `ObjectTable` for `near`."""
-    table, object_id = _places.get(_key(target), (None, ""))
+    table, object_id = _by_identity.get(_identity(target), (None, ""))
     return None if table is None else table.address(object_id, near)
 
 
@@ -35,7 +35,7 @@ def found_at(address: Address) -> Any:
     return target if table is not None and table.is_called(address.host) else None
 
 
-def _key(target: Any) -> object:
+def _identity(target: Any) -> object:
     """Return an identity key. Bound methods need their own, because each attribute access creates a new one."""
     return (id(target.__self__), id(target.__func__)) if type(target) is MethodType else id(target)
 
@@ -51,23 +51,23 @@ class ObjectTable:
 
     def __init__(self, *, keep: float, clock: Callable[[], float], host: Callable[[str], str]) -> None:
         self._keep, self._clock, self._host = keep, clock, host
-        self._told = set[str]()
+        self._advertised_hosts = set[str]()
         self._lock = threading.RLock()
         self._objects: dict[str, Any] = {}
         self._lent: dict[str, float] = {}  # ID -> expiry time
         self._barred: dict[str, Exception] = {}  # ID -> exception that calls raise
-        self._next_look = 0.0
+        self._next_sweep = 0.0
         self.port = 0
 
     def address(self, object_id: str, near: str = "") -> Address:
         """Return the current address for an object ID."""
         host = self._host(near)
-        self._told.add(host)
+        self._advertised_hosts.add(host)
         return Address(object_id, host, self.port)
 
     def is_called(self, host: str) -> bool:
         """Return whether `host` is a local address, or one that this server has advertised."""
-        return host in self._told or host in {str(each.ip) for each in local_interfaces()}
+        return host in self._advertised_hosts or host in {str(interface.ip) for interface in local_interfaces()}
 
     def add(self, target: Any, object_id: str | None = None) -> Address:
         """Serve an object, by default under an unguessable ID.
@@ -86,11 +86,11 @@ class ObjectTable:
     def lend(self, target: Any, keep: float = 0.0, near: str = "") -> Address:
         """Serve an object until it has been idle for a while. See `Server.lend`."""
         with self._lock:
-            table, object_id = _places.get(_key(target), (self, ""))
+            table, object_id = _by_identity.get(_identity(target), (self, ""))
             if not object_id:
                 object_id = self._put(target, secrets.token_urlsafe(16))
                 self._lent[object_id] = 0.0
-            self._used(object_id, keep)
+            self._touch(object_id, keep)
         return table.address(object_id, near)
 
     def alias(self, target: Any) -> Address:
@@ -121,7 +121,7 @@ class ObjectTable:
             if object_id in self._lent:
                 if self._lent[object_id] <= self._clock():
                     self._remove(object_id)
-                self._used(object_id, 0.0)
+                self._touch(object_id, 0.0)
             if object_id not in self._objects:
                 raise NoSuchObject(
                     f"No object is served as {object_id!r}. The service may have been withdrawn, the loan may have "
@@ -132,7 +132,7 @@ class ObjectTable:
     def remove(self, target: Any) -> None:
         """Stop serving an object, under all of its ids."""
         with self._lock:
-            for object_id in [known for known, served in self._objects.items() if _key(served) == _key(target)]:
+            for object_id in [key for key, value in self._objects.items() if _identity(value) == _identity(target)]:
                 self._remove(object_id)
 
     def remove_address(self, address: Address) -> None:
@@ -141,10 +141,10 @@ class ObjectTable:
             if (target := self._objects.get(address.object_id)) is None:
                 return
             self._remove(address.object_id)
-            ids = [known for known, served in self._objects.items() if _key(served) == _key(target)]
-            added = [known for known in ids if known not in self._lent and (known, self.port) in _objects]
+            ids = [key for key, value in self._objects.items() if _identity(value) == _identity(target)]
+            added = [key for key in ids if key not in self._lent and (key, self.port) in _objects]
             if added:
-                _places.setdefault(_key(target), (self, added[-1]))
+                _by_identity.setdefault(_identity(target), (self, added[-1]))
             else:
                 self.remove(target)
 
@@ -164,8 +164,8 @@ class ObjectTable:
         """Drop lent objects that have expired. Cheap enough to call often."""
         now = self._clock()
         with self._lock:
-            if now >= self._next_look:
-                self._next_look = now + self._keep
+            if now >= self._next_sweep:
+                self._next_sweep = now + self._keep
                 for object_id in [lent for lent, until in self._lent.items() if until <= now]:
                     self._remove(object_id)
 
@@ -174,7 +174,7 @@ class ObjectTable:
 
     def _put(self, target: Any, object_id: str) -> str:
         self._objects[object_id] = target
-        _places[_key(target)] = self, object_id
+        _by_identity[_identity(target)] = self, object_id
         _objects[object_id, self.port] = self, target
         return object_id
 
@@ -183,10 +183,10 @@ class ObjectTable:
         self._barred.pop(object_id, None)
         self._lent.pop(object_id, None)
         _objects.pop((object_id, self.port), None)
-        if _places.get(_key(target)) == (self, object_id):
-            del _places[_key(target)]
+        if _by_identity.get(_identity(target)) == (self, object_id):
+            del _by_identity[_identity(target)]
 
-    def _used(self, object_id: str, keep: float) -> None:
+    def _touch(self, object_id: str, keep: float) -> None:
         if object_id in self._lent:
             until = self._clock() + max(keep, self._keep)
             self._lent[object_id] = max(self._lent[object_id], until)
@@ -219,7 +219,7 @@ def readable(*names: str) -> Callable[[type[T]], type[T]]:
 
 def goes_by_reference(value: Any) -> bool:
     """Return whether a value is served, or its class is marked by `by_reference`."""
-    return _key(value) in _places or getattr(type(value), "_by_reference", False)
+    return _identity(value) in _by_identity or getattr(type(value), "_by_reference", False)
 
 
 def method(target: Any, name: str) -> Callable[..., Any]:
@@ -233,27 +233,27 @@ def method(target: Any, name: str) -> Callable[..., Any]:
     """
     if name == "__call__" and callable(target):
         return target  # type: ignore[no-any-return]
-    kind = target if isinstance(target, type) else type(target)
+    target_class = target if isinstance(target, type) else type(target)
     if name == TRUTH:
         return partial(_is_true, target)
-    if kind is not target and name in getattr(kind, "_readable", ()):
+    if target_class is not target and name in getattr(target_class, "_readable", ()):
         return partial(getattr, target, name)
     hint = " and no @readable attribute of that name"
     if not name.startswith("_"):
         found = None
-        for cls in kind.__mro__:
+        for cls in target_class.__mro__:
             if name in cls.__dict__:
                 found = cls.__dict__[name]
                 break
-        of_class = isinstance(found, (classmethod, staticmethod))
-        of_instance = callable(found) or isinstance(found, partialmethod | singledispatchmethod)
-        if of_class or (of_instance and not isinstance(found, type) and kind is not target):
+        is_class_method = isinstance(found, (classmethod, staticmethod))
+        is_instance_method = callable(found) or isinstance(found, partialmethod | singledispatchmethod)
+        if is_class_method or (is_instance_method and not isinstance(found, type) and target_class is not target):
             return getattr(target, name)  # type: ignore[no-any-return]
-        if name == "new" and found is None and kind is target:
+        if name == "new" and found is None and target_class is target:
             return target
-        if of_instance and not isinstance(found, type):  # and `target` is the class
+        if is_instance_method and not isinstance(found, type):  # and `target` is the class
             hint = ". It is an instance method, so create an instance first with new(...)"
-    raise NoSuchMethod(f"{kind.__qualname__} has no public method {name!r}{hint}")
+    raise NoSuchMethod(f"{target_class.__qualname__} has no public method {name!r}{hint}")
 
 
 def _is_true(target: Any, name: str) -> bool:
@@ -262,9 +262,9 @@ def _is_true(target: Any, name: str) -> bool:
     return bool(found()) if name in getattr(type(target), "_readable", ()) else True
 
 
-def _forget() -> None:
-    _places.clear()
+def _reset_after_fork() -> None:
+    _by_identity.clear()
     _objects.clear()
 
 
-call_after_fork(_forget)  # a forked child serves none of its parent's objects
+call_after_fork(_reset_after_fork)  # a forked child serves none of its parent's objects

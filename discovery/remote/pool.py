@@ -22,16 +22,16 @@ from election.runtime.forks import call_after_fork
 
 __all__ = ["ConnectionPool"]
 
-_PER_SERVER, _IN_ALL = 8, 64
+_MAX_IDLE_PER_SERVER, _MAX_IDLE_TOTAL = 8, 64
 """Limits on idle connections. An untrusted peer can send references to any number of servers."""
 
-_RECENT = 1.0
+_ADDRESS_CHECK_SECONDS = 1.0
 """After this idle time, check that a connection's local address still exists. If it is gone, a call would hang."""
 
-_MOVED = 10_000
+_MAX_REDIRECTS = 10_000
 """Maximum number of servers with alternative endpoints. Matches the capacity of a registry."""
 
-_KEPT = 60.0
+_MAX_IDLE_SECONDS = 60.0
 """Idle connections are reused for this long. Servers close them after 120 s, so a call never races with that close."""
 
 
@@ -56,13 +56,13 @@ class ConnectionPool:
         clock: Callable[[], float] = uptime,
     ) -> None:
         self._context, self._connect_timeout = context, connect_timeout
-        self._max_message, self._lost, self._clock = max_message, lost, clock
+        self._max_message, self._on_lost, self._clock = max_message, lost, clock
         self._lock = threading.Lock()
         self._idle: dict[tuple[str, int], list[tuple[float, MessageSocket]]] = {}  # (last used, connection)
         self._size = 0
-        self._places: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}  # see `follow`
+        self._redirects: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}  # see `follow`
         self._closed = False  # whether `close` was called since the last call
-        call_after_fork(self._in_child)
+        call_after_fork(self._reset_after_fork)
 
     def acquire(self, address: Address, within: float | None) -> MessageSocket:
         """Return an idle connection, or open one in at most `within` seconds.
@@ -74,12 +74,16 @@ class ConnectionPool:
             with self._lock:
                 self._closed = False
                 idle = self._idle.get(address[1:])
-                used, connection = idle.pop() if idle else (0.0, None)
+                last_used, connection = idle.pop() if idle else (0.0, None)
                 self._size -= connection is not None
             if connection is None:
                 return self._connect(address, min(self._connect_timeout, within or self._connect_timeout))
-            idle_for = self._clock() - used
-            if idle_for < _KEPT and not connection.readable and (idle_for < _RECENT or _is_ours(connection.sock)):
+            idle_for = self._clock() - last_used
+            if (
+                idle_for < _MAX_IDLE_SECONDS
+                and not connection.readable
+                and (idle_for < _ADDRESS_CHECK_SECONDS or _has_local_address(connection.sock))
+            ):
                 return connection
             connection.close()  # the server has closed it, or may soon
 
@@ -87,13 +91,13 @@ class ConnectionPool:
         """Return a connection to the pool after its call has finished."""
         with self._lock:
             idle = self._idle.setdefault(address[1:], [])
-            kept = len(idle) < _PER_SERVER and not self._closed
-            if kept:
+            pooled = len(idle) < _MAX_IDLE_PER_SERVER and not self._closed
+            if pooled:
                 idle.append((self._clock(), connection))
                 self._size += 1
-        if not kept:
+        if not pooled:
             connection.close()
-        elif self._size > _IN_ALL:
+        elif self._size > _MAX_IDLE_TOTAL:
             self.tidy()
 
     def forget(self, address: Address) -> None:
@@ -107,19 +111,19 @@ class ConnectionPool:
     def follow(self, server: tuple[str, int], places: Sequence[tuple[str, int]]) -> None:
         """See `Client.follow`. If the server has moved, its earlier endpoints are redirected too."""
         if [*places] == [server]:
-            self._places.pop(server, None)
+            self._redirects.pop(server, None)
             return
-        known, old = [server], list[tuple[str, int]]()
+        entries, old = [server], list[tuple[str, int]]()
         if server not in places:
             self.forget(Address("", *server))  # a call to the old endpoint could hang
-            known += [key for key, before in list(self._places.items()) if server in before]
+            entries += [key for key, before in list(self._redirects.items()) if server in before]
             old = [server]
         with self._lock:
-            for each in known:
-                self._places.pop(each, None)
-                self._places[each] = (*old, *places)
-            while len(self._places) > _MOVED:
-                del self._places[next(iter(self._places))]
+            for endpoint in entries:
+                self._redirects.pop(endpoint, None)
+                self._redirects[endpoint] = (*old, *places)
+            while len(self._redirects) > _MAX_REDIRECTS:
+                del self._redirects[next(iter(self._redirects))]
 
     def close(self) -> None:
         """Close idle connections now, and busy ones on release. The pool remains usable."""
@@ -131,53 +135,55 @@ class ConnectionPool:
 
     def tidy(self) -> None:
         """Close dead and expired connections, and the oldest ones beyond the limit."""
-        now, ended = self._clock(), []
+        now, expired = self._clock(), []
         with self._lock:
-            idle = [(used, place, each) for place, known in self._idle.items() for used, each in known]
+            idle = [(last_used, place, entry) for place, entries in self._idle.items() for last_used, entry in entries]
             self._idle, self._size = {}, 0
-            for used, place, connection in sorted(idle, key=itemgetter(0))[::-1]:
-                if self._size == _IN_ALL or used + _KEPT <= now or connection.readable:
-                    ended.append(connection)
+            for last_used, place, connection in sorted(idle, key=itemgetter(0))[::-1]:
+                if self._size == _MAX_IDLE_TOTAL or last_used + _MAX_IDLE_SECONDS <= now or connection.readable:
+                    expired.append(connection)
                 else:
-                    self._idle.setdefault(place, []).insert(0, (used, connection))
+                    self._idle.setdefault(place, []).insert(0, (last_used, connection))
                     self._size += 1
-        for connection in ended:
+        for connection in expired:
             connection.close()
 
     def _connect(self, address: Address, within: float) -> MessageSocket:
         """Connect to the first of the server's endpoints that responds, and remember it."""
         server, lost, end = address[1:], list[ConnectionLost](), self._clock() + within
-        places = self._places.get(server) or [
+        places = self._redirects.get(server) or [
             (host, address.port) for host in sort_by_reachability(address.host.split(","))
         ]
         for number, place in enumerate(places):
-            rest = max(0.05, end - self._clock())
+            remaining = max(0.05, end - self._clock())
             try:
-                connection = self._connect_to(Address(address.object_id, *place), rest / (len(places) - number), rest)
+                connection = self._connect_to(
+                    Address(address.object_id, *place), remaining / (len(places) - number), remaining
+                )
             except ConnectionLost as exc:
                 lost.append(exc)
                 continue
             if len(places) > 1:
-                self._places[server] = (place,)
+                self._redirects[server] = (place,)
             return connection
         if "," in address.host:  # next time try all again
-            self._places.pop(server, None)
+            self._redirects.pop(server, None)
         for place in {server, *places}:
-            self._lost(Address(address.object_id, *place))
+            self._on_lost(Address(address.object_id, *place))
         try:
             raise ConnectionLost("; ".join(map(str, lost))) from lost[-1].__cause__
         finally:
             lost.clear()  # break the traceback cycle, which would keep the callers' sockets open
 
-    def _connect_to(self, address: Address, reached: float, within: float) -> MessageSocket:
-        """Connect within `reached` seconds, and wait for the greeting.
+    def _connect_to(self, address: Address, connect_timeout: float, within: float) -> MessageSocket:
+        """Connect within `connect_timeout` seconds, and wait for the greeting.
 
         The server speaks first, so a rejection always arrives before the call is sent and the call cannot have run.
         """
         self.tidy()
         sock: socket.socket | None = None
         try:
-            sock = socket.create_connection(address[1:], reached)
+            sock = socket.create_connection(address[1:], connect_timeout)
             sock.settimeout(within)
             if self._context is not None:
                 sock = self._context.wrap_socket(sock, server_hostname=address.host)
@@ -192,15 +198,15 @@ class ConnectionPool:
             raise ConnectionLost(f"Cannot connect to {address.place}: {exc}{hint}") from exc
         return connection
 
-    def _in_child(self) -> None:
+    def _reset_after_fork(self) -> None:
         """Close inherited connections. Writing to them would corrupt the parent's calls."""
         self._lock = threading.Lock()
         self.close()
 
 
-def _is_ours(sock: socket.socket) -> bool:
+def _has_local_address(sock: socket.socket) -> bool:
     """Return whether this host still has the socket's local address. True if the interfaces are unknown."""
-    ours = {str(each.ip) for each in local_interfaces()}
+    local_addresses = {str(entry.ip) for entry in local_interfaces()}
     with contextlib.suppress(OSError):  # macOS, if the connection is broken
-        return not ours or str(sock.getsockname()[0]).partition("%")[0] in ours
+        return not local_addresses or str(sock.getsockname()[0]).partition("%")[0] in local_addresses
     return False

@@ -26,9 +26,9 @@ MAGIC = b"\xabR"  # neither text nor a TLS record starts with this byte
 VERSION = 1
 HEADER = struct.Struct("!2sBBI")
 
-_OURS = MAGIC, VERSION
-_READ_AHEAD = 16_384  # one full TLS record, so no data stays behind in the TLS buffer
-_PIECE = 1 << 20
+_MAGIC_AND_VERSION = MAGIC, VERSION
+_READ_AHEAD_BYTES = 16_384  # one full TLS record, so no data stays behind in the TLS buffer
+_MAX_READ_BYTES = 1 << 20
 
 
 class Role(IntEnum):
@@ -65,23 +65,23 @@ class ConversationState(IntEnum):
     BROKEN = 7  # after a protocol violation; neither side may send
 
 
-_ANSWERED = {Kind.RESULT: ConversationState.IDLE, Kind.ERROR: ConversationState.IDLE}
+_FINAL_RESPONSES = {Kind.RESULT: ConversationState.IDLE, Kind.ERROR: ConversationState.IDLE}
 
 TRANSITIONS: dict[ConversationState, tuple[Role, dict[Kind, ConversationState]]] = {
     ConversationState.OPENING: (Role.SERVER, {Kind.GREETING: ConversationState.IDLE}),
     ConversationState.IDLE: (Role.CLIENT, {Kind.CALL: ConversationState.CALLED}),
     ConversationState.CALLED: (
         Role.SERVER,
-        {**_ANSWERED, Kind.HOLD: ConversationState.HELD, Kind.STREAM: ConversationState.STREAMING},
+        {**_FINAL_RESPONSES, Kind.HOLD: ConversationState.HELD, Kind.STREAM: ConversationState.STREAMING},
     ),
     ConversationState.HELD: (Role.CLIENT, {Kind.CONFIRM: ConversationState.CONFIRMED}),
-    ConversationState.CONFIRMED: (Role.SERVER, _ANSWERED),
+    ConversationState.CONFIRMED: (Role.SERVER, _FINAL_RESPONSES),
     ConversationState.STREAMING: (Role.CLIENT, {Kind.NEXT: ConversationState.FETCHING}),
-    ConversationState.FETCHING: (Role.SERVER, {**_ANSWERED, Kind.BATCH: ConversationState.STREAMING}),
+    ConversationState.FETCHING: (Role.SERVER, {**_FINAL_RESPONSES, Kind.BATCH: ConversationState.STREAMING}),
 }
 """State -> (the side that may send, message type -> next state). Either side may disconnect at any time."""
 
-_TURNS = {
+_TRANSITIONS_BY_ROLE = {
     role: {state: allowed for state, (turn, allowed) in TRANSITIONS.items() if turn is role} for role in Role
 }  # TRANSITIONS, split by role
 _KINDS = {int(kind): kind for kind in Kind}  # faster than calling `Kind`
@@ -108,8 +108,12 @@ class Protocol:
         self.state = ConversationState.OPENING
         self.limit = limit
         self.partial = False  # whether a part of a message has arrived
-        self.wanted = _READ_AHEAD  # how many bytes to read from the socket next
-        self._role, self._ours, self._theirs = role, _TURNS[role], _TURNS[Role(1 - role)]
+        self.wanted = _READ_AHEAD_BYTES  # how many bytes to read from the socket next
+        self._role, self._sendable, self._receivable = (
+            role,
+            _TRANSITIONS_BY_ROLE[role],
+            _TRANSITIONS_BY_ROLE[Role(1 - role)],
+        )
         self._partial = bytearray()  # the bytes received so far
         self._size = 0  # the size of the incomplete message, once its header is known
 
@@ -120,7 +124,7 @@ class Protocol:
             CannotTravel: the body exceeds the size limit. The state is unchanged.
             RuntimeError: the message is not allowed in this state, which is a bug in the caller.
         """
-        allowed = self._ours.get(self.state, {})
+        allowed = self._sendable.get(self.state, {})
         if kind not in allowed:
             raise RuntimeError(f"The {self._role.name.lower()} may not send {kind.name} in state {self.state.name}")
         if len(body) > self.limit:
@@ -136,11 +140,11 @@ class Protocol:
         Raises:
             BadMessage: the peer violated the protocol. The connection is no longer usable.
         """
-        allowed = self._theirs.get(self.state)
+        allowed = self._receivable.get(self.state)
         if allowed and not self.partial and len(data) >= HEADER.size:
             magic, version, number, size = HEADER.unpack_from(data)
             if (
-                (magic, version) == _OURS
+                (magic, version) == _MAGIC_AND_VERSION
                 and number in allowed
                 and size <= self.limit
                 and len(data) == HEADER.size + size
@@ -167,7 +171,7 @@ class Protocol:
             if frame is data:
                 self._partial += data
             self.partial, self._size = True, size
-            self.wanted = min(size - len(frame), _PIECE) if size else _READ_AHEAD
+            self.wanted = min(size - len(frame), _MAX_READ_BYTES) if size else _READ_AHEAD_BYTES
             return None
         if len(frame) > size:
             raise BadMessage(f"Received {len(frame) - size} extra bytes after a message")
@@ -177,7 +181,7 @@ class Protocol:
         else:
             body, self._partial = self._partial, bytearray()
             del body[: HEADER.size]
-            self.partial, self.wanted, self._size = False, _READ_AHEAD, 0
+            self.partial, self.wanted, self._size = False, _READ_AHEAD_BYTES, 0
         self.state = allowed[kind]
         return Message(kind, body)
 

@@ -14,7 +14,7 @@ from election.durations import Duration, total_seconds
 
 __all__ = ["TRUTH", "Caller", "Proxy", "RemoteMethod", "address_of", "within"]
 
-_DATA = (Number, Collection, date, time, timedelta, Enum, UUID)
+_DATA_TYPES = (Number, Collection, date, time, timedelta, Enum, UUID)
 """Comparing a `RemoteMethod` with one of these means the caller forgot the parentheses."""
 
 TRUTH = "__bool__"
@@ -116,7 +116,7 @@ class RemoteMethod:
             raise
 
     def __eq__(self, other: object) -> bool:
-        if isinstance(other, _DATA):
+        if isinstance(other, _DATA_TYPES):
             raise TypeError(f"Cannot compare remote attribute {self._name} with {other!r:.40}. Write {self._name}()")
         return isinstance(other, RemoteMethod) and (self._proxy, self._name) == (other._proxy, other._name)
 

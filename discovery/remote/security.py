@@ -29,7 +29,7 @@ class Access:
         words = " ".join(rules).split()
         if len(words) % 2:
             raise BadAccessRule(f"Invalid access list {' '.join(rules)!r}. Expected pairs of allow or deny and address")
-        self._rules = [_rule(verb, where) for verb, where in zip(words[::2], words[1::2], strict=True)]
+        self._rules = [_parse_rule(verb, source) for verb, source in zip(words[::2], words[1::2], strict=True)]
         self._text = " ".join(words)
 
     def admits(self, host: str) -> bool:
@@ -46,16 +46,18 @@ class Access:
         return f"Access({self._text!r})"
 
 
-def _rule(verb: str, where: str) -> tuple[int, bool, list[Network]]:
+def _parse_rule(verb: str, source: str) -> tuple[int, bool, list[Network]]:
     """Parse a rule into `(prefix length, is deny, networks)`."""
     if verb not in ("allow", "deny"):
         raise BadAccessRule(f"Invalid access rule {verb!r}. Expected allow or deny")
-    if where == "all":
+    if source == "all":
         return -1, verb == "deny", [ipaddress.ip_network("0.0.0.0/0"), ipaddress.ip_network("::/0")]
     try:
-        network = ipaddress.ip_network(where)
+        network = ipaddress.ip_network(source)
     except ValueError as exc:
-        raise BadAccessRule(f"Invalid access rule {where!r} ({exc}). Expected an IP address, a network or all") from exc
+        raise BadAccessRule(
+            f"Invalid access rule {source!r} ({exc}). Expected an IP address, a network or all"
+        ) from exc
     # IPv4 and IPv6 prefix lengths never compete, because an address only matches networks of its own family.
     return network.prefixlen, verb == "deny", [network]
 

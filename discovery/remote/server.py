@@ -21,12 +21,12 @@ from discovery.addresses import (
 )
 from discovery.errors import BadAddress
 from discovery.remote import objects
-from discovery.remote.address import Address, published
-from discovery.remote.async_results import Loops
+from discovery.remote.address import Address, parse_advertise
+from discovery.remote.async_results import AsyncRunner
 from discovery.remote.client import Client
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
-from discovery.remote.handler import Conversation
+from discovery.remote.handler import ConnectionHandler
 from discovery.remote.listener import Listener, RareWarnings, own_side
 from discovery.remote.protocol import MAX_MESSAGE, ConversationState, Role
 from discovery.remote.security import TLS, Access, client_tls
@@ -88,32 +88,32 @@ class Server:
         max_message: int = MAX_MESSAGE,
         clock: Callable[[], float] = uptime,
     ) -> None:
-        if advertise and any(sign in advertise for sign in ":/ ") and not is_ip_address(advertise):
+        if advertise and any(character in advertise for character in ":/ ") and not is_ip_address(advertise):
             raise BadAddress(f"Invalid advertise={advertise!r}. Pass only a host, and set the port with port=")
         keep, silence = total_seconds(keep), total_seconds(silence)
         self._ports = range(port, port + 1)
-        if not (host or port or advertise) and (named := os.environ.get("POLITICS_ADVERTISE")):
-            advertise, self._ports = published(named)
-        self._only = None if host else configured_interfaces(interfaces)
-        if self._only and len(self._only) == 1 and is_ip_address(self._only[0]):
-            host = self._only[0]
+        if not (host or port or advertise) and (advertised := os.environ.get("POLITICS_ADVERTISE")):
+            advertise, self._ports = parse_advertise(advertised)
+        self._interfaces = None if host else configured_interfaces(interfaces)
+        if self._interfaces and len(self._interfaces) == 1 and is_ip_address(self._interfaces[0]):
+            host = self._interfaces[0]
         self.host, self.port, self.toward = host, port, toward
         self._advertise = advertise or (host if host not in WILDCARD_HOSTS else "")
         self._access = access or Access()
         self._context = tls.for_server() if tls else None
         self._client = client or Client(tls=client_tls(tls), server=lambda: self)
         self._codec = Codec(self._refer, self._client.resolve)
-        self._keep, self._table = keep, objects.ObjectTable(keep=keep, clock=clock, host=self._host_now)
-        self._loops = Loops()
-        self._conversation = threading.local()  # this thread's `.connection`, and `.near`, its local address
-        self._max_connections, self._max_message, self._silence = max_connections, max_message, silence
+        self._keep, self._table = keep, objects.ObjectTable(keep=keep, clock=clock, host=self._host_for)
+        self._async_runner = AsyncRunner()
+        self._local = threading.local()  # this thread's `.connection`, and `.near`, its local address
+        self._max_connections, self._max_message, self._idle_timeout = max_connections, max_message, silence
         self._warn = RareWarnings(log)
-        self._every, self._next_tick = min(max(keep, 1.0), 10.0, silence / 4), 0.0
+        self._interval, self._next_tick = min(max(keep, 1.0), 10.0, silence / 4), 0.0
         self._lock = threading.RLock()
         self._connections: set[MessageSocket] = set()
         self._listener: Listener | None = None
         self._closed = False
-        call_after_fork(self._in_child)
+        call_after_fork(self._reset_after_fork)
 
     @property
     def advertise(self) -> str:
@@ -130,7 +130,7 @@ class Server:
         """The hosts at which clients can currently reach the server, best first."""
         if self._advertise:
             return [self._advertise]
-        found = advertised_hosts(self._only, self.toward)
+        found = advertised_hosts(self._interfaces, self.toward)
         return [host for host in found if (":" in host) == (self.host == "::")] or found if self.host else found
 
     @property
@@ -154,8 +154,8 @@ class Server:
         with self._lock:
             if self._closed:
                 raise RuntimeError(f"{self!r} is closed")
-            if self._only and (trouble := explain_unusable_interfaces(self._only)):
-                raise OSError(errno.EADDRNOTAVAIL, trouble)
+            if self._interfaces and (problem := explain_unusable_interfaces(self._interfaces)):
+                raise OSError(errno.EADDRNOTAVAIL, problem)
             if self._listener is None:
                 self._listener = self._listen()
                 self.port = self._table.port = self._listener.port
@@ -169,7 +169,7 @@ class Server:
         """Return a listener on the first port that is free."""
         for port in self._ports:
             try:
-                return Listener(self.host, port, accepted=self._accepted, tick=self._tick, every=self._every)
+                return Listener(self.host, port, accepted=self._on_accept, tick=self._tick, every=self._interval)
             except OSError as exc:
                 if exc.errno != errno.EADDRINUSE or self.port or not port:
                     raise
@@ -193,7 +193,7 @@ class Server:
             ValueError: `name` is in use, or is not valid in an address.
         """
         self.start()
-        self._loops.notice()
+        self._async_runner.notice()
         return str(self._table.add(target, name))
 
     def lend(self, target: Any, keep: Duration = 0.0) -> Address:
@@ -235,9 +235,9 @@ class Server:
             self._closed = True
             self._table.clear()
             connections, listener = list(self._connections), self._listener
-        ours = getattr(self._conversation, "connection", None)
+        current = getattr(self._local, "connection", None)
         for connection in connections:
-            connection.abort(socket.SHUT_RD if connection is ours else socket.SHUT_RDWR)
+            connection.abort(socket.SHUT_RD if connection is current else socket.SHUT_RDWR)
         if listener is not None:
             listener.close()
         self._client.close()
@@ -254,23 +254,26 @@ class Server:
     def _refer(self, value: Any) -> str | None:
         if not objects.goes_by_reference(value):
             return self._client.refer(value)
-        return str(self._table.lend(value, near=getattr(self._conversation, "near", "")))
+        return str(self._table.lend(value, near=getattr(self._local, "near", "")))
 
-    def _host_now(self, near: str) -> str:
+    def _host_for(self, near: str) -> str:
         """Return the host to advertise to a client that connected to `near`: normally `near`, which is known to work.
 
         A local client gets a routable address instead, because it may pass the address on to other hosts.
         """
-        return near if near and not self._advertise and is_advertisable(near, self._only) else self.advertise
+        return near if near and not self._advertise and is_advertisable(near, self._interfaces) else self.advertise
 
-    def _uses(self, address: str) -> bool:
+    def _is_allowed_interface(self, address: str) -> bool:
         """Return whether a local address belongs to one of the configured interfaces."""
-        return not self._only or address in (*self._only, *(str(each.ip) for each in local_interfaces(self._only)))
+        return not self._interfaces or address in (
+            *self._interfaces,
+            *(str(each.ip) for each in local_interfaces(self._interfaces)),
+        )
 
-    def _accepted(self, sock: socket.socket, peer: str, port: int) -> None:
-        why = self._refusal(sock, peer)
-        if why:
-            self._warn(why, "refused %s: %s", peer, why)
+    def _on_accept(self, sock: socket.socket, peer: str, port: int) -> None:
+        reason = self._rejection_reason(sock, peer)
+        if reason:
+            self._warn(reason, "refused %s: %s", peer, reason)
             sock.close()
             return
         connection = MessageSocket(sock, Role.SERVER, self._max_message)
@@ -280,22 +283,22 @@ class Server:
                 connection.abort()
         try:
             name = f"client {peer}:{port}"
-            threading.Thread(target=self._converse, args=(connection, peer), name=name, daemon=True).start()
+            threading.Thread(target=self._serve_client, args=(connection, peer), name=name, daemon=True).start()
         except RuntimeError as exc:
             self._warn("no thread", "refused %s: %s", peer, exc)
-            self._forget(connection)
+            self._drop_connection(connection)
 
-    def _refusal(self, sock: socket.socket, host: str) -> str:
+    def _rejection_reason(self, sock: socket.socket, host: str) -> str:
         """Return the reason to reject a client, or "" to accept it."""
         if not self._access.admits(host):
             return "not on the access list"
-        if not self._uses(own_side(sock)):
+        if not self._is_allowed_interface(own_side(sock)):
             return "connected through an excluded interface"
         if len(self._connections) >= self._max_connections:
             return "too many connections"
-        most = _most_descriptors()
+        limit = _descriptor_limit()
         # A new socket gets the lowest free descriptor, so its number is a lower bound on how many are in use.
-        if sock.fileno() >= most - min(256, most / 4):
+        if sock.fileno() >= limit - min(256, limit / 4):
             return "too few file descriptors are left"
         return ""
 
@@ -307,41 +310,41 @@ class Server:
         now = uptime()
         if now < self._next_tick:
             return  # the listener also calls this for each new client
-        self._next_tick = now + self._every
+        self._next_tick = now + self._interval
         self._table.let_go()
         self._client.tidy()
         with self._lock:
-            waiting = [connection for connection in self._connections if _waits_for_a_call(connection)]
-        silent = [connection for connection in waiting if now - connection.since > self._silence]
-        for connection in silent:
+            waiting = [connection for connection in self._connections if _is_idle(connection)]
+        timed_out = [connection for connection in waiting if now - connection.since > self._idle_timeout]
+        for connection in timed_out:
             connection.abort()
 
-    def _converse(self, connection: MessageSocket, peer: str) -> None:
+    def _serve_client(self, connection: MessageSocket, peer: str) -> None:
         try:
-            self._conversation.near, self._conversation.connection = own_side(connection.sock), connection
-            conversation = Conversation(
+            self._local.near, self._local.connection = own_side(connection.sock), connection
+            handler = ConnectionHandler(
                 connection,
                 peer,
                 table=self._table,
                 codec=self._codec,
-                loops=self._loops,
+                loops=self._async_runner,
                 watching=self._watching,
                 warn=self._warn,
             )
-            conversation.run(self._context)
+            handler.run(self._context)
         finally:
-            self._forget(connection)
+            self._drop_connection(connection)
 
     def _watching(self, connection: MessageSocket, gone: Callable[[], object]) -> AbstractContextManager[None]:
         assert self._listener is not None
         return self._listener.watching(connection.sock, gone)
 
-    def _forget(self, connection: MessageSocket) -> None:
+    def _drop_connection(self, connection: MessageSocket) -> None:
         with self._lock:
             self._connections.discard(connection)
         connection.close()
 
-    def _in_child(self) -> None:
+    def _reset_after_fork(self) -> None:
         """Close the sockets inherited by a forked child. The parent keeps the port and the clients."""
         self._lock = threading.RLock()
         if self._listener is not None:
@@ -351,15 +354,15 @@ class Server:
             connection.close()
 
 
-def _waits_for_a_call(connection: MessageSocket) -> bool:
+def _is_idle(connection: MessageSocket) -> bool:
     """Return whether the idle timeout applies. It does not while a client holds a result or reads a stream."""
     return connection.protocol.state in (ConversationState.OPENING, ConversationState.IDLE)
 
 
-def _most_descriptors() -> float:
+def _descriptor_limit() -> float:
     try:
         import resource
     except ModuleNotFoundError:  # Windows has no such limit
         return math.inf
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return math.inf if most == resource.RLIM_INFINITY else most
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return math.inf if limit == resource.RLIM_INFINITY else limit

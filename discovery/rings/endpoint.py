@@ -16,7 +16,7 @@ __all__ = ["RingEndpoint", "plain"]
 MAX_EVENTS = 10_000
 """Maximum backlog per listener, whatever limit it requests."""
 
-_TIDY = 64
+_PRUNE_INTERVAL_WRITES = 64
 """Minimum number of writes between scans for dead entries."""
 
 
@@ -27,10 +27,10 @@ class RingEndpoint:
         self._space, self._identity = space, identity
         # Entry numbers start at a random offset, so that a number from an earlier ring on this port cannot renew or
         # cancel another client's tuple.
-        self._first = secrets.randbits(48)
+        self._offset = secrets.randbits(48)
         self._entries: dict[int, Entry] = {}
         self._lock = threading.Lock()
-        self._until_tidy = _TIDY
+        self._writes_until_prune = _PRUNE_INTERVAL_WRITES
 
     def identity(self) -> str:
         """Return the ring's unique ID, which is the same at all of its addresses."""
@@ -40,33 +40,35 @@ class RingEndpoint:
         """Write a tuple. Return its number for `entry`."""
         entry = self._space.write(fields, expires)
         self._remember(entry)
-        return self._first + entry.number
+        return self._offset + entry.number
 
     def write_all(self, tuples: list[Fields], expires: float | None) -> list[int]:
         """Write all tuples, or none."""
         entries = self._space.write_all(tuples, expires)
         self._remember(*entries)
-        return [self._first + entry.number for entry in entries]
+        return [self._offset + entry.number for entry in entries]
 
-    def reading(self, template: Fields, timeout: float | None) -> "_Waiting":
-        return _Waiting(self._space.reading(template, timeout))
+    def reading(self, template: Fields, timeout: float | None) -> "_PendingTuple":
+        return _PendingTuple(self._space.reading(template, timeout))
 
-    def taking(self, template: Fields, timeout: float | None) -> "_Waiting":
-        return _Waiting(self._space.taking(template, timeout))
+    def taking(self, template: Fields, timeout: float | None) -> "_PendingTuple":
+        return _PendingTuple(self._space.taking(template, timeout))
 
-    def taking_all(self, template: Fields, limit: int | None) -> "_Batch":
-        return _Batch(self._space.taking_all(template, limit))
+    def taking_all(self, template: Fields, limit: int | None) -> "_PendingBatch":
+        return _PendingBatch(self._space.taking_all(template, limit))
 
     def read_all(self, template: Fields, after: int, limit: int) -> list[Any]:
         """Return up to `limit` tuples, and the `after` cursor of the next page (None after the last page).
 
         A `limit` of 0 skips one tuple.
         """
-        page, following = self._space.read_page(template, after, limit or 1)
-        return [[plain(stored) for stored in page] if limit else [], following]
+        page, cursor = self._space.read_page(template, after, limit or 1)
+        return [[plain(stored) for stored in page] if limit else [], cursor]
 
-    def notify(self, kind: TupleEventKind | None, template: Fields, expires: float | None, limit: int) -> "_Listening":
-        return _Listening(self._space.notify(kind, template, expires, limit=min(limit, MAX_EVENTS)))
+    def notify(
+        self, kind: TupleEventKind | None, template: Fields, expires: float | None, limit: int
+    ) -> "_EventBatches":
+        return _EventBatches(self._space.notify(kind, template, expires, limit=min(limit, MAX_EVENTS)))
 
     def entry(self, number: int, what: str, expires: Any) -> bool:
         """Call `alive`, `renew` or `cancel` of an entry, and return its result; False if the entry is gone."""
@@ -81,15 +83,15 @@ class RingEndpoint:
         """Record entries for `entry`, and periodically prune dead ones."""
         with self._lock:
             for entry in entries:
-                self._entries[self._first + entry.number] = entry
-            self._until_tidy -= len(entries)
-            if self._until_tidy <= 0:
-                self._until_tidy = _TIDY
-                if len(self._entries) > 2 * len(self._space) + _TIDY:  # most of them are gone
+                self._entries[self._offset + entry.number] = entry
+            self._writes_until_prune -= len(entries)
+            if self._writes_until_prune <= 0:
+                self._writes_until_prune = _PRUNE_INTERVAL_WRITES
+                if len(self._entries) > 2 * len(self._space) + _PRUNE_INTERVAL_WRITES:  # most of them are gone
                     self._entries = {number: old for number, old in self._entries.items() if old.alive}
 
 
-class _Held(Pending):
+class _PendingRequest(Pending):
     """Adapts a request to `Pending`, so that its tuples are put back if the client dies."""
 
     def __init__(self, request: Holding) -> None:
@@ -108,7 +110,7 @@ class _Held(Pending):
         self._request.cancel()
 
 
-class _Waiting(_Held):
+class _PendingTuple(_PendingRequest):
     """A request for one tuple, which may have to wait. Only a take holds the tuple."""
 
     def __init__(self, request: Request) -> None:
@@ -116,7 +118,7 @@ class _Waiting(_Held):
         self.held, self.ready = request.takes, request.state != "waiting"
 
 
-class _Batch(_Held):
+class _PendingBatch(_PendingRequest):
     """A batch of tuples that a client takes. An empty one needs no confirmation."""
 
     ready = True
@@ -129,7 +131,7 @@ class _Batch(_Held):
         return [plain(stored) for stored in self._request.result()]
 
 
-class _Listening(Stream):
+class _EventBatches(Stream):
     """Adapts an `EventStream` to `Stream`."""
 
     def __init__(self, stream: EventStream) -> None:

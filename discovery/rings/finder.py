@@ -23,10 +23,10 @@ __all__ = ["BROADCAST", "RingFinger", "Stop"]
 BROADCAST = "<broadcast>"
 """Pseudo-host that stands for every ring announced on the local network with the finger's port."""
 
-MANY = 100
+MAX_PROBES = 100
 """Maximum addresses probed per search, however many are announced."""
 
-_PLACE = re.compile(
+_HOST_AND_PORT = re.compile(
     r"(?P<bare>[^\s\[\]:]*:[^\s\[\]:]*:[^\s\[\]]*)"  # an IPv6 address without brackets
     r"|(\[(?P<six>[^\s\[\]]+)\]|(?P<name>[^\s\[\]:]+))(:(?P<port>[0-9]{1,5}))?"
 )
@@ -129,9 +129,9 @@ class RingFinger:
             for ring in found:
                 self._primary = ring
                 return ring
-        looked = ", ".join(map(self._place, self.hosts)) or "an empty host list"
-        because = f" ({'; '.join(reasons)})" if reasons else ""
-        raise RingNotFound(f"Found no ring at {looked} within {timeout:g} s{because}")
+        searched = ", ".join(map(self._describe_host, self.hosts)) or "an empty host list"
+        details = f" ({'; '.join(reasons)})" if reasons else ""
+        raise RingNotFound(f"Found no ring at {searched} within {timeout:g} s{details}")
 
     def rings(self, timeout: Duration = 2) -> Iterator[RemoteSpace]:
         """Yield each ring that responds within `timeout` seconds, once.
@@ -156,23 +156,23 @@ class RingFinger:
     ) -> Generator[RemoteSpace, None, None]:
         """Yield the rings that respond, and append the errors of other hosts to `reasons`."""
         deadline = uptime() + timeout
-        patience = max(0.9 * timeout, 0.01)  # leaves time to report an unresponsive host
-        answers: queue.SimpleQueue[RemoteSpace | Exception | None] = queue.SimpleQueue()
-        asked: set[Address] = set()
+        probe_timeout = max(0.9 * timeout, 0.01)  # leaves time to report an unresponsive host
+        responses: queue.SimpleQueue[RemoteSpace | Exception | None] = queue.SimpleQueue()
+        probed: set[Address] = set()
 
-        def ask(address: Address) -> None:
+        def probe(address: Address) -> None:
             try:
-                identity = self.client.call(address, "identity", within=patience)
-                answers.put(RemoteSpace(self.client, address, str(identity)))
+                identity = self.client.call(address, "identity", within=probe_timeout)
+                responses.put(RemoteSpace(self.client, address, str(identity)))
             except Exception as exc:  # noqa: BLE001 - an untrusted server can raise anything
-                answers.put(exc)
+                responses.put(exc)
 
         def start(address: Address) -> None:
-            if address not in asked and len(asked) < MANY:
-                asked.add(address)
-                threading.Thread(target=ask, args=(address,), name=f"finger {address.host}", daemon=True).start()
+            if address not in probed and len(probed) < MAX_PROBES:
+                probed.add(address)
+                threading.Thread(target=probe, args=(address,), name=f"finger {address.host}", daemon=True).start()
 
-        def heard(change: Change, sighting: Sighting) -> None:
+        def on_announcement(change: Change, sighting: Sighting) -> None:
             if change != "removed" and sighting.properties.get("port") == str(self.port):
                 for host in filter(None, (sighting.source, *sighting.addresses)):
                     start(Address(OBJECT_ID, host, self.port))
@@ -182,34 +182,34 @@ class RingFinger:
                 start(self._address(host))
         with contextlib.ExitStack() as stack:
             if stop is not None:
-                stack.enter_context(stop.calling(lambda: answers.put(None)))
+                stack.enter_context(stop.calling(lambda: responses.put(None)))
             if BROADCAST in self.hosts:
                 try:
-                    stack.enter_context(Beacon(self.interfaces)).browse("ring", heard)
+                    stack.enter_context(Beacon(self.interfaces)).browse("ring", on_announcement)
                 except MulticastUnavailable as exc:
                     reasons.append(str(exc))
-            told = 0
-            while told < len(asked) or BROADCAST in self.hosts:
+            received = 0
+            while received < len(probed) or BROADCAST in self.hosts:
                 try:
-                    found = answers.get(timeout=max(0.0, deadline - uptime()))
+                    found = responses.get(timeout=max(0.0, deadline - uptime()))
                 except queue.Empty:
                     return
                 if found is None:  # stopped
                     return
-                told += 1
+                received += 1
                 if isinstance(found, RemoteSpace):
                     yield found
                 else:
                     reasons.append(str(found))
 
-    def _place(self, host: str) -> str:
+    def _describe_host(self, host: str) -> str:
         if host == BROADCAST:
             return f"port {self.port} of the local network"
         _, name, port = self._address(host)
         return f"[{name}]:{port}" if ":" in name else f"{name}:{port}"
 
     def _address(self, host: str) -> Address:
-        found = _PLACE.fullmatch(host)
+        found = _HOST_AND_PORT.fullmatch(host)
         port = int(found["port"] or self.port) if found else 0
         if not found or (found["port"] and not 1 <= port <= 65535):
             raise BadAddress(f"Invalid ring address {host!r}. Expected HOST or HOST:PORT")

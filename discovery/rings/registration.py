@@ -1,7 +1,7 @@
 """Service registration and lookup in rings, modeled on RingyDingy.
 
-    with Registration(Logger()): ...                   # in one process
-    find("Logger").info("hello")                       # in another
+with Registration(Logger()): ...                   # in one process
+find("Logger").info("hello")                       # in another
 """
 
 import logging
@@ -70,9 +70,9 @@ class Registration:
         self._finger = finger or RingFinger()
         self._period, self._retry = total_seconds(period), total_seconds(retry)
         self._registered, self._stopped = threading.Event(), Stop()
-        self._entered: tuple[RemoteSpace, RemoteEntry, RemoteEvents] | None = None
-        self._told: Address | None = None
-        self._thread = threading.Thread(target=self._keep, name=f"registration {name}", daemon=True)
+        self._membership: tuple[RemoteSpace, RemoteEntry, RemoteEvents] | None = None
+        self._registered_address: Address | None = None
+        self._thread = threading.Thread(target=self._run, name=f"registration {name}", daemon=True)
 
     def start(self) -> "Registration":
         """Start registering in the background. Use `wait` to block until the service is registered."""
@@ -88,8 +88,8 @@ class Registration:
     def close(self) -> None:
         """Remove the service from the ring, and stop."""
         self._stopped.set()
-        if (entered := self._entered) is not None:
-            entered[2].cancel()
+        if (membership := self._membership) is not None:
+            membership[2].cancel()
         self._thread.join()
 
     def __enter__(self) -> "Registration":
@@ -101,36 +101,36 @@ class Registration:
     def __repr__(self) -> str:
         return f"<Registration of {self.tuple!r}, {'in a ring' if self._registered.is_set() else 'in none'}>"
 
-    def _keep(self) -> None:
-        while self._entered is not None or not self._stopped.is_set():
-            retry_forever(self._stopped, longest=self._retry, failed=self._failed)(self._step)
+    def _run(self) -> None:
+        while self._membership is not None or not self._stopped.is_set():
+            retry_forever(self._stopped, longest=self._retry, failed=self._log_failure)(self._step)
 
     def _step(self) -> None:
         """Join a ring and follow it for `retry` seconds, or, if already joined, follow it until it is lost."""
         until = inf
-        if self._entered is None:
+        if self._membership is None:
             if self._stopped.is_set():
                 return
-            self._enter(self._finger.lookup_ring_any(timeout=2.0, stop=self._stopped))
+            self._join(self._finger.lookup_ring_any(timeout=2.0, stop=self._stopped))
             until = uptime() + self._retry  # losing the ring sooner counts as a failure, so the backoff grows
-        assert self._entered is not None
-        stays = False
+        assert self._membership is not None
+        joined = False
         try:
-            stays = self._stay(*self._entered, until)
+            joined = self._follow(*self._membership, until)
         finally:
-            if not stays:
+            if not joined:
                 self._registered.clear()
-                _, _, events = self._entered
-                self._entered = None
+                _, _, events = self._membership
+                self._membership = None
                 events.drop()
 
-    def _stay(self, ring: RemoteSpace, entry: RemoteEntry, events: RemoteEvents, until: float) -> bool:
+    def _follow(self, ring: RemoteSpace, entry: RemoteEntry, events: RemoteEvents, until: float) -> bool:
         """Follow the ring's events. Return True at `until` and False after `close`. Raise if the ring is lost."""
         while not events.closed:
             try:
                 event = events.get(min(self._period, max(0.01, until - uptime())))
             except RequestExpired:
-                if self._address(ring) != self._told:
+                if self._address(ring) != self._registered_address:
                     self._finger.client.forget(ring.address)  # pooled connections use the old address
                     entry.cancel()
                     raise RequestCanceled(f"This host's address changed after registering in {ring!r}") from None
@@ -148,22 +148,22 @@ class Registration:
         """Return the service's address as seen from `ring`, or None if another process serves it."""
         return objects.address_of(self.tuple[2], source_address_for(ring.address.host))
 
-    def _enter(self, ring: RemoteSpace) -> None:
+    def _join(self, ring: RemoteSpace) -> None:
         _, name, _, description = self.tuple
-        self._told = self._address(ring)  # before the write, to miss no change
+        self._registered_address = self._address(ring)  # before the write, to miss no change
         events = ring.notify("delete", ("name", name, None, description))  # before the write, to miss no event
         try:
             entry = ring.write(self.tuple, SimpleRenewer(self._period))
         except BaseException:
             events.drop()
             raise
-        self._entered = ring, entry, events
+        self._membership = ring, entry, events
         log.info("%s is registered in %r", name, ring)
         self._registered.set()
         if self._stopped.is_set():
             events.cancel()
 
-    def _failed(self, error: BaseException, attempt: int) -> None:
+    def _log_failure(self, error: BaseException, attempt: int) -> None:
         if attempt == 1:
             log.warning("%s is not registered in a ring, retrying: %s", self.tuple[1], error)
 

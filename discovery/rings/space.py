@@ -11,14 +11,14 @@ from discovery.remote.client import PATIENCE, Call, Client, RemoteStream
 from discovery.remote.objects import by_reference
 from discovery.rings.endpoint import plain
 from discovery.safe_regex import ForeignPattern
-from discovery.tuples.entry import Expiry, answer
+from discovery.tuples.entry import Expiry, call_renewer
 from discovery.tuples.requests import TupleEvent, TupleEventKind
-from discovery.tuples.template import PLAIN, Fields, Stored, freeze
+from discovery.tuples.template import SCALAR_TYPES, Fields, Stored, freeze
 from election.durations import Duration, total_seconds
 
 __all__ = ["RemoteBatch", "RemoteEntry", "RemoteEvents", "RemoteRequest", "RemoteSpace"]
 
-FIRST_PAGE, LONGEST_PAGE = 1000, 16_000
+FIRST_PAGE_TUPLES, MAX_PAGE_TUPLES = 1000, 16_000
 """Initial and maximum tuples per `read_all` page. Pages shrink if they exceed the message size limit."""
 
 
@@ -40,14 +40,14 @@ class RemoteSpace:
 
     def write(self, fields: Fields, expires: Expiry = None) -> "RemoteEntry":
         """See `TupleSpace.write`. A renewer stays in this process, and the ring calls it remotely."""
-        renewer = self._lent(expires)
+        renewer = self._remote_expiry(expires)
         return RemoteEntry(self, self._call("write", plain(freeze(fields)), renewer), fields)
 
     def write_all(self, tuples: Iterable[Fields], expires: Duration | None = None) -> "list[RemoteEntry]":
         """Write tuples in order, in one message. If any is invalid, none is written."""
-        many = [plain(freeze(fields)) for fields in tuples]
-        numbers = self._call("write_all", many, total_seconds(expires))
-        return [RemoteEntry(self, number, fields) for number, fields in zip(numbers, many, strict=True)]
+        frozen = [plain(freeze(fields)) for fields in tuples]
+        numbers = self._call("write_all", frozen, total_seconds(expires))
+        return [RemoteEntry(self, number, fields) for number, fields in zip(numbers, frozen, strict=True)]
 
     def read(self, template: Fields, timeout: Duration | None = None) -> Any:
         """Return the oldest matching tuple. See `TupleSpace.read`."""
@@ -92,9 +92,9 @@ class RemoteSpace:
         Raises:
             CannotTravel: a tuple cannot be sent.
         """
-        pattern = _sendable(template)
+        pattern = _remote_template(template)
         found: list[Any] = []
-        after, size = -1, FIRST_PAGE
+        after, size = -1, FIRST_PAGE_TUPLES
         while limit is None or len(found) < limit:
             wanted = size if limit is None else min(size, limit - len(found))
             try:
@@ -104,11 +104,11 @@ class RemoteSpace:
                     raise
                 size = max(1, wanted // 8) if wanted > 1 else 0  # a page of 0 skips one tuple
                 continue
-            tuples, following = _page(page, after)
+            tuples, cursor = _parse_page(page, after)
             found += tuples
-            if following is None:
+            if cursor is None:
                 break
-            after, size = following, min(2 * size or 1, LONGEST_PAGE)
+            after, size = cursor, min(2 * size or 1, MAX_PAGE_TUPLES)
         return found
 
     def notify(
@@ -119,7 +119,7 @@ class RemoteSpace:
         The server buffers up to `limit` events (at most 10,000) and then drops the oldest. The next event's `missed`
         counts the dropped ones.
         """
-        arguments = [kind, _sendable(template), total_seconds(expires), limit]
+        arguments = [kind, _remote_template(template), total_seconds(expires), limit]
         return RemoteEvents(self._client.stream(self.address, "notify", arguments))
 
     def reading(self, template: Fields, timeout: Duration | None = None) -> "RemoteRequest":
@@ -133,7 +133,7 @@ class RemoteSpace:
     def taking_all(self, template: Fields, limit: int | None = None) -> "RemoteBatch":
         """Send a `take_all`, and return it as a request. The server holds the tuples until you confirm or cancel it."""
         # Never paged: a connection failure between pages would remove some tuples without delivering any.
-        pattern, wanted = _sendable(template), LONGEST_PAGE if limit is None else min(limit, LONGEST_PAGE)
+        pattern, wanted = _remote_template(template), MAX_PAGE_TUPLES if limit is None else min(limit, MAX_PAGE_TUPLES)
         while True:
             call = Call(self._client, self.address, "taking_all", [pattern, wanted])
             try:
@@ -158,14 +158,16 @@ class RemoteSpace:
     def _request(self, method: str, template: Fields, timeout: Duration | None) -> "RemoteRequest":
         timeout = total_seconds(timeout)
         within = None if timeout is None or type(timeout) not in (int, float) else timeout + PATIENCE
-        return RemoteRequest(Call(self._client, self.address, method, [_sendable(template), timeout], within=within))
+        return RemoteRequest(
+            Call(self._client, self.address, method, [_remote_template(template), timeout], within=within)
+        )
 
-    def _lent(self, expires: Expiry) -> Any:
+    def _remote_expiry(self, expires: Expiry) -> Any:
         if expires is None or isinstance(expires, int | float | timedelta):
             return total_seconds(expires)
         if not hasattr(type(expires), "renew"):
             return expires  # either a proxy that the server can call, or an invalid value that it rejects
-        return _Lent(expires, self._client)
+        return _LentRenewer(expires, self._client)
 
 
 class RemoteRequest:
@@ -188,13 +190,13 @@ class RemoteRequest:
         """
         return self._receive("tuple", _is_tuple)
 
-    def _receive(self, what: str, fits: Callable[[Any], bool]) -> Any:
+    def _receive(self, what: str, is_valid: Callable[[Any], bool]) -> Any:
         try:
             answer = self._call.result()
         except ConnectionLost as exc:
             exc.maybe_executed = False  # a tuple is only taken when we confirm
             raise
-        if not fits(answer):
+        if not is_valid(answer):
             self._call.cancel()
             if isinstance(answer, RemoteStream):
                 answer.drop()
@@ -251,7 +253,7 @@ class RemoteEntry:
 
     def renew(self, expires: Expiry) -> bool:
         """Set a new expiry, as `Entry.renew`. Return False if the tuple is gone."""
-        return bool(self._space._call("entry", self._number, "renew", self._space._lent(expires)))
+        return bool(self._space._call("entry", self._number, "renew", self._space._remote_expiry(expires)))
 
     def cancel(self) -> bool:
         """Remove the tuple, as `Entry.cancel`. Return False if it is gone."""
@@ -313,25 +315,25 @@ class RemoteEvents:
 
 
 @by_reference
-class _Lent:
+class _LentRenewer:
     """Exposes a local renewer to the ring. Each renewal keeps it served until after the next one is due."""
 
     def __init__(self, renewer: Any, client: Client) -> None:
         self._renewer, self._client = renewer, client
 
     def renew(self, stored: Stored) -> float:
-        seconds, again = answer(self._renewer, stored)
-        if again is not None:
+        seconds, next_renewer = call_renewer(self._renewer, stored)
+        if next_renewer is not None:
             self._client.lend(self, keep=2 * seconds + PATIENCE)
         return seconds
 
 
-def _page(answer: Any, after: int) -> tuple[list[Any], int | None]:
+def _parse_page(answer: Any, after: int) -> tuple[list[Any], int | None]:
     """Return the tuples of a page, and the `after` of the next page. Raise `BadMessage` if it is not a page."""
     if isinstance(answer, list) and len(answer) == 2 and isinstance(answer[0], list):
-        tuples, following = answer
-        if following is None or (type(following) is int and following > after):
-            return tuples, following
+        tuples, cursor = answer
+        if cursor is None or (type(cursor) is int and cursor > after):
+            return tuples, cursor
     raise BadMessage(f"Expected a page of tuples, got {answer!r:.100}")
 
 
@@ -343,11 +345,11 @@ def _are_tuples(answer: Any) -> bool:
     return isinstance(answer, list) and all(map(_is_tuple, answer))
 
 
-def _sendable(template: Fields) -> Stored:
+def _remote_template(template: Fields) -> Stored:
     """Return a template that the server can evaluate. Raise `CannotTravel` if it contains a custom matcher."""
     pattern = freeze(template, BadTemplate)
     for wanted in pattern.values() if isinstance(pattern, dict) else pattern:
         kind = type(wanted)
-        if kind not in PLAIN and kind is not ForeignPattern and callable(getattr(kind, "matches", None)):
+        if kind not in SCALAR_TYPES and kind is not ForeignPattern and callable(getattr(kind, "matches", None)):
             raise CannotTravel(f"{wanted!r} cannot be sent: custom matchers only work in a local space")
     return plain(pattern)

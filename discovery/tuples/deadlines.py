@@ -30,14 +30,14 @@ class Deadlines(Generic[T]):
         self._count += 1
         self._latest[item] = self._count
         heapq.heappush(self._heap, (when, self._count, item))
-        self._tidy()
+        self._compact()
         self.next = self._heap[0][0]
         return None
 
     def drop(self, item: T) -> None:
         """Remove the item's deadline, if it has one."""
         if self._latest.pop(item, None) is not None:
-            self._tidy()
+            self._compact()
             self.next = self._heap[0][0] if self._heap else inf
 
     def pop(self, now: float) -> T | None:
@@ -50,7 +50,7 @@ class Deadlines(Generic[T]):
                 return item
         return None
 
-    def _tidy(self) -> None:
+    def _compact(self) -> None:
         if len(self._heap) > 2 * len(self._latest) + 64:
             self._heap = [entry for entry in self._heap if self._latest.get(entry[2]) == entry[1]]
             heapq.heapify(self._heap)

@@ -9,13 +9,14 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable
-from math import inf, isnan
+from math import inf
 from typing import Any, Literal, Protocol
 
 from discovery.errors import BadTime
 from discovery.tuples.state import Item
 from discovery.tuples.template import Stored
 from election.durations import Duration, total_seconds
+from election.validation import is_number
 
 
 class Renewer(Protocol):
@@ -99,30 +100,30 @@ def seconds_or_forever(value: Any) -> float:
     if value is None:
         return inf
     value = total_seconds(value)
-    if isinstance(value, bool) or not isinstance(value, (int, float)) or isnan(value) or value < 0:
+    if not is_number(value) or value < 0:
         raise BadTime(f"Invalid duration {value!r}. Expected 0 or more seconds, a timedelta, or None for no limit")
     return float(value)
 
 
-def first_answer(expires: Expiry, stored: Stored) -> tuple[float, Renewer | None]:
+def initial_lifetime(expires: Expiry, stored: Stored) -> tuple[float, Renewer | None]:
     """Return a new tuple's lifetime and the renewer to call next, if any. Renewer exceptions propagate."""
     if expires is None:
         return inf, None
     if not isinstance(expires, (int, float)) and hasattr(expires, "renew"):
-        return answer(expires, stored)
+        return call_renewer(expires, stored)
     return seconds_or_forever(expires), None
 
 
-def answer(renewer: Renewer, stored: Stored) -> tuple[float, Renewer | None]:
+def call_renewer(renewer: Renewer, stored: Stored) -> tuple[float, Renewer | None]:
     """Call a renewer. Return the new lifetime and the renewer to call next, which is None after a final response."""
-    given = renewer.renew(stored) if _wants_the_tuple(renewer.renew) else renewer.renew()
-    if given is False:
+    response = renewer.renew(stored) if _accepts_tuple(renewer.renew) else renewer.renew()
+    if response is False:
         return 0.0, None
-    seconds = seconds_or_forever(given)
+    seconds = seconds_or_forever(response)
     return seconds, None if seconds in (0, inf) else renewer
 
 
-def _wants_the_tuple(renew: Callable[..., Any]) -> bool:
+def _accepts_tuple(renew: Callable[..., Any]) -> bool:
     unevaluated: dict[str, Any] = {}
     if sys.version_info >= (3, 14):  # annotations may refer to TYPE_CHECKING imports
         from annotationlib import Format

@@ -14,7 +14,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Generic, Protocol, TypeVar
 
-from discovery.tuples.template import PLAIN, Shape, Stored, Template, hashable, shape
+from discovery.tuples.template import SCALAR_TYPES, Shape, Stored, Template, hashable, shape
 
 
 class HasTuple(Protocol):
@@ -48,37 +48,37 @@ class _Table(Generic[T]):
         self.all: OrderedDict[int, T] = OrderedDict()
         self.fields: dict[Any, dict[Any, T | OrderedDict[int, T]]] = {}
 
-    def file(self, values: dict[Any, T | OrderedDict[int, T]], field: Any, item: T) -> None:
+    def insert(self, values: dict[Any, T | OrderedDict[int, T]], field: Any, item: T) -> None:
         value = item.stored[field]
-        key = value if type(value) in PLAIN or hashable(value) else _UNHASHABLE
-        there = values.setdefault(key, item)
-        if isinstance(there, OrderedDict):
-            there[item.number] = item
-        elif there is not item:
-            values[key] = OrderedDict(((there.number, there), (item.number, item)))
+        key = value if type(value) in SCALAR_TYPES or hashable(value) else _UNHASHABLE
+        bucket = values.setdefault(key, item)
+        if isinstance(bucket, OrderedDict):
+            bucket[item.number] = item
+        elif bucket is not item:
+            values[key] = OrderedDict(((bucket.number, bucket), (item.number, item)))
 
-    def unfile(self, field: Any, item: T) -> None:
+    def discard(self, field: Any, item: T) -> None:
         values, value = self.fields[field], item.stored[field]
-        key = value if type(value) in PLAIN or hashable(value) else _UNHASHABLE
-        there = values[key]
-        if isinstance(there, OrderedDict):
-            del there[item.number]
-        if there is item or not there:
+        key = value if type(value) in SCALAR_TYPES or hashable(value) else _UNHASHABLE
+        bucket = values[key]
+        if isinstance(bucket, OrderedDict):
+            del bucket[item.number]
+        if bucket is item or not bucket:
             del values[key]
 
     def by_value(self, field: Any, value: Any) -> list[Collection[T]]:
         if field not in self.fields:
             # Built in one go, under the space's lock. With a partial index, every search would still need a full scan.
-            made = dict[Any, T | OrderedDict[int, T]]()
+            index = dict[Any, T | OrderedDict[int, T]]()
             for item in self.all.values():
-                self.file(made, field, item)
-            self.fields[field] = made  # assigned last, so Ctrl-C cannot leave a partial index
+                self.insert(index, field, item)
+            self.fields[field] = index  # assigned last, so Ctrl-C cannot leave a partial index
         values = self.fields[field]
         # An unhashable value can equal a hashable one: {1} == frozenset({1}).
         found: list[Collection[T]] = []
-        for there in (values.get(value), values.get(_UNHASHABLE)):
-            if there is not None:
-                found.append(there.values() if isinstance(there, OrderedDict) else (there,))
+        for bucket in (values.get(value), values.get(_UNHASHABLE)):
+            if bucket is not None:
+                found.append(bucket.values() if isinstance(bucket, OrderedDict) else (bucket,))
         return found
 
 
@@ -96,22 +96,22 @@ class TupleIndex(Generic[T]):
 
     def add(self, item: T) -> None:
         """Add an item. Its `number` must be higher than those of all items before it."""
-        kind = shape(item.stored)
-        table = self._tables.get(kind)
+        item_shape = shape(item.stored)
+        table = self._tables.get(item_shape)
         if table is None:
-            table = self._tables[kind] = _Table()
+            table = self._tables[item_shape] = _Table()
         table.all[item.number] = item
         for field, values in table.fields.items():
-            table.file(values, field, item)
+            table.insert(values, field, item)
 
     def remove(self, item: T) -> None:
-        kind = shape(item.stored)
-        table = self._tables[kind]
+        item_shape = shape(item.stored)
+        table = self._tables[item_shape]
         del table.all[item.number]
         for field in table.fields:
-            table.unfile(field, item)
+            table.discard(field, item)
         if not table.all:
-            del self._tables[kind]
+            del self._tables[item_shape]
 
     def candidates(self, template: Template) -> Iterable[T]:
         """Return the items that may match: those with the template's rarest literal, or else all of its shape."""

@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 MAX_RENEWER_THREADS = 64
 """Maximum concurrent renewer calls per space. Further calls are queued."""
-IDLE = 1.0
+IDLE_TIMEOUT_SECONDS = 1.0
 """An idle thread exits after this long."""
 
 
@@ -49,7 +49,7 @@ class ThreadPool(Generic[T]):
     def _run(self) -> None:
         while True:
             with self._added:
-                if not self._added.wait_for(lambda: self._queue, IDLE):
+                if not self._added.wait_for(lambda: self._queue, IDLE_TIMEOUT_SECONDS):
                     self._threads, self._idle = self._threads - 1, self._idle - 1
                     return
                 self._idle -= 1

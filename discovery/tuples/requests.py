@@ -29,7 +29,7 @@ class RequestOwner(Protocol):
     def _wait(self, answered: threading.Event, seconds: float | None) -> bool: ...
     def _confirm(self, request: Request) -> None: ...
     def _cancel(self, request: Request) -> bool: ...
-    def _call_back(self, request: Request, callback: Callable[[Request], object]) -> bool: ...
+    def _add_callback(self, request: Request, callback: Callable[[Request], object]) -> bool: ...
     def _close_stream(self, stream: EventStream) -> bool: ...
 
 
@@ -122,10 +122,10 @@ class Request(Waiter, Holding):
         If it already has, the callback runs immediately. Otherwise it runs on the thread that completes the request: a
         writer, a canceller or the space's background thread. No lock is held, and exceptions are logged.
         """
-        if not self._space._call_back(self, callback):
+        if not self._space._add_callback(self, callback):
             self._call(callback)
 
-    def _announce(self) -> None:
+    def _notify_done(self) -> None:
         if self.answered is not None:
             self.answered.set()
         callbacks, self.callbacks = self.callbacks, ()

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Any
 
-from discovery.tuples.entry import Entry, Expiry, answer, first_answer, seconds_or_forever
+from discovery.tuples.entry import Entry, Expiry, call_renewer, initial_lifetime, seconds_or_forever
 from discovery.tuples.pool import ThreadPool
 from discovery.tuples.requests import BatchRequest, EventStream, Request
 from discovery.tuples.state import Batch, Item, SpaceState, TupleEventKind
@@ -21,8 +21,8 @@ from election.clock import uptime
 from election.durations import Duration
 
 log = logging.getLogger("discovery")
-_IDLE = 10.0  # an idle background thread exits after this long
-_AGAIN = 1.0  # retry interval when a thread cannot be started
+_IDLE_TIMEOUT_SECONDS = 10.0  # an idle background thread exits after this long
+_THREAD_RETRY_SECONDS = 1.0  # retry interval when a thread cannot be started
 
 
 class TupleSpace:
@@ -50,12 +50,12 @@ class TupleSpace:
         self._background = background
         self._state: SpaceState[Request, EventStream] = SpaceState()
         self._lock = threading.Lock()
-        self._done = _Done(self)
+        self._notifier = _Notifier(self)
         self._wake = threading.Condition(self._lock)
         self._sweeper: threading.Thread | None = None
         self._sweeper_wakes = inf  # when the background thread runs next; -inf while it runs
         self._sweeper_missing = False  # the thread is needed but could not be started
-        self._renewals = ThreadPool(self._ask)
+        self._renewals = ThreadPool(self._call_renewer)
 
     def write(self, fields: Fields, expires: Expiry = None) -> Entry:
         """Add a tuple. `expires` is its lifetime in seconds, a renewer, or None for no expiry.
@@ -68,10 +68,10 @@ class TupleSpace:
             RequestCanceled: the space is closed.
         """
         stored = freeze(fields)
-        seconds, renewer = first_answer(expires, stored)
+        seconds, renewer = initial_lifetime(expires, stored)
         entry = Entry(self, stored)
-        with self._done, self._lock:
-            now = self._settled()
+        with self._notifier, self._lock:
+            now = self._settle()
             self._state.write(entry, seconds, renewer, now)
         return entry
 
@@ -79,8 +79,8 @@ class TupleSpace:
         """Write tuples atomically, in order. If any tuple or `expires` is invalid, none is written."""
         entries = [Entry(self, freeze(fields)) for fields in tuples]
         seconds = seconds_or_forever(expires)
-        with self._done, self._lock:
-            now = self._settled()
+        with self._notifier, self._lock:
+            now = self._settle()
             for entry in entries:
                 self._state.write(entry, seconds, None, now)
         return entries
@@ -94,11 +94,11 @@ class TupleSpace:
             BadTemplate: `template` is invalid, or one of its patterns raised.
             BadTime: `timeout` is invalid.
         """
-        return self._answer(Request(self, Template(template), takes=False), timeout)
+        return self._execute(Request(self, Template(template), takes=False), timeout)
 
     def take(self, template: Fields, timeout: Duration | None = None) -> Any:
         """Like `read`, but also remove the tuple. If Ctrl-C interrupts the wait, nothing is taken."""
-        return self._answer(Request(self, Template(template), takes=True), timeout)
+        return self._execute(Request(self, Template(template), takes=True), timeout)
 
     def take_all(self, template: Fields, limit: int | None = None) -> list[Any]:
         """Remove and return up to `limit` matching tuples, oldest first, without waiting."""
@@ -117,7 +117,7 @@ class TupleSpace:
 
         If `port` raises, the tuple stays in place and the exception propagates.
         """
-        return self._answer(Request(self, Template(template), takes=True), timeout, port)
+        return self._execute(Request(self, Template(template), takes=True), timeout, port)
 
     def read_all(self, template: Fields, limit: int | None = None) -> list[Any]:
         """Return up to `limit` matching tuples, oldest first."""
@@ -129,9 +129,9 @@ class TupleSpace:
         Start with `after=-1`. The cursor is None after the last page.
         """
         wanted = Template(template)
-        _check(limit)
-        with self._done, self._lock:
-            now = self._settled()
+        _check_limit(limit)
+        with self._notifier, self._lock:
+            now = self._settle()
             items = self._state.find_all(wanted, now, after, None if limit is None else limit + 1)
         more = limit is not None and len(items) > limit
         page = items[:limit]
@@ -154,8 +154,8 @@ class TupleSpace:
             raise ValueError(f"Unsupported event kind {kind!r}. Supported: write, take, delete, close, None")
         seconds = seconds_or_forever(expires)
         stream = EventStream(self, kind, Template(template), limit)
-        with self._done, self._lock:
-            now = self._settled()
+        with self._notifier, self._lock:
+            now = self._settle()
             self._state.listen(stream, seconds, now)
         return stream
 
@@ -175,26 +175,26 @@ class TupleSpace:
 
     def sweep(self) -> None:
         """Expire overdue tuples, requests and streams, and call due renewers, all on this thread."""
-        with self._done, self._lock:
-            self._settled()
-            due, self._state.to_ask = self._state.to_ask, []
+        with self._notifier, self._lock:
+            self._settle()
+            due, self._state.due_renewals = self._state.due_renewals, []
         for item in due:
-            self._ask(item)
+            self._call_renewer(item)
 
     def close(self) -> None:
         """Cancel all waiting requests, end all streams, and stop the background thread.
 
         After that, writing and waiting raise `RequestCanceled`.
         """
-        with self._done, self._lock:
-            self._settled()
+        with self._notifier, self._lock:
+            self._settle()
             self._state.close()
             self._wake.notify()
 
     def __len__(self) -> int:
         """Return how many tuples there are, including those that a take holds."""
-        with self._done, self._lock:
-            self._settled()
+        with self._notifier, self._lock:
+            self._settle()
             return len(self._state.items)
 
     def __enter__(self) -> TupleSpace:
@@ -211,33 +211,33 @@ class TupleSpace:
     # For entries, requests and streams
 
     def _renew(self, entry: Entry, expires: Expiry) -> bool:
-        seconds, renewer = first_answer(expires, entry.stored)
-        with self._done, self._lock:
-            now = self._settled()
+        seconds, renewer = initial_lifetime(expires, entry.stored)
+        with self._notifier, self._lock:
+            now = self._settle()
             return self._state.renew(entry, seconds, renewer, now)
 
     def _withdraw(self, entry: Entry) -> bool:
-        with self._done, self._lock:
-            now = self._settled()
+        with self._notifier, self._lock:
+            now = self._settle()
             return self._state.withdraw(entry, now)
 
     def _request(self, template: Fields, timeout: Duration | None, *, takes: bool) -> Request:
         request = Request(self, Template(template), takes)
-        self._ask_for(request, seconds_or_forever(timeout))
+        self._submit(request, seconds_or_forever(timeout))
         return request
 
-    def _ask_for(self, request: Request, seconds: float) -> None:
-        with self._done, self._lock:
-            now = self._settled()
-            self._state.ask(request, seconds, now)
+    def _submit(self, request: Request, seconds: float) -> None:
+        with self._notifier, self._lock:
+            now = self._settle()
+            self._state.submit(request, seconds, now)
             if request.state == "waiting":
                 request.answered = threading.Event()
 
-    def _answer(self, request: Request, timeout: Duration | None, port: Callable[[Any], object] | None = None) -> Any:
+    def _execute(self, request: Request, timeout: Duration | None, port: Callable[[Any], object] | None = None) -> Any:
         """Submit a request and return its result. Ctrl-C at any point leaves no orphaned request behind."""
         seconds = seconds_or_forever(timeout)
         try:
-            self._ask_for(request, seconds)
+            self._submit(request, seconds)
             answer = request.result()
             if port is not None:
                 port(answer)
@@ -253,54 +253,54 @@ class TupleSpace:
     def _wait(self, answered: threading.Event, seconds: float | None) -> bool:
         """Wait for a request. If the background thread could not be started, do its work here periodically."""
         remaining = inf if seconds is None else seconds
-        while self._sweeper_missing and remaining > 0 and not answered.wait(min(_AGAIN, remaining)):
-            remaining -= _AGAIN
-            with self._done, self._lock:
-                self._settled()
+        while self._sweeper_missing and remaining > 0 and not answered.wait(min(_THREAD_RETRY_SECONDS, remaining)):
+            remaining -= _THREAD_RETRY_SECONDS
+            with self._notifier, self._lock:
+                self._settle()
         return answered.wait(None if remaining == inf else max(0.0, remaining))
 
     def _confirm(self, request: Request) -> None:
-        with self._done, self._lock:
-            self._settled()
+        with self._notifier, self._lock:
+            self._settle()
             self._state.confirm(request)
 
     def _cancel(self, request: Request) -> bool:
-        with self._done, self._lock:
-            now = self._settled()
+        with self._notifier, self._lock:
+            now = self._settle()
             return self._state.cancel(request, now)
 
     def _hold_all(self, batch: BatchRequest, template: Fields, limit: int | None) -> None:
         wanted = Template(template)
-        _check(limit)
-        with self._done, self._lock:
-            now = self._settled()
+        _check_limit(limit)
+        with self._notifier, self._lock:
+            now = self._settle()
             self._state.hold_all(batch, wanted, limit, now)
 
     def _confirm_all(self, batch: Batch) -> None:
-        with self._done, self._lock:
-            self._settled()
+        with self._notifier, self._lock:
+            self._settle()
             self._state.confirm_all(batch)
 
     def _cancel_all(self, batch: Batch) -> bool:
-        with self._done, self._lock:
-            now = self._settled()
+        with self._notifier, self._lock:
+            now = self._settle()
             return self._state.cancel_all(batch, now)
 
-    def _call_back(self, request: Request, callback: Callable[[Request], object]) -> bool:
+    def _add_callback(self, request: Request, callback: Callable[[Request], object]) -> bool:
         """Register a callback on a waiting request. Return False if the request has already completed."""
-        with self._done, self._lock:
-            self._settled()
+        with self._notifier, self._lock:
+            self._settle()
             waiting = request.state == "waiting"
             if waiting:
                 request.callbacks += (callback,)
             return waiting
 
     def _close_stream(self, stream: EventStream) -> bool:
-        with self._done, self._lock:
-            self._settled()
+        with self._notifier, self._lock:
+            self._settle()
             return self._state.leave(stream)
 
-    def _settled(self) -> float:
+    def _settle(self) -> float:
         """Expire whatever is due, and return the current time. The caller holds the lock."""
         now = self.now()
         if self._state.deadlines.next <= now:
@@ -309,19 +309,19 @@ class TupleSpace:
 
     # The background thread
 
-    def _ask(self, item: Item) -> None:
+    def _call_renewer(self, item: Item) -> None:
         """Call a renewer, without the lock because it may be remote."""
         renewer = item.renewer
         if renewer is None:
             return
         try:
-            seconds, again = answer(renewer, item.stored)
+            seconds, next_renewer = call_renewer(renewer, item.stored)
         except Exception as exc:  # noqa: BLE001 - a renewer may raise anything
             log.warning("%.200r expires: its renewer %.200r raised %.200r", item.stored, renewer, exc)
-            seconds, again = 0.0, None
-        with self._done, self._lock:
-            now = self._settled()
-            self._state.renewed(item, renewer, seconds, again, now)
+            seconds, next_renewer = 0.0, None
+        with self._notifier, self._lock:
+            now = self._settle()
+            self._state.renewed(item, renewer, seconds, next_renewer, now)
 
     def _deliver(self) -> None:
         """Append events to their streams. The caller holds the lock, which keeps the events in order."""
@@ -338,9 +338,9 @@ class TupleSpace:
         If the thread cannot be started, the next operation or waiting request retries, so hitting a process limit does
         not stall the space permanently.
         """
-        if self._background and self._state.next_look < self._sweeper_wakes and not self._state.closed:
+        if self._background and self._state.next_due < self._sweeper_wakes and not self._state.closed:
             if self._sweeper is None:
-                sweeper = threading.Thread(target=self._keep, name="tuplespace", daemon=True)
+                sweeper = threading.Thread(target=self._run_sweeper, name="tuplespace", daemon=True)
                 try:
                     sweeper.start()
                 except RuntimeError as exc:
@@ -352,32 +352,32 @@ class TupleSpace:
             self._sweeper_wakes = -inf
             self._wake.notify()
 
-    def _keep(self) -> None:
-        """Run the background thread until it has been idle for `_IDLE`."""
+    def _run_sweeper(self) -> None:
+        """Run the background thread until it has been idle for `_IDLE_TIMEOUT_SECONDS`."""
         while True:
-            with self._done, self._lock:
-                self._settled()
-                due, self._state.to_ask = self._state.to_ask, []
+            with self._notifier, self._lock:
+                self._settle()
+                due, self._state.due_renewals = self._state.due_renewals, []
             stuck = not self._renewals.add(due)
             with self._lock:
-                wakes = self._state.next_look
+                wakes = self._state.next_due
                 if wakes == -inf:
                     continue
                 self._sweeper_wakes = wakes
-                pause = _IDLE if wakes == inf else max(0.0, wakes - self.now())
-                woken = self._state.closed or self._wake.wait(min(pause, _AGAIN) if stuck else pause)
+                pause = _IDLE_TIMEOUT_SECONDS if wakes == inf else max(0.0, wakes - self.now())
+                woken = self._state.closed or self._wake.wait(min(pause, _THREAD_RETRY_SECONDS) if stuck else pause)
                 if self._state.closed or (wakes == inf and not woken and not stuck):
                     self._sweeper, self._sweeper_wakes = None, inf
                     return
                 self._sweeper_wakes = -inf
 
 
-def _check(limit: int | None) -> None:
+def _check_limit(limit: int | None) -> None:
     if limit is not None and (type(limit) is not int or limit < 0):
         raise ValueError(f"Invalid limit {limit!r}. Expected 0 or more, or None")
 
 
-class _Done:
+class _Notifier:
     """Context manager that delivers pending notifications after an operation has released the space's lock.
 
     It does not take that lock itself. A separate `with lock` is safe against Ctrl-C, and a Python `__enter__` is not.
@@ -394,17 +394,17 @@ class _Done:
     def __exit__(self, *exc: object) -> None:
         space, state = self._space, self._space._state
         # A thread that holds the lock may be delivering our changes right now, so wait for it.
-        news = state.answered or state.failed or state.events or state.to_ask or space._lock.locked()
-        if not news and state.deadlines.next >= space._sweeper_wakes:
+        has_changes = state.answered or state.failed or state.events or state.due_renewals or space._lock.locked()
+        if not has_changes and state.deadlines.next >= space._sweeper_wakes:
             return
         with space._lock:
             answered, state.answered = state.answered, []
             failed, state.failed = state.failed, []
             if state.events:
                 space._deliver()
-            if state.to_ask or state.deadlines.next < space._sweeper_wakes:
+            if state.due_renewals or state.deadlines.next < space._sweeper_wakes:
                 space._wake_sweeper()
         for request in answered:
-            request._announce()
+            request._notify_done()
         for stream, error in failed:
             log.warning("%r is closed: %s", stream, error)

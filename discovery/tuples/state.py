@@ -9,9 +9,9 @@ Call `settle(now)`, with `now` in seconds, and then one other method. Afterwards
 | `answered` | waiting requests that succeeded or failed | wake them |
 | `events` | `(listener, event)` pairs, in order | append each event to the listener's stream |
 | `failed` | listeners closed because their template raised | log the error |
-| `to_ask` | items due for renewal | call the renewer, then `renewed` |
+| `due_renewals` | items due for renewal | call the renewer, then `renewed` |
 
-`next_look` is the time to call `settle` again.
+`next_due` is the time to call `settle` again.
 """
 
 from __future__ import annotations
@@ -43,22 +43,25 @@ class TupleEvent(NamedTuple):
 class Item:
     """A tuple in the space, with its expiry and the take that holds it."""
 
-    __slots__ = ("asking", "expires", "holder", "lead", "listed", "number", "renewer", "stored")
+    __slots__ = ("expires", "holder", "listed", "number", "renewal_lead", "renewer", "renewing", "stored")
     number: int  # given by `SpaceState.write`, as is `listed`
 
     def __init__(self, stored: Stored) -> None:
         self.stored = stored
-        self.expires, self.lead = inf, 0.0  # the renewer is called `lead` seconds before `expires`
+        self.expires, self.renewal_lead = (
+            inf,
+            0.0,
+        )  # the renewer is called `renewal_lead_seconds` seconds before `expires`
         self.renewer: Any = None  # opaque here; `TupleSpace` calls it
         self.holder: Any = None  # the `Waiter` or `Batch` that holds, and so hides, the tuple
-        self.listed = self.asking = False
+        self.listed = self.renewing = False
 
 
 class Waiter:
     """A single read or take, with its state and result."""
 
     __slots__ = ("answer", "entry", "error", "number", "state", "takes", "template")
-    number: int  # given by `SpaceState.ask`
+    number: int  # given by `SpaceState.submit`
 
     def __init__(self, template: Template, takes: bool) -> None:
         self.template, self.takes = template, takes
@@ -92,12 +95,12 @@ W = TypeVar("W", bound=Waiter)
 L = TypeVar("L", bound=EventListener)
 
 
-def lead(seconds: float) -> float:
+def renewal_lead_seconds(seconds: float) -> float:
     """Return how many seconds before expiry to call the renewer of a tuple with this lifetime."""
     return min(1.0, seconds / 10)
 
 
-def _closed() -> RequestCanceled:
+def _closed_error() -> RequestCanceled:
     return RequestCanceled("The tuple space was closed")
 
 
@@ -109,7 +112,7 @@ class SpaceState(Generic[W, L]):
         self.answered: list[W] = []
         self.events: list[tuple[L, TupleEvent]] = []
         self.failed: list[tuple[L, BadTemplate]] = []
-        self.to_ask: list[Item] = []
+        self.due_renewals: list[Item] = []
         self.items: TupleIndex[Item] = TupleIndex()
         self.readers: TemplateIndex[W] = TemplateIndex()
         self.takers: TemplateIndex[W] = TemplateIndex()
@@ -118,9 +121,9 @@ class SpaceState(Generic[W, L]):
         self._numbers = count()
 
     @property
-    def next_look(self) -> float:
+    def next_due(self) -> float:
         """The time by which `settle` must be called again. Minus infinity while a renewal is due."""
-        return -inf if self.to_ask else self.deadlines.next
+        return -inf if self.due_renewals else self.deadlines.next
 
     def settle(self, now: float) -> None:
         """Expire overdue tuples, requests and listeners, and queue due renewals."""
@@ -129,8 +132,8 @@ class SpaceState(Generic[W, L]):
                 if due.renewer is None:
                     self._remove(due, "delete")
                 else:
-                    due.asking = True
-                    self.to_ask.append(due)
+                    due.renewing = True
+                    self.due_renewals.append(due)
             elif isinstance(due, Waiter):
                 self._fail(due, RequestExpired(f"No tuple matched {due.template.pattern!r} in time"))
             else:
@@ -139,13 +142,13 @@ class SpaceState(Generic[W, L]):
     def write(self, item: Item, seconds: float, renewer: Any, now: float) -> None:
         """Add a tuple, and answer the requests that wait for it. Raises `RequestCanceled` if the space is closed."""
         if self.closed:
-            raise _closed()
+            raise _closed_error()
         item.number, item.listed = next(self._numbers), True
         self.items.add(item)
         if self.listeners.size:
-            self._tell("write", item.stored)
+            self._emit("write", item.stored)
         if seconds != inf:  # a new item has no expiry
-            self._live(item, now, seconds, renewer)
+            self._set_lifetime(item, now, seconds, renewer)
         if self.readers.size or self.takers.size:
             self._offer(item, now)
 
@@ -153,25 +156,25 @@ class SpaceState(Generic[W, L]):
         """Let a tuple live for `seconds` from now. Return False if it is gone."""
         alive = item.listed and item.expires > now
         if alive:
-            self._live(item, now, seconds, renewer)
+            self._set_lifetime(item, now, seconds, renewer)
         return alive
 
-    def renewed(self, item: Item, renewer: Any, seconds: float, again: Any, now: float) -> None:
-        """Apply a renewer's response: extend the tuple by `seconds`, and make `again` its next renewer.
+    def renewed(self, item: Item, renewer: Any, seconds: float, next_renewer: Any, now: float) -> None:
+        """Apply a renewer's response: extend the tuple by `seconds`, and make `next_renewer` its next renewer.
 
         The response is ignored if the tuple was renewed some other way meanwhile. A late response makes the tuple
         visible again, in its original position.
         """
-        if item.listed and item.renewer is renewer and item.asking:
+        if item.listed and item.renewer is renewer and item.renewing:
             late = item.expires <= now
-            self._live(item, max(now, item.expires) if seconds else item.expires, seconds, again)
+            self._set_lifetime(item, max(now, item.expires) if seconds else item.expires, seconds, next_renewer)
             if late and item.holder is None:
                 self._offer(item, now)
 
     def withdraw(self, item: Item, now: float) -> bool:
         """Remove a tuple. Return False if it is gone, or if a take holds it; that take then cannot put it back."""
         if item.listed and item.holder is not None:
-            item.expires, item.renewer, item.asking = now, None, False
+            item.expires, item.renewer, item.renewing = now, None, False
         elif item.listed:
             self._remove(item, "delete")
             return True
@@ -181,14 +184,14 @@ class SpaceState(Generic[W, L]):
         """Return the tuples that match and have a number above `after`, oldest first, at most `limit` of them."""
         return list(islice(self._visible(template, now, after), limit))
 
-    def ask(self, waiter: W, seconds: float, now: float) -> None:
+    def submit(self, waiter: W, seconds: float, now: float) -> None:
         """Complete a read or take immediately if a tuple matches, or else let it wait up to `seconds`.
 
         `waiter.state` shows the outcome. Only a request that had to wait appears in `answered`. Raises `BadTemplate`,
         or `RequestCanceled` if the space is closed.
         """
         if self.closed:
-            raise _closed()
+            raise _closed_error()
         for item in self._visible(waiter.template, now):
             return self._serve(waiter, item)
         if seconds == 0:
@@ -223,7 +226,7 @@ class SpaceState(Generic[W, L]):
         Raises `RequestCanceled` if the space is closed, and `BadTemplate`.
         """
         if self.closed:
-            raise _closed()
+            raise _closed_error()
         batch.items, batch.state = self.find_all(template, now, limit=limit), "held"
         for item in batch.items:
             item.holder = batch
@@ -250,7 +253,7 @@ class SpaceState(Generic[W, L]):
     def listen(self, listener: L, seconds: float, now: float) -> None:
         """Send events to a listener for `seconds`. Raises `RequestCanceled` if the space is closed."""
         if self.closed:
-            raise _closed()
+            raise _closed_error()
         listener.number, listener.listed = next(self._numbers), True
         self.listeners.add(listener)
         self.deadlines.set(listener, now + seconds)
@@ -266,7 +269,7 @@ class SpaceState(Generic[W, L]):
         """Fail all waiting requests and end all listeners. Later writes, requests and subscriptions raise."""
         self.closed = True
         for waiter in [*self.readers, *self.takers]:
-            self._fail(waiter, _closed())
+            self._fail(waiter, _closed_error())
         for listener in list(self.listeners):
             self._end(listener)
 
@@ -318,14 +321,14 @@ class SpaceState(Generic[W, L]):
         (self.takers if waiter.takes else self.readers).remove(waiter)
         self.deadlines.drop(waiter)
 
-    def _live(self, item: Item, start: float, seconds: float, renewer: Any) -> None:
-        item.expires, item.renewer, item.asking = start + seconds, renewer, False
-        item.lead = lead(seconds) if renewer else 0.0
+    def _set_lifetime(self, item: Item, start: float, seconds: float, renewer: Any) -> None:
+        item.expires, item.renewer, item.renewing = start + seconds, renewer, False
+        item.renewal_lead = renewal_lead_seconds(seconds) if renewer else 0.0
         self._schedule(item)
 
     def _schedule(self, item: Item) -> None:
-        if item.listed and item.holder is None and not item.asking:
-            self.deadlines.set(item, item.expires - item.lead)
+        if item.listed and item.holder is None and not item.renewing:
+            self.deadlines.set(item, item.expires - item.renewal_lead)
 
     def _remove(self, item: Item, kind: TupleEventKind) -> None:
         item.listed, item.holder = False, None
@@ -333,9 +336,9 @@ class SpaceState(Generic[W, L]):
         if item.expires != inf:
             self.deadlines.drop(item)
         if self.listeners.size:
-            self._tell(kind, item.stored)
+            self._emit(kind, item.stored)
 
-    def _tell(self, kind: TupleEventKind, stored: Stored) -> None:
+    def _emit(self, kind: TupleEventKind, stored: Stored) -> None:
         for listener in list(self.listeners.candidates(stored)):
             if listener.kind not in (None, kind):
                 continue

@@ -11,7 +11,7 @@ from discovery.errors import BadTemplate, BadTuple
 Fields = Sequence[Any] | Mapping[str, Any]
 Stored = tuple[Any, ...] | dict[str, Any]
 Shape = int | frozenset[str]
-PLAIN = frozenset({str, int, float, bool, bytes})
+SCALAR_TYPES = frozenset({str, int, float, bool, bytes})
 """Types that are always hashable and always literals in a template. Checked first, as a fast path."""
 
 
@@ -75,10 +75,10 @@ class Template:
         for field, wanted in self.pattern.items() if isinstance(self.pattern, dict) else enumerate(self.pattern):
             if wanted is None:
                 continue
-            plain = type(wanted) in PLAIN
-            test = None if plain else _description(wanted)
+            plain = type(wanted) in SCALAR_TYPES
+            test = None if plain else _pattern_predicate(wanted)
             if test is None:
-                test = _equality(wanted)
+                test = _equality_predicate(wanted)
                 if plain or hashable(wanted):
                     self.literals.append((field, wanted))
             self._tests.append((field, test))
@@ -106,7 +106,7 @@ class Template:
         return f"Template({self.pattern!r})"
 
 
-def _description(wanted: Any) -> Callable[[Any], bool] | None:
+def _pattern_predicate(wanted: Any) -> Callable[[Any], bool] | None:
     """Return the predicate for a non-literal pattern, or None for a literal."""
     if isinstance(wanted, type):
         if wanted is int:
@@ -125,7 +125,7 @@ def _description(wanted: Any) -> Callable[[Any], bool] | None:
     return None
 
 
-def _equality(wanted: Any) -> Callable[[Any], bool]:
+def _equality_predicate(wanted: Any) -> Callable[[Any], bool]:
     if isinstance(wanted, bool):
         return lambda value: value is wanted
 

@@ -1,1 +1,1 @@
-"""Attacks, each as a test: what a stranger sends, and what becomes of those whom he sends it to."""
+"""Security tests: untrusted input against every network-facing component. See README.md."""

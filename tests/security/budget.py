@@ -1,4 +1,4 @@
-"""Budgets of CPU time for attacks: an order of magnitude above what an attack costs, and below what it did cost."""
+"""CPU time budgets. Set them about ten times above the expected cost, and below the cost of the regression."""
 
 import contextlib
 import time
@@ -7,15 +7,15 @@ from collections.abc import Callable, Iterator
 
 @contextlib.contextmanager
 def cpu(seconds: float) -> Iterator[None]:
-    """Fail if the block takes more CPU time of this process, whatever else the machine is busy with."""
+    """Fail if the block uses more than `seconds` of process CPU time."""
     began = time.process_time()
     yield
     spent = time.process_time() - began
-    assert spent < seconds, f"{spent:.2f} s of CPU time, of {seconds} s that are allowed"
+    assert spent < seconds, f"used {spent:.2f} s of CPU time, but the budget is {seconds} s"
 
 
 def least(work: Callable[[], object], times: int = 3) -> float:
-    """Return the least CPU time that some work took in several runs."""
+    """Return the lowest CPU time of several runs."""
     spent = []
     for _ in range(times):
         began = time.process_time()

@@ -1,4 +1,4 @@
-"""Threads that must live: a hostile ring, a hostile owner, and a machine that starts no thread end none of them."""
+"""Background threads survive hostile peers and thread exhaustion."""
 
 import contextlib
 import secrets
@@ -20,13 +20,13 @@ from tests.support.processes import free_port
 from tests.support.waiting import DEADLINE, until
 
 LOOPBACK = ["127.0.0.1"]
-MORE_THAN_THERE_IS = 1 << 46
+IMPOSSIBLE_STACK_BYTES = 1 << 46
 
 
 @contextlib.contextmanager
 def out_of_threads() -> Iterator[None]:
-    """Let every thread that is started within the block fail, as at a limit on processes or on memory."""
-    size = threading.stack_size(MORE_THAN_THERE_IS)
+    """Make every thread start inside the block fail, as it would at a process or memory limit."""
+    size = threading.stack_size(IMPOSSIBLE_STACK_BYTES)
     try:
         yield
     finally:
@@ -34,7 +34,7 @@ def out_of_threads() -> Iterator[None]:
 
 
 class HostileRing:
-    """Answers the calls of a ring, until it is told to raise in the middle of the work."""
+    """Identifies itself as a ring, and then raises."""
 
     def __init__(self) -> None:
         self.asked = 0
@@ -44,29 +44,27 @@ class HostileRing:
 
     def notify(self, *anything: object) -> None:
         self.asked += 1
-        raise ValueError("no DiscoveryError")
+        raise ValueError("unexpected failure")
 
 
-class SillyRing(HostileRing):
-    """Does not even say who it is."""
+class NoIdentityRing(HostileRing):
+    """Raises even when asked for its identity."""
 
     def identity(self) -> str:
         self.asked += 1
-        raise KeyError("no DiscoveryError")
+        raise KeyError("unexpected failure")
 
 
 @contextlib.contextmanager
 def hostile(port: int, ring: HostileRing) -> Iterator[None]:
-    """Serve it as a ring."""
     with Server("127.0.0.1", port) as server:
         server.serve(ring, OBJECT_ID)
         yield
 
 
-@pytest.mark.parametrize("kind", [HostileRing, SillyRing])
-def test_a_registration_survives_a_hostile_ring(kind: type[HostileRing]) -> None:
-    """Whatever the ring raises: the service is registered as soon as an honest ring has its place."""
-    port, ring = free_port(), kind()
+@pytest.mark.parametrize("ring_class", [HostileRing, NoIdentityRing])
+def test_registration_survives_a_hostile_ring(ring_class: type[HostileRing]) -> None:
+    port, ring = free_port(), ring_class()
     with Server("127.0.0.1") as own, Client(server=lambda: own) as client:
         finger = RingFinger([f"127.0.0.1:{port}"], client=client)
         with hostile(port, ring):
@@ -76,10 +74,9 @@ def test_a_registration_survives_a_hostile_ring(kind: type[HostileRing]) -> None
             assert registration.wait(DEADLINE)
 
 
-@pytest.mark.parametrize("kind", [HostileRing, SillyRing])
-def test_a_registry_survives_a_hostile_ring(kind: type[HostileRing]) -> None:
-    """The listener and the writer go on, and all is as before once an honest ring has its place."""
-    port, ring, app = free_port(), kind(), f"app{secrets.token_hex(6)}"
+@pytest.mark.parametrize("ring_class", [HostileRing, NoIdentityRing])
+def test_registry_survives_a_hostile_ring(ring_class: type[HostileRing]) -> None:
+    port, ring, app = free_port(), ring_class(), f"app{secrets.token_hex(6)}"
     with RingServer(port=port, host="127.0.0.1", announce=False):
         one, two = (Registry(interfaces=LOOPBACK, ring=f"127.0.0.1:{port}", heartbeat=0.2).start() for _ in "ab")
     with contextlib.closing(one), contextlib.closing(two):
@@ -92,14 +89,14 @@ def test_a_registry_survives_a_hostile_ring(kind: type[HostileRing]) -> None:
 
 
 class HostileOwner:
-    """Lends something, and then raises what is no DiscoveryError."""
+    """A loan's owner whose renewals raise an unexpected exception."""
 
     def __init__(self, asked: threading.Event) -> None:
         self.asked = asked
 
     def next_batch(self, timeout: float) -> None:
         self.asked.set()
-        raise ValueError("no DiscoveryError")
+        raise ValueError("unexpected failure")
 
     def close(self) -> None:
         pass
@@ -107,31 +104,29 @@ class HostileOwner:
     drop = close
 
 
-def test_a_borrower_knows_at_once_that_a_hostile_owner_renews_nothing() -> None:
-    """Whatever the renewal raises: `lost` is set, and so is the reason."""
+def test_loan_is_lost_when_renewal_raises() -> None:
     asked = threading.Event()
     loan = Loan("thing", 0.2, lambda: ("http://x", HostileOwner(asked), 1e12, lambda: None))  # type: ignore[arg-type,return-value]
-    with pytest.raises(LoanLost, match="no DiscoveryError"), loan:
+    with pytest.raises(LoanLost, match="unexpected failure"), loan:
         assert loan.lost.wait(DEADLINE)
     assert asked.is_set()
 
 
-def test_a_hostile_owner_does_not_spoil_the_end_of_the_block() -> None:
-    """What giving back raises is for the log alone: the block has done its work."""
+def test_error_while_returning_a_loan_does_not_propagate() -> None:
 
     class Quiet(HostileOwner):
         def next_batch(self, timeout: float) -> None:
             self.asked.set()
 
     def give_back() -> None:
-        raise ValueError("no DiscoveryError")
+        raise ValueError("unexpected failure")
 
     with Loan("thing", 60.0, lambda: ("http://x", Quiet(threading.Event()), 1e12, give_back)):  # type: ignore[arg-type,return-value]
         pass
 
 
-class Hanging:
-    """A renewer that answers the first time, and then not before it is told to."""
+class HangingRenewer:
+    """A renewer whose second call for each tuple blocks until released."""
 
     def __init__(self) -> None:
         self.released = threading.Event()
@@ -148,11 +143,10 @@ def renewing_threads() -> set[threading.Thread]:
     return {thread for thread in threading.enumerate() if thread.name == "tuplespace-renewer"}
 
 
-def test_renewers_that_hang_take_a_bounded_number_of_threads() -> None:
-    """Of 450 that hang a few dozen are asked; once they answer all others are, and every tuple is there."""
-    others = renewing_threads()  # those of a space that has just been closed end after a second
+def test_hung_renewers_use_a_bounded_number_of_threads() -> None:
+    others = renewing_threads()  # threads of a closed space linger for a second
     with TupleSpace() as space:
-        hanging = Hanging()
+        hanging = HangingRenewer()
         for number in range(450):
             space.write(("hanging", number), hanging)
         try:
@@ -163,35 +157,32 @@ def test_renewers_that_hang_take_a_bounded_number_of_threads() -> None:
         until(lambda: len(space.read_all(("hanging", None))) == 450)
 
 
-def test_a_space_survives_that_nobody_can_be_asked() -> None:
-    """A renewer that no thread could ask in time is asked as soon as one starts, and its tuple is seen again."""
+def test_renewal_resumes_after_thread_exhaustion() -> None:
     with TupleSpace() as space:
-        space.write(("other",), DEADLINE)  # from now on the space has its own thread
+        space.write(("other",), DEADLINE)  # starts the background thread
         with out_of_threads():
             entry = space.write(("kept",), SimpleRenewer(0.2))
             until(lambda: not entry.alive)
         until(lambda: entry.alive)
 
 
-def test_a_space_does_without_its_thread_for_a_while() -> None:
-    """It cannot be started: requests still expire in time, and tuples do by themselves as soon as it can."""
+def test_space_works_while_its_thread_cannot_start() -> None:
     with TupleSpace() as space:
         events = space.notify("delete", ("short",))
         with out_of_threads():
             space.write(("short",), 0.1)
             with pytest.raises(RequestExpired):
                 space.read(("nothing",), 0.3)
-            assert events.get(0).kind == "delete", "the one who waited saw to it"
+            assert events.get(0).ring_class == "delete", "the waiting request should have run the expiry"
             space.write(("short",), 0.1)
         assert len(space) <= 1
-        assert events.get(DEADLINE).kind == "delete"
+        assert events.get(DEADLINE).ring_class == "delete"
 
 
-def test_what_cannot_be_watched_over_is_not_lent() -> None:
-    """A loan whose thread cannot be started is refused with an error, and the service can be borrowed afterwards."""
+def test_borrow_fails_cleanly_when_no_thread_can_start() -> None:
     with Registry(interfaces=LOOPBACK) as registry:
         url = registry.register("Thing", object(), shared=True)
-        with registry.borrow(url):  # so that all connections are there
+        with registry.borrow(url):  # open all connections first
             pass
         with out_of_threads(), pytest.raises(DiscoveryError, match="cannot be lent now"), registry.borrow(url):
             pass

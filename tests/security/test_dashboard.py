@@ -1,4 +1,4 @@
-"""Strangers at the dashboard: pages of other sites, guesses of the token, and clients that are silent, slow or many."""
+"""The dashboard under cross-site requests, bad tokens and connection floods."""
 
 import contextlib
 import http.client
@@ -22,7 +22,7 @@ PAUSE = json.dumps({"what": "pause", "name": "mailer"})
 
 @pytest.fixture
 def port() -> Iterator[int]:
-    """The port of a page from which one can act."""
+    """The port of a dashboard with actions enabled."""
     with contextlib.closing(open_register("memory://dashboard")) as register:
         page = Dashboard(PageParts(), Actions(register), TOKEN, names=["status.example.org"])
         with serving(page, "127.0.0.1", 0) as port:
@@ -32,7 +32,7 @@ def port() -> Iterator[int]:
 def ask(
     port: int, path: str = "/", method: str = "GET", body: str | None = None, **headers: str
 ) -> tuple[int, Mapping[str, str], str]:
-    """Send a request; the status, headers and text of the answer. `sec_fetch_site` is the header Sec-Fetch-Site."""
+    """Send a request and return its status, headers and body. `sec_fetch_site=` sets Sec-Fetch-Site."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE)
     with contextlib.closing(connection):
         connection.request(method, path, body, {name.replace("_", "-"): value for name, value in headers.items()})
@@ -53,15 +53,14 @@ def ask(
         ("", 403),
     ],
 )
-def test_a_page_of_another_site_cannot_pretend_to_be_this_one(port: int, host: str, status: int) -> None:
-    """Its name may lead to this machine, but a browser says which name it asks for."""
+def test_host_header_check_blocks_dns_rebinding(port: int, host: str, status: int) -> None:
     assert ask(port, host=host)[0] == status
     assert ask(port, "/act", "POST", PAUSE, host=host, authorization=f"Bearer {TOKEN}")[0] in (409, status)
 
 
 @pytest.mark.parametrize("path", ["/", "/events", "/act", "/page.js"])
-def test_who_names_no_host_learns_only_that_the_page_is_there(port: int, path: str) -> None:
-    """As HAProxy asks by default. Every browser names a host."""
+def test_request_without_a_host_header_gets_only_the_index_page(port: int, path: str) -> None:
+    """HAProxy's default health check sends no Host header. Browsers always do."""
     for method in ("GET", "HEAD", "OPTIONS"):
         with socket.create_connection(("127.0.0.1", port), timeout=DEADLINE) as client:
             client.sendall(f"{method} {path} HTTP/1.0\r\n\r\n".encode())
@@ -69,8 +68,7 @@ def test_who_names_no_host_learns_only_that_the_page_is_there(port: int, path: s
         assert status == (200 if path == "/" else 403)
 
 
-def test_a_page_of_another_site_can_only_link_here(port: int) -> None:
-    """It can neither read the stream nor act, nor show this page in a frame."""
+def test_cross_site_requests_can_only_link_to_the_page(port: int) -> None:
     assert ask(port, "/events", sec_fetch_site="cross-site")[0] == 403
     assert ask(port, "/act", "POST", PAUSE, sec_fetch_site="same-site", authorization=f"Bearer {TOKEN}")[0] == 403
     status, headers, _ = ask(port, sec_fetch_site="cross-site")
@@ -80,22 +78,19 @@ def test_a_page_of_another_site_can_only_link_here(port: int) -> None:
 
 
 @pytest.mark.parametrize("given", ["", "Bearer", "Bearer ", f"Bearer {TOKEN[:-1]}", f"Bearer {TOKEN}x", "Bearer \xff"])
-def test_nothing_is_done_without_the_token(port: int, given: str) -> None:
-    """Whatever is sent in its place."""
+def test_action_requires_the_token(port: int, given: str) -> None:
     status, _, said = ask(port, "/act", "POST", PAUSE, authorization=given)
     assert (status, "not the token" in said) == (403, True)
 
 
-def test_the_log_names_the_user_whom_a_proxy_has_let_in(port: int, caplog: pytest.LogCaptureFixture) -> None:
-    """The password for the proxy leaves the token a header of its own, and does not get into the log."""
+def test_log_names_the_proxy_user_but_not_the_password(port: int, caplog: pytest.LogCaptureFixture) -> None:
     for given, who in (("Basic b3BzOnNlY3JldA==", "'ops' at 127.0.0.1"), ("Basic pork", "127.0.0.1")):
         assert ask(port, "/act", "POST", PAUSE, authorization=given, politics_token=TOKEN)[0] == 409
         assert f", by {who}: " in caplog.messages[-1]
     assert "secret" not in caplog.text
 
 
-def test_a_page_without_a_token_does_nothing_at_all() -> None:
-    """An empty token is none."""
+def test_actions_are_disabled_without_a_configured_token() -> None:
     with (
         contextlib.closing(open_register("memory://dashboard")) as register,
         serving(Dashboard(PageParts(), Actions(register)), "127.0.0.1", 0) as port,
@@ -104,34 +99,31 @@ def test_a_page_without_a_token_does_nothing_at_all() -> None:
 
 
 @pytest.mark.parametrize("body", ["", "pork", "[]", "{}", "[" * 100_000, '{"what": "eat", "name": "pork"}'])
-def test_nonsense_with_the_token_is_refused(port: int, body: str) -> None:
-    """With a sentence, and not with an error of the server."""
+def test_malformed_action_is_rejected(port: int, body: str) -> None:
     status, _, said = ask(port, "/act", "POST", body, authorization=f"Bearer {TOKEN}")
     assert status in (400, 409)
     assert json.loads(said)["said"]
 
 
 @pytest.mark.parametrize("path", ["/../app.py", "/%2e%2e/app.py", "//etc/passwd", "/..%2f..%2fsettings.py", "/act"])
-def test_only_the_files_of_the_page_can_be_read(port: int, path: str) -> None:
-    """Nothing beside them."""
+def test_path_traversal_is_rejected(port: int, path: str) -> None:
     assert ask(port, path)[0] in (404, 405)
 
 
 @pytest.mark.parametrize("said", [b"", b"GET / HTTP/1.1\r\nX: ", b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n"])
-def test_many_connections_take_a_few_descriptors(port: int, said: bytes) -> None:
-    """Silent ones, half requests and readers who never read: those that came last are kept, and others are answered."""
+def test_dashboard_connections_are_bounded(port: int, said: bytes) -> None:
 
     def descriptors() -> int:
         return len(os.listdir("/proc/self/fd"))
 
-    assert ask(port)[0] == 200, "the server is there, with all that it needs"
+    assert ask(port)[0] == 200, "warm up the server"
     before = descriptors()
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(300)]
         for client in clients:
-            with contextlib.suppress(OSError):  # it has been hung up on
+            with contextlib.suppress(OSError):  # already disconnected
                 client.sendall(said)
         assert ask(port)[0] == 200
-        until(lambda: descriptors() - before - len(clients) <= MAX_CONNECTIONS, "the end of the oldest connections")
+        until(lambda: descriptors() - before - len(clients) <= MAX_CONNECTIONS, "the oldest connections to close")
         assert ask(port)[0] == 200
-    until(lambda: descriptors() <= before, "the end of all connections")
+    until(lambda: descriptors() <= before, "all connections to close")

@@ -1,4 +1,4 @@
-"""What strangers send is decoded in time linear in its bytes; nothing is called, connected to or printed meanwhile."""
+"""Decoding untrusted input takes linear time and has no side effects."""
 
 import contextlib
 import decimal
@@ -21,41 +21,41 @@ from discovery.remote.protocol import Kind
 from discovery.remote.proxy import Proxy
 from discovery.safe_regex import ForeignPattern
 from tests.security.budget import cpu
-from tests.security.untrusted import stranger
+from tests.security.untrusted import untrusted_connection
 from tests.support.waiting import DEADLINE
 
-PRIME = 2**61 - 1  # every number is hashed modulo this one
+PRIME = 2**61 - 1  # Python hashes numbers modulo this prime
 
 
-def plain() -> Codec:
+def plain_codec() -> Codec:
     return Codec(lambda value: None, str)
 
 
-def travel(value: Any) -> Any:
-    return plain().loads(plain().dumps(value))
+def round_trip(value: Any) -> Any:
+    return plain_codec().loads(plain_codec().dumps(value))
 
 
 def tagged(tag: str, *body: str) -> str:
-    """A value as it is sent: a tag around what its body holds."""
+    """Return the wire form of a tagged value."""
     listed = ",".join(body)
     return f'{{"{tag}":{listed if tag in ("i", "r", "decimal", "uuid") else f"[{listed}]"}}}'
 
 
-def alike(count: int, first: int = 0) -> list[str]:
-    """That many numbers of one hash, as they are sent."""
+def colliding_ints(count: int, first: int = 0) -> list[str]:
+    """Return `count` encoded integers with the same hash."""
     return [tagged("i", f'"{number * PRIME:#x}"') for number in range(first, first + count)]
 
 
 def nested(count: int, depth: int) -> list[str]:
-    """That many frozen sets of one hash, of sets of one hash, and so on."""
+    """Return `count` encoded frozensets with the same hash, nested `depth` deep."""
     if depth == 0:
-        return alike(count)
+        return colliding_ints(count)
     inner = nested(count, depth - 1)
     return [tagged("f", *inner[:n], *inner[n + 1 :]) for n in range(count)]
 
 
-def beside(count: int, digits: int) -> list[str]:
-    """Integers and decimals of that many digits, of one hash, so that each is compared with each."""
+def colliding_decimals(count: int, digits: int) -> list[str]:
+    """Return encoded integers and decimals of `digits` digits, all with the same hash."""
     tens = 10**digits // PRIME * PRIME
     numbers = [tens + number * PRIME for number in range(count)]
     return [tagged("i", f'"{n:#x}"') if n % 2 else tagged("decimal", f'"{n}"') for n in numbers]
@@ -65,42 +65,40 @@ COLLISIONS: dict[str, Callable[[], list[str]]] = {
     "nested": lambda: nested(100, 2),
     "nested deeper": lambda: nested(12, 4),
     "pairs, deep": lambda: nested(3, 8),
-    "flat": lambda: alike(30_000),
-    "decimals": lambda: beside(1000, 400),
-    "longer decimals": lambda: beside(100, 4000),
-    "long tuples": lambda: [tagged("t", *["0"] * 20_000, number) for number in alike(30)],
+    "flat": lambda: colliding_ints(30_000),
+    "decimals": lambda: colliding_decimals(1000, 400),
+    "longer decimals": lambda: colliding_decimals(100, 4000),
+    "long tuples": lambda: [tagged("t", *["0"] * 20_000, number) for number in colliding_ints(30)],
 }
-"""Made by the test that needs them: they are large, and all processes of tests read this file."""
+"""Built lazily, because they are large and every test process imports this file."""
 
 
 @pytest.mark.parametrize("tag", ["s", "f", "d"])
 @pytest.mark.parametrize("name", COLLISIONS)
-def test_members_that_share_a_hash_are_refused(name: str, tag: str) -> None:
-    """Members chosen so that each is compared with each, in whatever containers: refused before they are compared."""
+def test_hash_collision_flood_is_rejected(name: str, tag: str) -> None:
     members = COLLISIONS[name]()
     if tag == "d":
         members = list(itertools.chain.from_iterable((member, "0") for member in members))
     data = tagged(tag, *members).encode()
     with cpu(1.0 + len(data) * 1e-6), pytest.raises(BadMessage, match="share a hash"):
-        plain().loads(data)
+        plain_codec().loads(data)
 
 
-def test_sets_of_few_members_that_share_a_hash_cost_little() -> None:
-    """As many as are let in, three levels deep and in many sets, cost no more than their bytes."""
-    deep = tagged("f", *(tagged("f", *alike(16)[: 8 + n], "-1", "-2") for n in range(4)))
-    data = tagged("t", *[tagged("s", *alike(16))] * 500, *[deep] * 500).encode()
+def test_allowed_hash_collisions_are_cheap() -> None:
+    deep = tagged("f", *(tagged("f", *colliding_ints(16)[: 8 + n], "-1", "-2") for n in range(4)))
+    data = tagged("t", *[tagged("s", *colliding_ints(16))] * 500, *[deep] * 500).encode()
     with cpu(1.0 + len(data) * 2e-6):
-        assert len(plain().loads(data)) == 1000
+        assert len(plain_codec().loads(data)) == 1000
 
 
-def test_what_is_let_in_does_not_depend_on_what_is_beside_it() -> None:
-    """Otherwise it could be written into a ring beside much else, and then be taken by nobody."""
+def test_collision_limit_is_independent_of_the_rest_of_the_message() -> None:
+    """Otherwise a ring could accept a tuple inside a large message that no client can then take."""
     for count in range(2, 40):
-        alone = tagged("t", tagged("s", *alike(count)))
+        alone = tagged("t", tagged("s", *colliding_ints(count)))
         outcomes = set()
         for data in (alone, tagged("t", alone, '"' + "x" * 1_000_000 + '"')):
             try:
-                plain().loads(data.encode())
+                plain_codec().loads(data.encode())
                 outcomes.add(True)
             except BadMessage:
                 outcomes.add(False)
@@ -119,37 +117,35 @@ def test_what_is_let_in_does_not_depend_on_what_is_beside_it() -> None:
     ],
     ids=["minus one", "frozen", "a grid", "powers of two", "a table", "decimals"],
 )
-def test_honest_sets_share_hashes_too(value: Any) -> None:
-    """-1 and -2 have one hash, as have 1 and 2 to the 61st: data that contains both arrives."""
-    assert travel(value) == value
+def test_ordinary_hash_collisions_are_accepted(value: Any) -> None:
+    assert round_trip(value) == value
 
 
 @pytest.mark.parametrize(
     "number", [tagged("i", '"0x1' + "0" * 4000 + '"'), tagged("decimal", '"' + "9" * 5000 + '"'), "9" * 5000]
 )
-def test_a_number_of_five_thousand_digits_is_refused(number: str) -> None:
-    """Python prints no such integer, so whoever listed what has one as its name would get an error."""
+def test_huge_number_is_rejected(number: str) -> None:
+    """Python refuses to print such an integer, so it would break any listing that contains it."""
     with pytest.raises(BadMessage):
-        plain().loads(f'["x",{number}]'.encode())
+        plain_codec().loads(f'["x",{number}]'.encode())
     with pytest.raises(BadMessage):
-        plain().loads(b'["decimal",{"decimal":"sNaN"}]')
+        plain_codec().loads(b'["decimal",{"decimal":"sNaN"}]')
 
 
-def test_a_message_has_a_million_lists_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Empty sets take many times their bytes; brackets within a text are none."""
+def test_container_count_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(BadMessage, match="more than 1000000"):
-        plain().loads(b"[" + b"[]," * MAX_LISTS + b"0]")
+        plain_codec().loads(b"[" + b"[]," * MAX_LISTS + b"0]")
     text = '["\\[' * (MAX_LISTS // 2 + 1)
     with cpu(5.0):
-        assert travel(["x", text]) == ["x", text]
+        assert round_trip(["x", text]) == ["x", text]
         with pytest.raises(BadMessage):
-            plain().loads(b'["x\\"' + b'[\\"' * MAX_LISTS * 2)
-    monkeypatch.setattr(encoding, "MAX_LISTS", 1000)  # it takes seconds to write a million
+            plain_codec().loads(b'["x\\"' + b'[\\"' * MAX_LISTS * 2)
+    monkeypatch.setattr(encoding, "MAX_LISTS", 1000)  # encoding a million takes seconds
     with pytest.raises(BadMessage, match="more than 1000 lists"):
-        plain().loads(b"[" + b'{"s":[]},' * 1000 + b"0]")
-    assert travel([[]] * 999) == [[]] * 999
+        plain_codec().loads(b"[" + b'{"s":[]},' * 1000 + b"0]")
+    assert round_trip([[]] * 999) == [[]] * 999
     with pytest.raises(CannotTravel, match="more than 1000 lists"):
-        plain().dumps([[]] * 1000)
+        plain_codec().dumps([[]] * 1000)
 
 
 HOSTILE = [
@@ -161,21 +157,20 @@ HOSTILE = [
 ]
 
 
-def test_patterns_are_not_compiled_by_those_who_receive_them(capfd: pytest.CaptureFixture[str]) -> None:
-    """A thousand patterns that take a second each to compile cost nothing, and flags that print are left out."""
+def test_decoding_does_not_compile_patterns(capfd: pytest.CaptureFixture[str]) -> None:
     body = ",".join(json.dumps({"p": [HOSTILE[n % len(HOSTILE)], int(re.I | re.DEBUG)]}) for n in range(1000))
     with cpu(2.0):
-        patterns = plain().loads(f"[{body}]".encode())
+        patterns = plain_codec().loads(f"[{body}]".encode())
     assert {type(pattern) for pattern in patterns} == {ForeignPattern}
     for pattern in patterns[: len(HOSTILE)]:
         with cpu(2.0), contextlib.suppress(BadTemplate, RecursionError):
             pattern.matches("a" * 30)
-    assert plain().loads(b'{"p":["a",128]}').compile().search("xa")
+    assert plain_codec().loads(b'{"p":["a",128]}').compile().search("xa")
     assert capfd.readouterr() == ("", "")
 
 
 class Caller:
-    """Counts what is called through proxies that it is the client of."""
+    """A fake client that records calls made through its proxies."""
 
     def __init__(self) -> None:
         self.called: list[str] = []
@@ -186,16 +181,15 @@ class Caller:
 
 
 REFERENCE = '{"r":"remote://127.0.0.1:1/x"}'
-AROUND = ["%s", "[%s]", "[%s,0]", "[%s,%s]", "[%s,%s,%s]", '["a",%s]', '["a",%s,null,""]']
+WRAPPERS = ["%s", "[%s]", "[%s,0]", "[%s,%s]", "[%s,%s,%s]", '["a",%s]', '["a",%s,null,""]']
 
 
 @pytest.mark.parametrize("tag", _UNPACK)
-def test_nothing_is_called_to_decode(tag: str) -> None:
-    """A reference in the place of a text or a number is refused, whatever its methods are called."""
+def test_decoding_never_calls_a_proxy(tag: str) -> None:
     caller = Caller()
     codec = Codec(lambda value: None, lambda text: Proxy(caller, Address.parse(text)))
-    for around in AROUND:
-        data = f'{{"{tag}":{around.replace("%s", REFERENCE)}}}'
+    for wrapper in WRAPPERS:
+        data = f'{{"{tag}":{wrapper.replace("%s", REFERENCE)}}}'
         with contextlib.suppress(BadMessage):
             codec.loads(data.encode())
     assert caller.called == []
@@ -214,13 +208,12 @@ ATTACKS: list[Callable[[str], str]] = [
 
 
 @pytest.mark.parametrize("attack", ATTACKS)
-def test_a_server_connects_to_nobody_to_decode_a_call(attack: Callable[[str], str]) -> None:
-    """The sender of a call gets an answer; the address in it hears nothing."""
+def test_decoding_never_opens_a_connection(attack: Callable[[str], str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as trap, Server("127.0.0.1") as server:
         trap.setblocking(False)
         server.serve(Caller(), "x")
         reference = tagged("r", f'"remote://127.0.0.1:{trap.getsockname()[1]}/x"')
-        with contextlib.closing(stranger(server)) as connection:
+        with contextlib.closing(untrusted_connection(server)) as connection:
             connection.send(Kind.CALL, f'["x","call",[{attack(reference)}],{{"d":[]}}]'.encode())
             assert connection.receive(DEADLINE).kind is Kind.ERROR
         with pytest.raises(BlockingIOError):
@@ -228,34 +221,31 @@ def test_a_server_connects_to_nobody_to_decode_a_call(attack: Callable[[str], st
 
 
 def error(name: str, args: str, attributes: str = "", trace: str = "") -> Any:
-    return plain().loads(f'{{"e":["{name}","words",[[{args}],{{"d":[{attributes}]}}],"{trace}"]}}'.encode())
+    return plain_codec().loads(f'{{"e":["{name}","words",[[{args}],{{"d":[{attributes}]}}],"{trace}"]}}'.encode())
 
 
-def test_an_error_has_no_attributes_but_its_own() -> None:
-    """What else a stranger gives it is left out, and what he leaves out is as it is by default."""
+def test_discovery_error_accepts_only_its_declared_attributes() -> None:
     arrived = error("discovery.errors.ConnectionLost", '"gone"', '"maybe_executed","yes","__notes__",[],"x",1', "trace")
     assert type(arrived) is ConnectionLost
     assert (arrived.maybe_executed, arrived.value, arrived.args) == (False, None, ("gone",))
-    assert vars(arrived) == {"__notes__": ["Raised at the other side:\ntrace"]}
+    assert vars(arrived) == {"__notes__": ["Remote traceback:\ntrace"]}
     assert error("discovery.errors.RemoteError", '"x"').remote_traceback == ""
 
 
 @pytest.mark.parametrize("start", [-(2**40), -99, 1, 2**40])
-def test_an_error_about_text_is_about_text_that_is_there(start: int) -> None:
-    """Printing a UnicodeDecodeError reads the byte at its place, with no check in some versions of Python."""
+def test_unicode_error_with_an_invalid_position_is_not_rebuilt(start: int) -> None:
+    """Some Python versions read that position unchecked when printing the exception."""
     arrived = error("builtins.UnicodeDecodeError", f'"utf-8",{{"b":""}},{start},{start + 1},"bad"')
     assert type(arrived) is RemoteError
     assert str(arrived) == "builtins.UnicodeDecodeError: words"
 
 
-def test_an_error_is_no_longer_when_printed_than_when_sent() -> None:
-    """A SyntaxError draws as many carets as it is told to, so it arrives by its name."""
+def test_syntax_error_cannot_inflate_its_traceback() -> None:
     arrived = error("builtins.SyntaxError", '"bad",{"t":["f",1,1,"text",1,100000000]}')
     assert len("".join(traceback.format_exception(arrived))) < 1000
 
 
-def test_errors_name_no_folders() -> None:
-    """A stranger learns what went wrong, in which file and line, and nothing about how the machine is laid out."""
+def test_remote_traceback_hides_directories() -> None:
 
     class Odd:
         def fail(self) -> None:

@@ -1,4 +1,4 @@
-"""A ring that a stranger fills: those who come later still see what is there."""
+"""A flooded ring stays readable."""
 
 import contextlib
 import secrets
@@ -12,13 +12,13 @@ from discovery.registry.offer import ANNOUNCEMENT_KIND
 from discovery.rings import RemoteSpace
 from tests.support.waiting import DEADLINE
 
-SMALL = 64 * 1024
-"""The most bytes in a message of these rings, so that little is much. Nothing else about them is special."""
+MAX_MESSAGE_BYTES = 64 * 1024
+"""A low message size limit, so that small payloads exceed it."""
 
 
 @pytest.fixture
 def server() -> Iterator[RingServer]:
-    with RingServer(port=0, host="127.0.0.1", announce=False, max_message=SMALL) as server:
+    with RingServer(port=0, host="127.0.0.1", announce=False, max_message=MAX_MESSAGE_BYTES) as server:
         yield server
 
 
@@ -30,9 +30,8 @@ def ring(server: RingServer) -> Iterator[RemoteSpace]:
     ring._client.close()
 
 
-def test_what_is_too_much_for_one_message_is_read_in_several(server: RingServer, ring: RemoteSpace) -> None:
-    """Twenty messages full of tuples, small ones and large ones: all of them, in their order."""
-    tuples = [("job", number, "x" * (10 if number % 100 else SMALL // 2)) for number in range(3000)]
+def test_large_read_all_is_paged(server: RingServer, ring: RemoteSpace) -> None:
+    tuples = [("job", number, "x" * (10 if number % 100 else MAX_MESSAGE_BYTES // 2)) for number in range(3000)]
     for one in tuples:
         server.space.write(one)
     assert ring.read_all(("job", int, str)) == tuples
@@ -40,31 +39,28 @@ def test_what_is_too_much_for_one_message_is_read_in_several(server: RingServer,
     assert server.space.read_all(("job", int, str), 3) == tuples[:3]
 
 
-def test_a_tuple_that_fits_into_no_message_is_named_or_left_out(server: RingServer, ring: RemoteSpace) -> None:
-    """By default it is an error; with `skip` the others are read, those after it too."""
-    for fields in [("a", "first"), ("a", "x" * SMALL), ("a", lambda: None), ("a", "last")]:
+def test_unsendable_tuple_raises_or_is_skipped(server: RingServer, ring: RemoteSpace) -> None:
+    for fields in [("a", "first"), ("a", "x" * MAX_MESSAGE_BYTES), ("a", lambda: None), ("a", "last")]:
         server.space.write(fields)
     with pytest.raises(CannotTravel):
         ring.read_all(("a", None))
     assert ring.read_all(("a", None), skip=True) == [("a", "first"), ("a", "last")]
 
 
-def test_events_that_are_too_much_for_one_message_come_in_several(server: RingServer, ring: RemoteSpace) -> None:
-    """A slow listener gets all that waits for it, in order."""
+def test_large_event_backlog_is_paged(server: RingServer, ring: RemoteSpace) -> None:
     with contextlib.closing(ring.notify("write", ("job", int, str))._stream) as stream:
         for number in range(100):
-            server.space.write(("job", number, "x" * (SMALL // 10)))
-        heard: list[int] = []
-        while len(heard) < 100:
-            heard += [event[1][1] for event in stream.next_batch(DEADLINE)]
-    assert heard == list(range(100))
+            server.space.write(("job", number, "x" * (MAX_MESSAGE_BYTES // 10)))
+        received: list[int] = []
+        while len(received) < 100:
+            received += [event[1][1] for event in stream.next_batch(DEADLINE)]
+    assert received == list(range(100))
 
 
-def test_a_ring_full_of_strange_offers_hides_nobody(server: RingServer) -> None:
-    """Many messages of tuples that look like services, one of them endless: a new registry finds the real one."""
+def test_junk_announcements_do_not_hide_real_services(server: RingServer) -> None:
     app = f"app{secrets.token_hex(6)}"
     address = f"127.0.0.1:{server.port}"
-    server.space.write((ANNOUNCEMENT_KIND, "service-endless", {"app": "x" * SMALL}))
+    server.space.write((ANNOUNCEMENT_KIND, "service-endless", {"app": "x" * MAX_MESSAGE_BYTES}))
     for number in range(1000):
         server.space.write((ANNOUNCEMENT_KIND, f"service-{number:016}", {"app": "x" * 250}))
     with Registry(app, interfaces=["127.0.0.1"], ring=address) as owner:

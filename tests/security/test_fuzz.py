@@ -1,4 +1,4 @@
-"""Everything that reads what strangers wrote: any bytes are a value or one kind of error, and in linear time."""
+"""Fuzzing: every parser of untrusted input returns a value or raises its documented error, in linear time."""
 
 import contextlib
 import gc
@@ -21,19 +21,19 @@ from discovery.remote.proxy import Proxy, address_of
 from election.errors import BadRecord
 from election.record import decode
 
-BUDGET = 0.5
-"""Seconds of CPU for any input of a few hundred bytes, most of which take some microseconds."""
+BUDGET_SECONDS = 0.5
+"""CPU time allowed for an input of a few hundred bytes. Most take microseconds."""
 
-SIZE = 30_000
-"""Bytes, more or less, of the smaller of two inputs of one kind."""
+INPUT_BYTES = 30_000
+"""Approximate size of the smaller input in a scaling test."""
 
-GROWTH, FLOOR = 10, 0.02
-"""What four times the bytes may cost: ten times the time, where linear is 4 and quadratic is 16, and seconds beside."""
+MAX_GROWTH, SLACK_SECONDS = 10, 0.02
+"""Allowed cost of four times the input: a factor (linear is 4, quadratic 16), plus a constant."""
 
-NOWHERE: Any = None  # the client of the proxies: nobody calls through them
+NO_CLIENT: Any = None  # the proxies are never called
 CODEC = Codec(
     lambda value: str(address_of(value)) if isinstance(value, Proxy) else None,
-    lambda text: Proxy(NOWHERE, Address.parse(text)),
+    lambda text: Proxy(NO_CLIENT, Address.parse(text)),
 )
 
 
@@ -54,7 +54,7 @@ def record(data: bytes) -> object:
 
 
 def frames(data: bytes) -> object:
-    """The bytes in pieces of seven, as if each had been all that arrived."""
+    """Feed `data` to the protocol seven bytes at a time."""
     protocol = Protocol(Role.SERVER)
     protocol.send(Kind.GREETING)
     return [protocol.receive(data[place : place + 7]) for place in range(0, len(data), 7)]
@@ -89,13 +89,12 @@ TEXTS = st.lists(st.binary(max_size=60), max_size=8).map(lambda each: b"".join(b
 
 
 @given(data=st.binary(max_size=400) | JSON | ALPHABET | FRAMES | TEXTS)
-def test_any_bytes_are_a_value_or_one_kind_of_error(data: bytes) -> None:
-    """Bytes at random, and what resembles each of our forms: quickly read, or quickly refused, by every parser."""
+def test_parsers_raise_only_their_documented_errors(data: bytes) -> None:
     for parse, errors in PARSERS.items():
-        began = time.thread_time()
+        started = time.thread_time()
         with contextlib.suppress(*errors):
             parse(data)
-        assert time.thread_time() - began < BUDGET, parse.__qualname__
+        assert time.thread_time() - started < BUDGET_SECONDS, parse.__qualname__
 
 
 SENT = st.recursive(
@@ -120,8 +119,8 @@ SENT = st.recursive(
 
 
 @given(SENT | JSON)
-def test_what_is_let_in_can_be_sent_on(data: bytes) -> None:
-    """Otherwise a stranger could write a tuple into a ring that nobody can take, nor any other before it."""
+def test_decoded_value_can_be_encoded_again(data: bytes) -> None:
+    """Otherwise one untakeable tuple could block a ring's queue."""
     try:
         value = CODEC.loads(data)
     except BadMessage:
@@ -130,17 +129,17 @@ def test_what_is_let_in_can_be_sent_on(data: bytes) -> None:
 
 
 def many(piece: str, before: str = "[", after: str = "]") -> Callable[[int], bytes]:
-    """So many bytes of one piece, as the members of a list."""
+    """Return a builder for a list of `piece` repeated to a given size."""
     return lambda size: (before + ",".join([piece] * (size // (len(piece) + 1))) + after).encode()
 
 
 def long(piece: str, before: str = "", after: str = "") -> Callable[[int], bytes]:
-    """So many bytes of one piece, one after the other."""
+    """Return a builder for `piece` concatenated to a given size."""
     return lambda size: (before + piece * (size // len(piece)) + after).encode()
 
 
 def numbered(piece: str, tag: str) -> Callable[[int], bytes]:
-    """A container of members that differ in a number."""
+    """Return a builder for a container of numbered members."""
     return lambda size: (f'{{"{tag}":[' + ",".join(piece % n for n in range(size // len(piece))) + "]}").encode()
 
 
@@ -186,31 +185,27 @@ MESSAGES = {
 
 
 def cost(parse: Callable[[bytes], object], data: bytes) -> float:
-    """The CPU time of this thread for an input, without the time for collecting garbage.
-
-    That depends on what else the process holds.
-    """
+    """Return the thread CPU time to parse `data`. GC is off, because its cost depends on the rest of the heap."""
     gc.disable()
     try:
-        began = time.thread_time()
+        started = time.thread_time()
         with contextlib.suppress(*PARSERS[parse]):
             parse(data)
-        return time.thread_time() - began
+        return time.thread_time() - started
     finally:
         gc.enable()
 
 
-def grows_as_its_input(parse: Callable[[bytes], object], make: Callable[[int], bytes]) -> None:
-    """The least that the small one takes in several turns is the measure; the large one may try as often."""
-    small, large = make(SIZE), make(4 * SIZE)
-    allowed = GROWTH * min(cost(parse, small) for _ in range(5)) + FLOOR
+def assert_linear(parse: Callable[[bytes], object], make: Callable[[int], bytes]) -> None:
+    """Compare the best of five runs at two input sizes."""
+    small, large = make(INPUT_BYTES), make(4 * INPUT_BYTES)
+    allowed = MAX_GROWTH * min(cost(parse, small) for _ in range(5)) + SLACK_SECONDS
     assert any(cost(parse, large) < allowed for _ in range(5)), f"it takes more than {allowed:.3f} s"
 
 
 @pytest.mark.parametrize("name", MESSAGES)
-def test_a_message_of_four_times_the_bytes_costs_four_times_as_much(name: str) -> None:
-    """Whatever it is made of; a quadratic step anywhere would make it sixteen times as much."""
-    grows_as_its_input(CODEC.loads, MESSAGES[name])
+def test_decoding_scales_linearly(name: str) -> None:
+    assert_linear(CODEC.loads, MESSAGES[name])
 
 
 OTHERS = [
@@ -224,6 +219,5 @@ OTHERS = [
 
 
 @pytest.mark.parametrize(("parse", "make"), OTHERS)
-def test_the_other_parsers_are_linear_too(parse: Callable[[bytes], object], make: Callable[[int], bytes]) -> None:
-    """Most refuse by length what is too long for them."""
-    grows_as_its_input(parse, make)
+def test_other_parsers_scale_linearly(parse: Callable[[bytes], object], make: Callable[[int], bytes]) -> None:
+    assert_linear(parse, make)

@@ -1,4 +1,4 @@
-"""What answers in memcached's place: without an end, byte by byte, or with more than there can be."""
+"""Endless, trickled and oversized responses from a fake memcached."""
 
 import contextlib
 import socket
@@ -14,11 +14,11 @@ from politics.ops.doctor import probe
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import SOON
 
-LARGE = 1 << 16
+CHUNK_BYTES = 1 << 16
 
 
-class Impostor:
-    """Answers each question on each connection with `begin`, and then with `piece` for ever, after pauses."""
+class FakeMemcached:
+    """A server that responds with `begin`, and then repeats `piece` forever."""
 
     def __init__(self, begin: bytes, piece: bytes, pause: float) -> None:
         self.begin, self.piece, self.pause = begin, piece, pause
@@ -38,14 +38,13 @@ class Impostor:
     def _answer(self, connection: socket.socket) -> None:
         with connection, contextlib.suppress(OSError):
             connection.settimeout(SOON)
-            connection.recv(LARGE)
+            connection.recv(CHUNK_BYTES)
             connection.sendall(self.begin)
             while not self.over.wait(self.pause):
                 connection.sendall(self.piece)
                 self.sent += len(self.piece)
 
     def close(self) -> None:
-        """End all threads."""
         self.over.set()
         self._server.shutdown(socket.SHUT_RDWR)
         self._server.close()
@@ -53,21 +52,20 @@ class Impostor:
             thread.join(SOON)
 
 
-ANSWERS = {
-    "a line without an end": (b"STORED", b"1" * LARGE, 0.0),
-    "a value without an end": (b"VALUE politics:a 0 99999999999 1\r\n", b"x" * LARGE, 0.0),
-    "a list without an end": (b"", b"STAT evictions 0\r\n" * 3000, 0.0),
+RESPONSES = {
+    "endless line": (b"STORED", b"1" * CHUNK_BYTES, 0.0),
+    "endless value": (b"VALUE politics:a 0 99999999999 1\r\n", b"x" * CHUNK_BYTES, 0.0),
+    "endless list": (b"", b"STAT evictions 0\r\n" * 3000, 0.0),
     "byte by byte": (b"", b"1", 0.02),
     "a list line by line": (b"", b"STAT uptime 9\r\n", 0.02),
     "a value byte by byte": (b"VALUE politics:a 0 1000 1\r\n", b"1", 0.02),
 }
 
 
-@pytest.fixture(params=ANSWERS.values(), ids=ANSWERS)
-def impostor(request: pytest.FixtureRequest) -> Iterator[Impostor]:
-    """A server that gives one of these answers."""
-    with contextlib.closing(Impostor(*request.param)) as impostor:
-        yield impostor
+@pytest.fixture(params=RESPONSES.values(), ids=RESPONSES)
+def fake_memcached(request: pytest.FixtureRequest) -> Iterator[FakeMemcached]:
+    with contextlib.closing(FakeMemcached(*request.param)) as fake_memcached:
+        yield fake_memcached
 
 
 CALLS: dict[str, Callable[[Register], object]] = {
@@ -79,32 +77,27 @@ CALLS: dict[str, Callable[[Register], object]] = {
 }
 
 
-def test_an_answer_without_an_end_is_no_answer(impostor: Impostor) -> None:
-    """Each call gives up soon after its timeout, and has not read much more than an answer can have."""
-    with contextlib.closing(open_register(f"memcached://127.0.0.1:{impostor.port}?timeout=0.2")) as register:
+def test_endless_response_times_out(fake_memcached: FakeMemcached) -> None:
+    with contextlib.closing(open_register(f"memcached://127.0.0.1:{fake_memcached.port}?timeout=0.2")) as register:
         for call in CALLS.values():
-            begun = time.monotonic()
+            started = time.monotonic()
             with contextlib.suppress(StoreUnavailable):
-                assert call(register) is False, "at most, that it does not remember"
-            assert time.monotonic() - begun < SOON
-    # Some more is in the buffers of the two sockets of each call.
-    assert impostor.sent < len(CALLS) * 16 * 1024 * 1024
+                assert call(register) is False, "only remembers() may return, and only False"
+            assert time.monotonic() - started < SOON
+    # The allowance covers the socket buffers of each call.
+    assert fake_memcached.sent < len(CALLS) * 16 * 1024 * 1024
 
 
-def test_the_doctor_is_not_held_up_by_an_answer_without_an_end(
-    impostor: Impostor, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It says that something listens which is no memcached."""
+def test_doctor_survives_an_endless_response(fake_memcached: FakeMemcached, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(probe, "RESPONSE_TIMEOUT_SECONDS", 0.2)
-    begun = time.monotonic()
-    found = probe.server(MemcachedRegister("127.0.0.1", impostor.port, 0.2), 0.1, threading.Event())
-    assert time.monotonic() - begun < 2 * SOON
+    started = time.monotonic()
+    found = probe.server(MemcachedRegister("127.0.0.1", fake_memcached.port, 0.2), 0.1, threading.Event())
+    assert time.monotonic() - started < 2 * SOON
     assert not found.stats
     assert found.error or found.commands
 
 
-def test_a_large_item_in_the_place_of_a_lease_can_be_read_and_replaced(memcached: Memcached) -> None:
-    """It is as large as memcached allows, and no reason to say that the store does not answer."""
+def test_oversized_lease_can_be_read_and_replaced(memcached: Memcached) -> None:
     with contextlib.closing(open_register(f"{memcached.url}?timeout=10")) as register:
         version = register.swap("large", b"x" * (1024 * 1024 - 500), None)
         cell = register.read("large")
@@ -114,8 +107,7 @@ def test_a_large_item_in_the_place_of_a_lease_can_be_read_and_replaced(memcached
 
 
 @pytest.mark.parametrize("value", [b"", b"\xff\0", b"[/x] \x1b[31m", b"x" * 1_000_000])
-def test_whatever_is_kept_as_the_identity_it_is_a_short_name(own_memcached: Memcached, value: bytes) -> None:
-    """Everybody makes the same of what somebody has written there."""
+def test_any_stored_identity_maps_to_a_short_stable_name(own_memcached: Memcached, value: bytes) -> None:
     with socket.create_connection((own_memcached.host, own_memcached.port), timeout=SOON) as connection:
         connection.sendall(b"set politics-identity 0 0 %d\r\n%b\r\n" % (len(value), value))
         assert connection.recv(100) == b"STORED\r\n"

@@ -1,4 +1,4 @@
-"""Strangers at the port of the metrics: silent ones, slow ones, many, and one who never reads."""
+"""The metrics port under idle, slow and numerous clients."""
 
 import contextlib
 import os
@@ -21,36 +21,32 @@ from tests.support.waiting import SOON, until
 
 @pytest.fixture
 def port() -> Iterator[int]:
-    """The port of a server with the metrics of one group."""
     with serve([Metrics("mailer")], "127.0.0.1", 0, lambda: True) as port:
         yield port
 
 
 def healthy(port: int) -> bool:
-    """Whether a monitor gets its answer."""
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/healthz", timeout=SOON) as answer:
         return bool(answer.status == 200)
 
 
 def descriptors() -> int:
-    """How many descriptors this process has open."""
     return len(os.listdir("/proc/self/fd"))
 
 
-@pytest.mark.parametrize("said", [b"", b"GET /metrics HTTP/1.0\r\nX: "], ids=["silent", "half a request"])
-def test_connections_to_the_metrics_port_take_a_few_descriptors(port: int, said: bytes) -> None:
-    """Of three hundred connections a few are kept, those that came last; a monitor is answered meanwhile."""
+@pytest.mark.parametrize("request_bytes", [b"", b"GET /metrics HTTP/1.0\r\nX: "], ids=["silent", "half a request"])
+def test_metrics_connections_are_bounded(port: int, request_bytes: bytes) -> None:
     before, threads = descriptors(), threading.active_count()
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(300)]
         for client in clients:
-            with contextlib.suppress(OSError):  # it has been hung up on
-                client.sendall(said)
+            with contextlib.suppress(OSError):  # already disconnected
+                client.sendall(request_bytes)
         assert healthy(port)
-        until(lambda: descriptors() - before - len(clients) <= MAX_CONNECTIONS, "the end of the oldest connections")
-        until(lambda: threading.active_count() - threads <= MAX_CONNECTIONS, "the end of their threads")
+        until(lambda: descriptors() - before - len(clients) <= MAX_CONNECTIONS, "the oldest connections to close")
+        until(lambda: threading.active_count() - threads <= MAX_CONNECTIONS, "their threads to exit")
         assert healthy(port)
-    until(lambda: descriptors() <= before, "the end of all connections")
+    until(lambda: descriptors() <= before, "all connections to close")
 
 
 WORKER = """
@@ -71,8 +67,7 @@ if __name__ == "__main__":
 """
 
 
-def test_silent_clients_of_the_metrics_port_take_nothing_from_the_work(tmp_path: Path) -> None:
-    """A process with a hundred descriptors goes on working under three hundred connections."""
+def test_metrics_flood_does_not_starve_the_worker_of_descriptors(tmp_path: Path) -> None:
     program = tmp_path / "reader.py"
     program.write_text(WORKER)
     with running(sys.executable, program) as process, contextlib.ExitStack() as stack:
@@ -86,8 +81,7 @@ def test_silent_clients_of_the_metrics_port_take_nothing_from_the_work(tmp_path:
         assert not [line for line in process.lines if "failed" in line or "Too many" in line]
 
 
-def test_a_silent_client_of_the_metrics_port_is_hung_up_on(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a time-out, also when nobody else comes."""
+def test_idle_metrics_client_is_disconnected(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("politics.metrics.TIMEOUT", 0.1)
     with (
         serve([Metrics("mailer")], "127.0.0.1", 0, lambda: True) as port,
@@ -97,8 +91,7 @@ def test_a_silent_client_of_the_metrics_port_is_hung_up_on(port: int, monkeypatc
         assert client.recv(1) == b""
 
 
-def test_without_descriptors_the_metrics_server_waits_and_does_not_spin(port: int) -> None:
-    """A connection that cannot be accepted costs next to no CPU time, and is answered when it can be."""
+def test_metrics_server_does_not_spin_without_descriptors(port: int) -> None:
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     with socket.socket() as client, contextlib.ExitStack() as stack:
         client.settimeout(SOON)
@@ -109,17 +102,16 @@ def test_without_descriptors_the_metrics_server_waits_and_does_not_spin(port: in
                     stack.callback(os.close, os.dup(0))
             client.connect(("127.0.0.1", port))
             client.sendall(b"GET /healthz HTTP/1.0\r\n\r\n")
-            begun = time.process_time()
+            started = time.process_time()
             threading.Event().wait(1.0)
-            assert time.process_time() - begun < 0.1
+            assert time.process_time() - started < 0.1
         finally:
             stack.close()
             resource.setrlimit(resource.RLIMIT_NOFILE, limits)
         assert client.recv(100).startswith(b"HTTP/1.0 200")
 
 
-def test_the_metrics_port_is_open_on_this_machine_only(port: int) -> None:
-    """Unless another address is named: at any other of this machine nobody listens."""
+def test_metrics_port_binds_only_the_given_address(port: int) -> None:
     with pytest.raises(ConnectionRefusedError), socket.create_connection(("127.0.0.2", port), timeout=SOON):
         pass
     with serve([Metrics("mailer")], "0.0.0.0", 0, lambda: True) as everywhere:

@@ -1,4 +1,4 @@
-"""Forged members of a group: what they cost the store and the honest members."""
+"""The cost of forged group members to the store and to real workers."""
 
 import os
 import threading
@@ -15,20 +15,20 @@ from tests.support.packets import GROUP, announcement, packet, sender
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
+pytestmark = pytest.mark.one_process("network")  # these tests flood mDNS, which would disturb others
 
-RATE = 800
-"""Forged packets a second."""
+PACKETS_PER_SECOND = 800
+"""Send rate of forged packets."""
 
 
-def patient(server: Memcached) -> str:
-    """The URL for those who wait for an answer, and do not connect again when a busy machine holds it up."""
+def store_url(server: Memcached) -> str:
+    """Return a store URL with a long timeout, so that load causes no reconnects."""
     return f"{server.url}?timeout=10"
 
 
 @pytest.fixture
 def worker(own_memcached: Memcached) -> Iterator[TokenWorker]:
-    """One worker, which leads and has heard its store's name."""
+    """A leader that has discovered its own announcement."""
     elected = threading.Event()
 
     class Worker(TokenWorker):
@@ -37,64 +37,60 @@ def worker(own_memcached: Memcached) -> Iterator[TokenWorker]:
         def on_elected(self, term: object) -> None:
             elected.set()
 
-    worker = Worker(store=patient(own_memcached))
+    worker = Worker(store=store_url(own_memcached))
     worker.start(lambda term: None)
     assert elected.wait(DEADLINE)
-    until(
-        lambda: process_directory().heard.count(worker.group) == 1, "itself"
-    )  # or it may come after a thousand others
+    until(lambda: process_directory().heard.count(worker.group) == 1, "itself")  # or the flood could crowd it out
     yield worker
     worker.stop()
 
 
 def forged(worker: TokenWorker, number: int, revision: int = 1, name: str = "") -> bytes:
-    """A member of the worker's group that is on another store."""
+    """Return the announcement of a group member that claims to use another store."""
     peer = Peer(worker.group, f"forged{number}", "mallory", number, "memcached:another")
-    period = 60.0  # all are still believed when the last one comes, however long that takes
+    period = 60.0  # long enough that none expires during the test
     return packet([announcement(name or new_name(ANNOUNCEMENT_KIND), peer.properties(), period, revision)], period)
 
 
 def flood(packets: list[bytes]) -> None:
-    """Send them evenly."""
+    """Send the packets at a steady rate."""
     due = time.monotonic()
     with sender() as sock:
         for data in packets:
             sock.sendto(data, GROUP)
-            # Who has been held up does not make up for it: of a burst the listener's socket would drop a part.
-            due = max(due + 1 / RATE, time.monotonic() - 0.05)
+            # Do not catch up after a stall: a burst would overflow the listener's socket buffer.
+            due = max(due + 1 / PACKETS_PER_SECOND, time.monotonic() - 0.05)
             threading.Event().wait(max(0.0, due - time.monotonic()))
 
 
-def test_forged_members_do_not_make_workers_ask_the_store(worker: TokenWorker, own_memcached: Memcached) -> None:
-    """Each names another store, and there are 800 a second: no connection is opened, and no question asked for each."""
+def test_forged_peers_cause_no_store_traffic(worker: TokenWorker, own_memcached: Memcached) -> None:
     until(lambda: own_memcached.ask("get politics-names") != "END", "a lease")
-    before, begun = own_memcached.stats(), time.monotonic()
-    flood([forged(worker, number) for number in range(2 * RATE)])
+    before, started = own_memcached.stats(), time.monotonic()
+    flood([forged(worker, number) for number in range(2 * PACKETS_PER_SECOND)])
     until(lambda: len(worker.peers()) >= MAX_PEERS - 1, "the forged members")
     after = own_memcached.stats()
     grown = {key: int(after[key]) - int(before[key]) for key in ("total_connections", "cmd_get", "cmd_set")}
-    assert grown["total_connections"] <= 3  # ours, for these statistics
-    assert grown["cmd_get"] + grown["cmd_set"] <= 20 * (time.monotonic() - begun + 5)
+    assert grown["total_connections"] <= 3  # this test's own stats connections
+    assert grown["cmd_get"] + grown["cmd_set"] <= 20 * (time.monotonic() - started + 5)
     assert worker.running
 
 
-def test_forged_members_of_a_group_are_bounded(worker: TokenWorker) -> None:
-    """A thousand are kept, ourselves among them, whatever comes."""
+def test_peer_count_is_bounded(worker: TokenWorker) -> None:
     flood([forged(worker, number) for number in range(MAX_PEERS + 300)])
     until(lambda: process_directory().heard.count(worker.group) == MAX_PEERS, "the forged members")
     assert len(worker.peers()) == MAX_PEERS - 1
 
 
-def test_forged_ends_of_a_term_do_not_flood_the_store(worker: TokenWorker, own_memcached: Memcached) -> None:
-    """Each may mean that the lease is free, so a standby looks: fifty times a second at most."""
-    standby = TokenWorker(group=worker.group, store=patient(own_memcached), lease_ttl=1.0)
+def test_forged_resignations_do_not_flood_the_store(worker: TokenWorker, own_memcached: Memcached) -> None:
+    """Each could mean that the lease is free, so a standby polls, but at most 50 times a second."""
+    standby = TokenWorker(group=worker.group, store=store_url(own_memcached), lease_ttl=1.0)
     standby.start(lambda term: None)
     try:
         until(lambda: all(any(peer.store for peer in each.peers()) for each in (worker, standby)), "both to connect")
-        name, before, begun = new_name(ANNOUNCEMENT_KIND), own_memcached.stats(), time.monotonic()
-        flood([forged(worker, 1, revision, name) for revision in range(RATE)])
+        name, before, started = new_name(ANNOUNCEMENT_KIND), own_memcached.stats(), time.monotonic()
+        flood([forged(worker, 1, revision, name) for revision in range(PACKETS_PER_SECOND)])
         after = own_memcached.stats()
         assert int(after["total_connections"]) - int(before["total_connections"]) <= 3
-        assert int(after["cmd_get"]) - int(before["cmd_get"]) <= 60 * (time.monotonic() - begun + 2)
+        assert int(after["cmd_get"]) - int(before["cmd_get"]) <= 60 * (time.monotonic() - started + 2)
     finally:
         standby.stop()

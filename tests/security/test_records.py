@@ -1,4 +1,4 @@
-"""What somebody who reaches the store can write there: it ends nobody, and no write outlives its writer for long."""
+"""Corrupt and malicious lease records neither crash workers nor block them permanently."""
 
 import contextlib
 import hashlib
@@ -44,10 +44,10 @@ UNREADABLE = {
 }
 READABLE = {
     "a field that leaves no room": replace(OPEN, unknown=LONG),
-    "a slot that is done for ever": replace(OPEN, note={"slot": 7, "work": "done", "left_ms": 2**53 - 1}),
-    "a slot that is over for ever": replace(OPEN, note={"slot": 2**53 - 1, "work": "done", "left_ms": -(2**53) + 1}),
-    "a slot that runs for ever": replace(OPEN, note=SLOT),
-    "a slot that is none": replace(OPEN, note={"slot": {"a": [1]}, "work": "\n[/x]\x1b[31m", "left_ms": "never"}),
+    "done with maximum time left": replace(OPEN, note={"slot": 7, "work": "done", "left_ms": 2**53 - 1}),
+    "done with minimum time left": replace(OPEN, note={"slot": 2**53 - 1, "work": "done", "left_ms": -(2**53) + 1}),
+    "running with minimum time left": replace(OPEN, note=SLOT),
+    "malformed slot": replace(OPEN, note={"slot": {"a": [1]}, "work": "\n[/x]\x1b[31m", "left_ms": "never"}),
     "a large date and process": replace(OPEN, at_ms=2**53 - 1, pid=2**53 - 1, seq=2**53 - 1),
 }
 
@@ -56,14 +56,13 @@ readable = pytest.mark.parametrize("record", READABLE.values(), ids=READABLE)
 
 
 def write(register: Register, data: bytes, name: str = NAME) -> None:
-    """Overwrite the cell, whatever is in it."""
+    """Overwrite the key, whatever it contains."""
     cell = register.read(name)
     assert register.swap(name, data, cell.version if cell else None) is not None
 
 
 @readable
-def test_no_record_that_can_be_read_keeps_a_worker_from_its_work(record: Record) -> None:
-    """Whatever was written, a worker is elected and does the work of two slots, and its record can be read."""
+def test_extreme_record_does_not_block_the_job(record: Record) -> None:
     register, done = MemoryRegister(), threading.Semaphore(0)
     write(register, record.encode(), "spoilt")
 
@@ -91,10 +90,7 @@ FIELDS = st.dictionaries(st.sampled_from([*json.loads(OPEN.encode())]) | st.text
 
 
 @given(FIELDS, st.booleans(), st.sampled_from(["", "x" * 700, "☃" * 250, "\ud83d" * 100]))
-def test_whatever_can_be_read_can_have_a_successor_that_can_be_read(
-    fields: dict[str, Any], ascii_only: bool, padding: str
-) -> None:
-    """A worker that takes over any record that was believed writes one that everybody believes."""
+def test_any_readable_record_has_a_readable_successor(fields: dict[str, Any], ascii_only: bool, padding: str) -> None:
     data = json.dumps({**json.loads(OPEN.encode()), **fields, "pad": padding}, ensure_ascii=ascii_only)
     try:
         found = decode("a", data.encode("utf-8", "surrogatepass"))
@@ -109,15 +105,13 @@ def test_whatever_can_be_read_can_have_a_successor_that_can_be_read(
         assert decode("a", replace(successor, state=state).encode()).note == note
 
 
-def test_a_key_that_is_there_twice_counts_once() -> None:
-    """The last one counts, for everybody."""
+def test_last_duplicate_key_wins() -> None:
     record = decode("a", OPEN.encode()[:-1] + b',"fence":8,"fence":9}')
     assert record.fence == 9
     assert decode("a", record.encode()) == record
 
 
-def test_a_host_cannot_forge_lines_of_the_log() -> None:
-    """Line breaks and escapes in a record's host, and whatever is too long, do not reach a log."""
+def test_host_cannot_forge_log_lines() -> None:
     host = "a\n2026-01-01 ERROR all is lost\r\x1b[31m\u202e\ud800" + "x" * 200
     shown = decode("a", replace(OPEN, host=host).encode())
     assert str(shown).isprintable()
@@ -125,8 +119,7 @@ def test_a_host_cannot_forge_lines_of_the_log() -> None:
     assert shown.host.startswith("a\N{REPLACEMENT CHARACTER}2026-01-01 ERROR")
 
 
-def test_a_number_of_buckets_cannot_forge_lines_of_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    """What a leader's record says instead of a number is quoted."""
+def test_bucket_count_cannot_forge_log_lines(caplog: pytest.LogCaptureFixture) -> None:
     register = MemoryRegister()
     note = {"dealer": "127.0.0.1:9", "n": "2\n2026-01-01 ERROR all is lost\x1b[31m"}
     write(register, replace(OPEN, state=State.HELD, note=note).encode(), "letters")
@@ -139,8 +132,8 @@ def test_a_number_of_buckets_cannot_forge_lines_of_the_log(caplog: pytest.LogCap
     assert said[0].isprintable()
 
 
-def test_a_request_to_resign_that_does_not_fit_is_an_error_that_names_the_record(tmp_path: Path) -> None:
-    """A note whose letters take more room when we write them is nobody's of ours: there is no traceback."""
+def test_oversized_resign_request_raises_bad_record(tmp_path: Path) -> None:
+    """The note grows past the size limit when it is re-encoded as ASCII."""
     register = open_register(f"sqlite:///{tmp_path}/a.db")
     held = {**json.loads(replace(OPEN, state=State.HELD).encode()), "note": {"a": "☃" * 200}}
     write(register, json.dumps(held, ensure_ascii=False, separators=(",", ":")).encode())
@@ -149,8 +142,8 @@ def test_a_request_to_resign_that_does_not_fit_is_an_error_that_names_the_record
 
 
 @unreadable
-def test_a_record_that_cannot_be_used_is_never_free_and_can_be_forgotten(data: bytes) -> None:
-    """Nobody is elected while it is there. Once it is forgotten, somebody is after a whole lease, as it were lost."""
+def test_corrupt_record_blocks_election_until_forgotten(data: bytes) -> None:
+    """After `forget`, candidates wait a full lease, as they do for a lost record."""
     world = World()
     candidate, link = world.candidate(), world.store.link()
     write(link, data)
@@ -174,10 +167,9 @@ def test_a_record_that_cannot_be_used_is_never_free_and_can_be_forgotten(data: b
     assert wall_ms() - 60_000 < term.fence <= wall_ms()
 
 
-def test_a_standby_that_cannot_read_the_record_reports_that_nobody_is_seen_to_lead() -> None:
-    """So the alert for a group without a leader is given, and ends when somebody is seen to lead again."""
-    world, told = World(), list[Event]()
-    standby = Candidate(world.store.link(), NAME, world.policy, clock=world.clock, on_event=told.append)
+def test_standby_reports_leaderless_while_the_record_is_corrupt() -> None:
+    world, events = World(), list[Event]()
+    standby = Candidate(world.store.link(), NAME, world.policy, clock=world.clock, on_event=events.append)
     term, link = world.leader(), world.store.link()
     assert standby.attempt() is None
     write(link, b"not a lease")
@@ -187,11 +179,10 @@ def test_a_standby_that_cannot_read_the_record_reports_that_nobody_is_seen_to_le
     assert forget(link, NAME, clock=world.clock)
     term.renew()
     assert standby.attempt() is None
-    assert [event.kind for event in told] == [EventKind.LED, EventKind.LEADERLESS, EventKind.LED]
+    assert [event.kind for event in events] == [EventKind.LED, EventKind.LEADERLESS, EventKind.LED]
 
 
-def test_a_leader_whose_record_is_forgotten_leads_on() -> None:
-    """It writes its record again, and nobody else was elected meanwhile, although the store remembers."""
+def test_leader_keeps_its_lease_when_its_record_is_forgotten() -> None:
     world = World()
     term, other, link = world.leader(), world.candidate(), world.store.link()
     write(link, b"not a lease")
@@ -207,8 +198,7 @@ def test_a_leader_whose_record_is_forgotten_leads_on() -> None:
 
 
 @pytest.mark.parametrize("state", State)
-def test_a_record_that_can_be_read_is_not_forgotten(state: State) -> None:
-    """It stays as it is, and so does an empty cell."""
+def test_forget_leaves_readable_and_missing_records_alone(state: State) -> None:
     link = World().store.link()
     assert forget(link, NAME) is None
     assert link.read(NAME) is None
@@ -218,8 +208,7 @@ def test_a_record_that_can_be_read_is_not_forgotten(state: State) -> None:
     assert link.read(NAME) == before
 
 
-def test_a_record_of_a_newer_version_is_left_alone(tmp_path: Path) -> None:
-    """Whoever finds it is told to upgrade, however long it is. Only who insists replaces it."""
+def test_newer_record_format_is_replaced_only_on_request(tmp_path: Path) -> None:
     url, data = f"sqlite:///{tmp_path}/a.db", b'{"v":2,"fence":7,"new":"%b"}' % (b"x" * 2000)
     with contextlib.closing(open_register(url)) as register:
         write(register, data, "a")
@@ -257,13 +246,12 @@ NOW = 1_800_000_000_000
         (b"x" * 2000 + b'{"fence":7}', 0),
     ],
 )
-def test_the_fence_of_a_record_that_cannot_be_read(data: bytes, fence: int) -> None:
-    """It is found where it can be, except where the record ends in it, and one from the far future is not believed."""
+def test_fencing_token_is_recovered_from_a_corrupt_record(data: bytes, fence: int) -> None:
+    """A truncated token, or one far in the future, is ignored."""
     assert find_fence(data, NOW) == fence
 
 
-def test_the_fence_does_not_go_back_when_a_record_is_forgotten() -> None:
-    """A fence ahead of the clock that can still be found is followed by a larger one, by whoever comes next."""
+def test_fencing_token_stays_monotonic_across_forget() -> None:
     world, ahead = World(), wall_ms() + 1_000_000_000
     link = world.store.link()
     write(link, replace(OPEN, fence=ahead).encode()[:-1])
@@ -276,8 +264,7 @@ def test_the_fence_does_not_go_back_when_a_record_is_forgotten() -> None:
     assert term.fence == ahead + 1
 
 
-def test_no_leader_writes_a_fence_that_nobody_can_read() -> None:
-    """The one with the last number has no successor, and the record says why until it is forgotten."""
+def test_maximum_fencing_token_has_no_successor() -> None:
     world = World()
     link = world.store.link()
     write(link, replace(OPEN, fence=MAX_NUMBER - 1, store="1").encode())
@@ -289,44 +276,42 @@ def test_no_leader_writes_a_fence_that_nobody_can_read() -> None:
 
 
 @pytest.fixture(params=["sqlite", "memcached"])
-def place(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """The URL of a store."""
+def store_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
+    """A store URL."""
     if request.param == "sqlite":
         return f"sqlite:///{tmp_path}/a.db"
     memcached: Memcached = request.getfixturevalue("memcached")
     return f"{memcached.url}?timeout=10"
 
 
-def show(place: str, *words: str) -> None:
-    """Run a command that shows records: it says what it sees, and nothing obeys what is in them."""
-    done = politics(words[0], "--store", place, *words[1:])
+def show(store_url: str, *words: str) -> None:
+    """Run a command, and assert that it neither crashes nor prints escape sequences."""
+    done = politics(words[0], "--store", store_url, *words[1:])
     assert done.status in (0, 1), done
     assert "Traceback" not in done.said
     assert "\x1b" not in done.said
 
 
-def test_the_commands_show_whatever_is_there(memcached: Memcached) -> None:
-    """`status`, also as JSON, `resign` and `lock` have a sentence for each record, and no traceback."""
-    place = f"{memcached.url}?timeout=10"
-    spoilt = {**UNREADABLE, **{name: replace(each, state=State.HELD).encode() for name, each in READABLE.items()}}
-    with contextlib.closing(open_register(place)) as register:
-        for group, data in spoilt.items():
+def test_commands_display_any_record_safely(memcached: Memcached) -> None:
+    store_url = f"{memcached.url}?timeout=10"
+    corrupt = {**UNREADABLE, **{name: replace(each, state=State.HELD).encode() for name, each in READABLE.items()}}
+    with contextlib.closing(open_register(store_url)) as register:
+        for group, data in corrupt.items():
             write(register, data, group)
-            show(place, "resign", "--timeout", "0", group)
-        show(place, "status", *spoilt)
-        show(place, "status", "--json", *spoilt)
+            show(store_url, "resign", "--timeout", "0", group)
+        show(store_url, "status", *corrupt)
+        show(store_url, "status", "--json", *corrupt)
         for group in UNREADABLE:
-            show(place, "lock", "--wait", "0", group, "--", "true")
+            show(store_url, "lock", "--wait", "0", group, "--", "true")
 
 
-def test_the_doctor_names_the_groups_whose_records_nobody_can_read(tmp_path: Path) -> None:
-    """It is a danger, and the remedy is the command; records that can be read are none."""
-    place = f"sqlite:///{tmp_path}/a.db"
-    with contextlib.closing(open_register(place)) as register:
+def test_doctor_reports_corrupt_records(tmp_path: Path) -> None:
+    store_url = f"sqlite:///{tmp_path}/a.db"
+    with contextlib.closing(open_register(store_url)) as register:
         write(register, OPEN.encode(), "fine")
         for group, data in UNREADABLE.items():
             write(register, data, group)
-        done = politics("doctor", "--store", place, "--json")
+        done = politics("doctor", "--store", store_url, "--json")
         assert done.status == 1
         (found,) = (each for each in json.loads(done.out) if each["subject"] == "records")
         assert found["level"] == "danger"
@@ -336,50 +321,47 @@ def test_the_doctor_names_the_groups_whose_records_nobody_can_read(tmp_path: Pat
 
 
 @unreadable
-def test_a_command_replaces_what_nobody_can_read(data: bytes, place: str) -> None:
-    """`forget` asks first. It says what was there and what comes next; then there is nothing more to forget."""
+def test_forget_command_replaces_a_corrupt_record(data: bytes, store_url: str) -> None:
     group = f"forget {hashlib.sha256(data).hexdigest()[:8]}"
-    with contextlib.closing(open_register(place)) as register:
+    with contextlib.closing(open_register(store_url)) as register:
         write(register, data, group)
-        refused = politics("forget", group, "--newer", "--store", place)
+        refused = politics("forget", group, "--newer", "--store", store_url)
         assert refused.status == 2
         assert "--yes" in refused.err
         assert register.read(group).data[:1024] == data[:1024]  # type: ignore[union-attr]
-        done = politics("forget", group, "--newer", "--store", place, "--yes")
+        done = politics("forget", group, "--newer", "--store", store_url, "--yes")
         assert done.status == 0, done
         assert "cannot be used" in done.out
         assert "fence" in done.out
         found = look(register, group)
         assert found is not None
         assert (found.state, found.forgotten) == (State.VACANT, True)
-        again = politics("forget", group, "--newer", "--store", place, "--yes")
+        again = politics("forget", group, "--newer", "--store", store_url, "--yes")
         assert again.status == 1
         assert "can be read, and is left as it is" in again.err
 
 
 @pytest.mark.parametrize(("answer", "status"), [("y\n", 0), ("n\n", 1), ("\n", 1)])
-def test_people_are_asked_before_a_record_is_replaced(
+def test_forget_command_asks_for_confirmation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, answer: str, status: int
 ) -> None:
-    """On a terminal the command shows the record and replaces it only after a yes."""
 
     class Terminal(io.StringIO):
         def isatty(self) -> bool:
             return True
 
-    place = f"sqlite:///{tmp_path}/a.db"
+    store_url = f"sqlite:///{tmp_path}/a.db"
     monkeypatch.setattr("sys.stdin", Terminal(answer))
-    with contextlib.closing(open_register(place)) as register:
+    with contextlib.closing(open_register(store_url)) as register:
         write(register, b"[/x]\x1b[31m", "asked")
-        done = politics("forget", "asked", "--store", place)
+        done = politics("forget", "asked", "--store", store_url)
         assert done.status == status, done
         assert r"b'[/x]\x1b[31m'" in done.out
         assert "Replace the record of asked" in done.out
         assert (register.read("asked").data == b"[/x]\x1b[31m") is (status == 1)  # type: ignore[union-attr]
 
 
-def test_nothing_is_forgotten_where_nothing_is(tmp_path: Path) -> None:
-    """Of a group without a record the command says so, with status 1, as where the store does not answer."""
+def test_forget_command_fails_without_a_record_or_a_store(tmp_path: Path) -> None:
     done = politics("forget", "nobody", "--store", f"sqlite:///{tmp_path}/a.db", "--yes")
     assert done.status == 1
     assert "there is no record of 'nobody'" in done.err

@@ -1,4 +1,4 @@
-"""Strangers' connections: few, short, and quiet in the log, also where one of ours is sent to many servers."""
+"""Limits on RPC connections: count, idle time and log volume."""
 
 import contextlib
 import logging
@@ -19,7 +19,7 @@ from election.clock import uptime
 from tests.integration.discovery.test_remote_security import certificates as certificates
 from tests.integration.discovery.test_remote_security import tls
 from tests.security.budget import cpu
-from tests.security.untrusted import stranger
+from tests.security.untrusted import untrusted_connection
 from tests.support.processes import python
 from tests.support.waiting import DEADLINE, until
 
@@ -30,7 +30,7 @@ class Hello:
     def echo(self, value: object) -> object:
         return value
 
-    def much(self) -> str:
+    def large_result(self) -> str:
         return "x" * 10_000_000
 
 
@@ -39,8 +39,7 @@ class Renewer:
         return 3600.0
 
 
-def test_idle_connections_are_limited_in_all() -> None:
-    """A ring that has called renewers at a hundred addresses keeps 64 connections at most."""
+def test_idle_connection_pool_is_bounded() -> None:
     with (
         RingServer(port=0, host="127.0.0.1", announce=False) as ring,
         Server("0.0.0.0") as everywhere,
@@ -53,11 +52,10 @@ def test_idle_connections_are_limited_in_all() -> None:
             address = renewer._replace(host=f"127.0.1.{1 + number}")
             space.write(("x", number), client.proxy(address))
         until(lambda: len(everywhere._connections) - here <= 64)
-        assert len(everywhere._connections) - here > 32  # and they are kept for the next time
+        assert len(everywhere._connections) - here > 32  # but some stay pooled
 
 
-def test_an_idle_connection_is_let_go() -> None:
-    """It is not used again, and closed, once it has been idle for a minute, so that no server hangs up on a call."""
+def test_idle_connection_expires() -> None:
     now = [0.0]
     with Server("127.0.0.1") as server:
         pool = ConnectionPool(
@@ -83,8 +81,7 @@ def test_an_idle_connection_is_let_go() -> None:
         until(lambda: not server._connections)
 
 
-def test_a_machine_that_has_vanished_is_given_up_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However many addresses it has, each of which is tried."""
+def test_connect_timeout_is_shared_by_all_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     now, tried = [0.0], list[str]()
 
     def vanished(place: tuple[str, int], timeout: float) -> NoReturn:
@@ -101,7 +98,7 @@ def test_a_machine_that_has_vanished_is_given_up_in_time(monkeypatch: pytest.Mon
     assert (tried, now) == (["127.0.0.2", "127.0.0.3", "127.0.0.4"], [pytest.approx(2.0)])
 
 
-SILENT = {
+INCOMPLETE_CALLS = {
     "nothing": b"",
     "half a header": HEADER_OF_A_CALL[:4],
     "a header and no body": HEADER_OF_A_CALL,
@@ -109,47 +106,45 @@ SILENT = {
 }
 
 
-def impatient(server: Server) -> Server:
-    """Let a server look for silent clients ten times a second."""
-    server._every = 0.1
+def with_fast_sweep(server: Server) -> Server:
+    """Make the server check for idle clients ten times a second."""
+    server._interval = 0.1
     return server
 
 
-def age(server: Server) -> None:
-    """Let all that its clients have been silent be longer ago."""
+def backdate(server: Server) -> None:
+    """Backdate all connections past the idle timeout."""
     for connection in server._connections.copy():
         connection.since -= 10_000
 
 
-@pytest.mark.parametrize("name", SILENT)
-def test_a_silent_client_is_hung_up_on(name: str) -> None:
-    """It may have called before."""
-    with impatient(Server("127.0.0.1")) as server, Client() as client:
+@pytest.mark.parametrize("name", INCOMPLETE_CALLS)
+def test_idle_client_is_disconnected(name: str) -> None:
+    with with_fast_sweep(Server("127.0.0.1")) as server, Client() as client:
         client.proxy(server.serve(Hello())).echo(1)
-        with contextlib.closing(stranger(server)) as silent:
-            silent.sock.sendall(SILENT[name])
-            age(server)
-            until(lambda: gone(silent.sock))
+        with contextlib.closing(untrusted_connection(server)) as silent:
+            silent.sock.sendall(INCOMPLETE_CALLS[name])
+            backdate(server)
+            until(lambda: is_closed(silent.sock))
         until(lambda: not server._connections)
         assert client.proxy(server.serve(Hello())).echo(2) == 2
 
 
-def test_who_waits_or_listens_is_not_silent() -> None:
-    """An answer may take long, a taker may keep what it holds, a listener may have nothing to hear."""
+def test_waiting_holding_and_streaming_clients_are_not_idle() -> None:
     ring = RingServer(port=0, host="127.0.0.1", announce=False)
-    impatient(ring._server)
+    with_fast_sweep(ring._server)
     with ring, Client() as client:
         space = RemoteSpace(client, Address("ring", "127.0.0.1", ring.port))
         waiting, events = space.taking(("later",), DEADLINE), space.notify("write", ("later",))
         holding = space.taking(("now",), DEADLINE)
         space.write(("now",))
         assert holding.result() == ("now",)
-        client.close()  # what is idle
+        client.close()  # closes only the idle connections
         known = {ConversationState.CALLED, ConversationState.HELD, ConversationState.STREAMING}
         until(lambda: {connection.protocol.state for connection in ring._server._connections.copy()} == known)
-        with contextlib.closing(stranger(ring._server)) as silent:
-            age(ring._server)
-            until(lambda: gone(silent.sock))
+        with contextlib.closing(untrusted_connection(ring._server)) as silent:
+            backdate(ring._server)
+            until(lambda: is_closed(silent.sock))
         space.write(("later",))
         assert waiting.result() == ("later",)
         assert events.get(DEADLINE).tuple == ("later",)
@@ -158,29 +153,27 @@ def test_who_waits_or_listens_is_not_silent() -> None:
         events.drop()
 
 
-def test_a_client_that_sends_byte_by_byte_is_hung_up_on() -> None:
-    """Each byte prolongs its time by no more than a ten-thousandth of a second."""
-    with impatient(Server("127.0.0.1")) as server, contextlib.closing(stranger(server)) as slow:
+def test_trickling_client_is_disconnected() -> None:
+    with with_fast_sweep(Server("127.0.0.1")) as server, contextlib.closing(untrusted_connection(server)) as slow:
         slow.sock.sendall(HEADER_OF_A_CALL)
-        age(server)
+        backdate(server)
 
         def hung_up() -> bool:
             with contextlib.suppress(OSError):
                 slow.sock.sendall(b"x")
-            return gone(slow.sock)
+            return is_closed(slow.sock)
 
         until(hung_up)
 
 
-def test_a_client_that_takes_no_answer_is_hung_up_on() -> None:
-    """The thread that sends it is free again."""
-    with impatient(Server("127.0.0.1")) as server:
+def test_client_that_does_not_read_its_response_is_disconnected() -> None:
+    with with_fast_sweep(Server("127.0.0.1")) as server:
         server.serve(Hello(), "hello")
-        with contextlib.closing(stranger(server)) as greedy:
+        with contextlib.closing(untrusted_connection(server)) as greedy:
             greedy.send(Kind.CALL, b'["hello","much",[],{"d":[]}]')
             (connection,) = server._connections
-            until(lambda: connection.since > uptime() + 900)  # the answer is on its way; 10 kB a second are enough
-            age(server)
+            until(lambda: connection.since > uptime() + 900)  # sending has started, with an allowance of 10 kB/s
+            backdate(server)
             until(lambda: not server._connections)
 
 
@@ -200,20 +193,19 @@ with Server("127.0.0.1") as server:
 """
 
 
-def test_a_crowd_leaves_descriptors_for_the_work() -> None:
-    """Of 400 silent clients, the server lets in what leaves a quarter of its 256 descriptors free, and says so."""
+def test_connection_flood_leaves_descriptors_for_the_application() -> None:
     with python(CROWDED) as process, Client(timeout=DEADLINE) as client, contextlib.ExitStack() as crowd:
         address = process.line("remote://")
         proxy = client.proxy(address)
         assert proxy.open() == 40
         sockets = [crowd.enter_context(socket.create_connection(Address.parse(address)[1:])) for _ in range(400)]
-        until(lambda: sum(gone(each) for each in sockets) >= 400 - 256)
+        until(lambda: sum(is_closed(each) for each in sockets) >= 400 - 256)
         assert proxy.open() == 40
         assert "refused 127.0.0.1" in process.line("too few file descriptors")
 
 
-def gone(sock: socket.socket) -> bool:
-    """Whether the other side has closed this connection."""
+def is_closed(sock: socket.socket) -> bool:
+    """Return whether the peer has closed the connection."""
     sock.setblocking(False)
     try:
         return not sock.recv(100)
@@ -223,25 +215,23 @@ def gone(sock: socket.socket) -> bool:
         return True
 
 
-def test_a_thousand_refusals_are_a_line_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    """One of each kind is logged at a time; bad messages count as well."""
+def test_rejection_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     with Server("127.0.0.1", access=Access("deny all")) as closed, Server("127.0.0.1") as opened:
-        closed._warn._every = opened._warn._every = DEADLINE  # on a busy machine this takes longer than ten seconds
+        closed._warn._interval = opened._warn._interval = DEADLINE  # under load this test outlasts the default of 10 s
         for _ in range(200):
             with socket.create_connection(("127.0.0.1", closed.port)) as sock:
-                assert gone(sock) or sock.setblocking(True) or sock.recv(1) == b""
-            with contextlib.closing(stranger(opened)) as sender:
+                assert is_closed(sock) or sock.setblocking(True) or sock.recv(1) == b""
+            with contextlib.closing(untrusted_connection(opened)) as sender:
                 sender.sock.sendall(b"GET / HTTP/1.1\r\n")
                 with contextlib.suppress(ConnectionError):
                     assert sender.sock.recv(1) == b""
-    assert sorted(record.getMessage()[:27] for record in caplog.records if record.levelno >= logging.WARNING) == [
-        "hung up on 127.0.0.1: not o",
-        "refused 127.0.0.1: not on t",
-    ]
+    warnings = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+    assert len(warnings) == 2
+    assert "access list" in warnings[0]
+    assert "protocol" in warnings[1]
 
 
-def test_what_is_not_logged_is_counted(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next line of a kind, after ten seconds, says how many there were."""
+def test_suppressed_warnings_are_counted(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     warn = RareWarnings(logging.getLogger("test"))
     warn("other", "other")
     for _ in range(3):
@@ -249,16 +239,16 @@ def test_what_is_not_logged_is_counted(caplog: pytest.LogCaptureFixture, monkeyp
     now = uptime()
     monkeypatch.setattr("discovery.remote.listener.uptime", lambda: now + 10.0)
     warn("kind", "a %s", "line")
-    said = [record.getMessage() for record in caplog.records if record.name == "test"]
-    assert said == ["other", "a line", "a line (and 2 more like this before)"]
+    messages = [record.getMessage() for record in caplog.records if record.name == "test"]
+    assert messages == ["other", "a line", "a line (2 similar messages suppressed)"]
 
 
 HOSTS = ["a..b", "x" * 64, ".a", "a" * 64 + ".example", "é" * 100, "1.2.3.4.5", "%", "::", "fe80::1%none", "-"]
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_a_host_that_cannot_be_one_is_a_lost_connection(certificates: Path, encrypted: bool) -> None:
-    """So a call goes on to the next provider, whatever address a stranger has announced."""
+def test_invalid_host_raises_connection_lost(certificates: Path, encrypted: bool) -> None:
+    """So a call fails over to the next provider, whatever address was announced."""
     with Client(connect_timeout=2.0, tls=tls(certificates, None, "ours") if encrypted else None) as client:
         for host in HOSTS:
             with pytest.raises(ConnectionLost) as caught:
@@ -266,12 +256,11 @@ def test_a_host_that_cannot_be_one_is_a_lost_connection(certificates: Path, encr
             assert not caught.value.maybe_executed
 
 
-def test_an_address_of_any_length_is_refused_at_once() -> None:
-    """Megabytes of the characters that separate its parts cost what a comparison of lengths costs."""
+def test_huge_address_is_rejected_quickly() -> None:
     for character in "@:/[]%.":
         text = '{"r":"' + SCHEME + character * 1_000_000 + '"}'
         with Client() as client, cpu(2.0):
             with pytest.raises(ValueError, match=str(MAX_ADDRESS)):
                 client.proxy(text[6:-2])
-            with pytest.raises(Exception, match="not of the form"):
+            with pytest.raises(Exception, match="Invalid address"):
                 client._codec.loads(text.encode())

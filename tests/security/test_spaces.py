@@ -1,4 +1,4 @@
-"""Tuples and templates of strangers: they harm nobody's requests but their own."""
+"""Malicious tuples and templates fail only their own requests."""
 
 import decimal
 import re
@@ -14,12 +14,12 @@ import pytest
 from discovery.errors import BadTemplate
 from discovery.remote import Address, Client
 from discovery.rings import RemoteSpace, RingServer
-from discovery.safe_regex import BURST, ForeignPattern
+from discovery.safe_regex import BUDGET_SECONDS, ForeignPattern
 from discovery.tuples.space import TupleSpace
 from tests.security.budget import cpu
 from tests.support.waiting import DEADLINE, until
 
-ENDLESS = [
+BACKTRACKING_PATTERNS = [
     re.compile("(a|a)*$"),
     re.compile("(?=(a+)+$)"),
     re.compile(r"^(\w+\s?)*$"),
@@ -31,13 +31,16 @@ def ring(server: RingServer, client: Client) -> RemoteSpace:
     return RemoteSpace(client, Address("ring", "127.0.0.1", server.port))
 
 
-@pytest.mark.parametrize("pattern", ENDLESS, ids=repr)
-def test_a_pattern_that_backtracks_fails_its_request_alone(pattern: re.Pattern[Any]) -> None:
-    """It would search for years. Its request fails, in one read and as one that waits, and others go on."""
+@pytest.mark.parametrize("pattern", BACKTRACKING_PATTERNS, ids=repr)
+def test_backtracking_pattern_fails_only_its_own_request(pattern: re.Pattern[Any]) -> None:
     text: Any = "a" * 20_000 + "!"
     if isinstance(pattern.pattern, bytes):
         text = text.encode()
-    with RingServer(port=0, host="127.0.0.1", announce=False) as server, Client() as client, cpu(20 * BURST + 2.0):
+    with (
+        RingServer(port=0, host="127.0.0.1", announce=False) as server,
+        Client() as client,
+        cpu(20 * BUDGET_SECONDS + 2.0),
+    ):
         space = ring(server, client)
         waiting = space.taking((pattern, "later"), DEADLINE)
         space.write((text, "now"))
@@ -49,8 +52,7 @@ def test_a_pattern_that_backtracks_fails_its_request_alone(pattern: re.Pattern[A
         assert space.take((None, "later"), DEADLINE)[1] == "later"
 
 
-def test_other_threads_run_while_a_pattern_searches() -> None:
-    """The interpreter is not locked: a thread counts on meanwhile."""
+def test_slow_search_releases_the_gil() -> None:
     counted, stop = [0], threading.Event()
 
     def count() -> None:
@@ -86,8 +88,7 @@ def test_other_threads_run_while_a_pattern_searches() -> None:
         (re.compile(r"\{x\}"), "{x}"),
     ],
 )  # fmt: skip
-def test_a_pattern_means_the_same_there(pattern: re.Pattern[Any], text: Any) -> None:
-    """Flags and syntax are those of `re`, and only texts of its own kind are searched."""
+def test_foreign_pattern_matches_like_re(pattern: re.Pattern[Any], text: Any) -> None:
     foreign = ForeignPattern(pattern.pattern, pattern.flags)
     other = text.encode() if isinstance(text, str) else text.decode()
     for value in (text, text[:-1], text * 2, other, 1, None):
@@ -95,21 +96,19 @@ def test_a_pattern_means_the_same_there(pattern: re.Pattern[Any], text: Any) -> 
 
 
 @pytest.mark.parametrize("text", ["a{e}", "(?:abc){e<=2}", "[[:alpha:]]", "("])
-def test_what_means_something_else_there_is_refused(text: str) -> None:
-    """The other engine reads more into braces; one who means braces writes a backslash."""
+def test_ambiguous_or_invalid_pattern_is_rejected(text: str) -> None:
     with pytest.raises(Exception, match=r"backslash|missing"):
         ForeignPattern(text, 0).matches("abc")
 
 
-def test_a_pattern_may_search_many_texts() -> None:
-    """Its time grows with each of them, so that one that is quick searches any number."""
+def test_fast_pattern_never_exhausts_its_budget() -> None:
     foreign = ForeignPattern("x$", 0)
     with cpu(10.0):
         assert not any(foreign.matches("text") for _ in range(50_000))
 
 
 class Raises:
-    """What cannot be compared, nor hashed."""
+    """Raises when compared or hashed."""
 
     def __eq__(self, other: object) -> bool:
         raise ArithmeticError
@@ -123,8 +122,7 @@ class Raises:
 
 @pytest.mark.parametrize("poison", [decimal.Decimal("sNaN"), Raises(), (1, decimal.Decimal("sNaN"))], ids=repr)
 @pytest.mark.parametrize("literal", [decimal.Decimal(1), 1, (1, decimal.Decimal(1)), [1]], ids=repr)
-def test_a_comparison_that_raises_is_no_match(poison: Any, literal: Any) -> None:
-    """A tuple that cannot be compared is passed over by all but those who ask for anything."""
+def test_raising_comparison_does_not_match(poison: Any, literal: Any) -> None:
     with TupleSpace() as space:
         space.write(("job", poison))
         space.write(("job", literal))
@@ -143,12 +141,8 @@ def put(taken: Any) -> None:
 
 
 @pytest.mark.parametrize("take", [TupleSpace.take, lambda *args: TupleSpace.move(args[0], put, *args[1:])])
-def test_ctrl_c_leaves_no_taker_behind(take: Callable[..., Any]) -> None:
-    """Wherever a `take` that waits is interrupted, no request is left that is given a tuple which nobody gets.
-
-    It is interrupted at each line in turn, up to the one that waits. The few lines that take and release the lock are
-    left out.
-    """
+def test_ctrl_c_leaves_no_orphaned_taker(take: Callable[..., Any]) -> None:
+    """Interrupts each line in turn, up to the wait, except in `__enter__` and `__exit__`."""
     places: list[tuple[str, int]] = []
     waiting = False
     while not waiting:
@@ -161,8 +155,7 @@ def test_ctrl_c_leaves_no_taker_behind(take: Callable[..., Any]) -> None:
     assert len(places) > 15
 
 
-def test_ctrl_c_in_a_take_of_many_takes_nothing() -> None:
-    """Wherever a `take_all` is interrupted before it confirms, all of its tuples are back."""
+def test_ctrl_c_in_take_all_takes_nothing() -> None:
     places: list[tuple[str, int]] = []
     confirming = False
     while not confirming:
@@ -178,7 +171,7 @@ def test_ctrl_c_in_a_take_of_many_takes_nothing() -> None:
 def interrupted(
     take: Callable[..., Any], space: TupleSpace, known: list[tuple[str, int]], last: str = "wait"
 ) -> tuple[str, int, bool]:
-    """Interrupt a `take` at the first line that is not known; return where, and whether it is the `last` method."""
+    """Interrupt `take` at the first line not in `known`. Return the file, the line, and whether it is in `last`."""
     reached: list[tuple[str, int, bool]] = []
 
     def trace(frame: FrameType, event: str, arg: object) -> Any:

@@ -1,4 +1,4 @@
-"""A store in a file, and who else is on the machine: other users, and a process that forks."""
+"""The SQLite store against other local users, tampering and forks."""
 
 import contextlib
 import fcntl
@@ -23,13 +23,13 @@ as_root = pytest.mark.skipif(os.getuid() != 0, reason="only root can become anot
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    """Where the store lies, in folders that do not exist yet."""
+    """A store path whose directories do not exist yet."""
     return tmp_path / "state" / "politics" / "a.db"
 
 
 @pytest.fixture
 def register(path: Path) -> Iterator[Register]:
-    """A client, of a process that allows everybody everything."""
+    """A store client created with a umask of 0."""
     before = os.umask(0)
     try:
         with contextlib.closing(open_register(f"sqlite:///{path}")) as register:
@@ -40,39 +40,38 @@ def register(path: Path) -> Iterator[Register]:
 
 
 def mode(path: Path) -> int:
-    """The permissions."""
     return stat.S_IMODE(path.stat().st_mode)
 
 
-def test_what_we_create_is_for_its_user_only(register: Register, path: Path) -> None:
-    """The file, what lies beside it and the new folders above it: nobody else may even read them."""
+def test_created_files_are_private(register: Register, path: Path) -> None:
     files = sorted(path.parent.iterdir())
     assert [file.name for file in files] == ["a.db", "a.db-shm", "a.db-wal"]
     assert {mode(file) for file in files} == {0o600}
-    assert {mode(folder) for folder in (path.parent, path.parent.parent)} == {0o700}
+    assert {mode(directory) for directory in (path.parent, path.parent.parent)} == {0o700}
 
 
 @as_root
 def test_another_user_cannot_lock_the_store(register: Register, path: Path) -> None:
-    """Who has no right to read the file cannot open it, so cannot lock it either."""
     path.parent.chmod(0o755)
-    folder = os.open(path.parent, os.O_RDONLY)
+    directory = os.open(path.parent, os.O_RDONLY)
 
     def lock() -> bool:
         os.setuid(NOBODY)
-        assert os.stat(path.name, dir_fd=folder).st_uid == 0, "the folder cannot be entered: this attacks nothing"
+        assert os.stat(path.name, dir_fd=directory).st_uid == 0, (
+            "the directory must be accessible for this test to be valid"
+        )
         with contextlib.suppress(PermissionError):
-            fcntl.lockf(os.open(path.name, os.O_RDONLY, dir_fd=folder), fcntl.LOCK_SH)
+            fcntl.lockf(os.open(path.name, os.O_RDONLY, dir_fd=directory), fcntl.LOCK_SH)
             return False
         return True
 
     assert in_fork(lock)
-    os.close(folder)
+    os.close(directory)
     assert register.swap("b", b"", None) is not None
 
 
-def test_a_fence_is_for_its_user_only(tmp_path: Path) -> None:
-    """Who could read the file of a fence could lock it, and every effect would wait."""
+def test_fence_file_is_private(tmp_path: Path) -> None:
+    """Anyone who can read the file could lock it and block every guarded side effect."""
     before = os.umask(0)
     try:
         with FenceGuard("ledger").locked(tmp_path, 7):
@@ -82,7 +81,7 @@ def test_a_fence_is_for_its_user_only(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("of_file", "of_folder", "level", "said"),
+    ("file_mode", "directory_mode", "level", "expected"),
     [
         (0o600, 0o777, "danger", "can be written by everybody"),
         (0o666, 0o700, "danger", "can be written by everybody"),
@@ -92,14 +91,13 @@ def test_a_fence_is_for_its_user_only(tmp_path: Path) -> None:
         (0o600, 0o755, "fine", "keeps 1 lease,"),
     ],
 )
-def test_the_doctor_says_who_else_may_use_the_file(
-    register: SQLiteRegister, path: Path, of_file: int, of_folder: int, level: str, said: str
+def test_doctor_reports_loose_permissions(
+    register: SQLiteRegister, path: Path, file_mode: int, directory_mode: int, level: str, expected: str
 ) -> None:
-    """Permissions that others have are named, with what they can do with them; those of ours are fine."""
-    path.chmod(of_file)
-    path.parent.chmod(of_folder)
+    path.chmod(file_mode)
+    path.parent.chmod(directory_mode)
     found = list(findings.check_sqlite_file(probe.measure_sqlite(register, 0.0), 0.0))
-    assert any(each.level == level and said in each.text for each in found), found
+    assert any(each.level == level and expected in each.text for each in found), found
     assert {each.level for each in found} <= {"fine", level}
 
 
@@ -124,8 +122,7 @@ def test_the_doctor_says_who_else_may_use_the_file(
         "UPDATE cells SET data = zeroblob(5000000)",
     ],
 )
-def test_whatever_is_in_the_file_it_is_a_store_or_unavailable(register: Register, path: Path, edit: str) -> None:
-    """Somebody's edits raise nothing else than `StoreUnavailable`, and do not keep the cell from being swapped."""
+def test_tampered_file_raises_only_store_unavailable(register: Register, path: Path, edit: str) -> None:
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
         db.execute(edit)
     for _ in range(2):
@@ -137,29 +134,28 @@ def test_whatever_is_in_the_file_it_is_a_store_or_unavailable(register: Register
     assert register.names() == ["a"]
     cell = register.read("a")
     assert cell is not None
-    assert len(cell.data) <= MAX_CELL_BYTES + 1  # enough to see that it is too long
+    assert len(cell.data) <= MAX_CELL_BYTES + 1  # one extra byte reveals that it is too long
     assert register.versions(["b", "a"]) == [None, cell.version]
     assert register.swap("a", b"ours", cell.version) is not None
     assert register.read("a").data == b"ours"  # type: ignore[union-attr]
 
 
-def test_what_a_child_writes_is_not_lost_when_its_parent_closes_the_file(register: Register, path: Path) -> None:
-    """A child that goes on with its parent's register writes where everybody sees it."""
-    (hear, say), (parents, childs) = os.pipe(), os.pipe()
+def test_child_write_survives_the_parent_closing_the_file(register: Register, path: Path) -> None:
+    (ready_reader, ready_writer), (resume_reader, resume_writer) = os.pipe(), os.pipe()
 
     def child() -> bool:
         before = register.read("a")
-        os.write(say, b".")
-        os.read(parents, 1)
+        os.write(ready_writer, b".")
+        os.read(resume_reader, 1)
         assert before is not None
         return register.swap("a", b"child", before.version) is not None
 
     def parent() -> None:
-        os.read(hear, 1)
+        os.read(ready_reader, 1)
         register.close()
         with contextlib.closing(open_register(f"sqlite:///{path}")) as other:
-            other.read("a")  # whoever closes the file last takes its log away
-        os.write(childs, b".")
+            other.read("a")  # the last connection to close removes the WAL
+        os.write(resume_writer, b".")
 
     closing = threading.Thread(target=parent)
     closing.start()
@@ -169,10 +165,8 @@ def test_what_a_child_writes_is_not_lost_when_its_parent_closes_the_file(registe
         assert other.read("a").data == b"child"  # type: ignore[union-attr]
 
 
-def test_a_fork_within_an_answer_of_the_file_is_not_held_up_for_ever(
-    register: SQLiteRegister, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A signal handler that forks while its own thread waits for the file forks all the same."""
+def test_fork_during_a_query_does_not_deadlock(register: SQLiteRegister, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A signal handler can fork while its own thread is using the store."""
     monkeypatch.setattr("election.stores.sqlite.forks.FORK_WAIT_SECONDS", 0.05)
     with register._open():
         assert in_fork(lambda: True)

@@ -1,4 +1,4 @@
-"""What strangers call themselves is shown as it is: it is no markup, no link, no emoji and no command."""
+"""Untrusted names are displayed literally, never as markup, links, emoji or escape sequences."""
 
 import contextlib
 import json
@@ -20,23 +20,22 @@ from tests.support.commands import politics
 from tests.support.terminal import terminal
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
+pytestmark = pytest.mark.one_process("network")  # these tests use mDNS, where others would interfere
 
 POLITICS = Path(sys.executable).with_name("politics")
 HOSTS = ["[/x]", "[link=https://example.org]here[/link]", "\\[/x]", ":skull:", "[bold", "a[red]b"]
-"""Names that are markup, links, broken markup and emoji, for whoever does not take them as they are."""
+"""Names that rich would interpret as markup, links or emoji."""
 
 every_host = pytest.mark.parametrize("host", HOSTS)
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> str:
-    """An SQLite store."""
     return f"sqlite:///{tmp_path}/store.db"
 
 
 def led_by(host: str, store: str, group: str) -> None:
-    """Let a stranger of that name lead, for so long that nobody else is elected."""
+    """Write a long-lived lease that is held by `host`."""
     with contextlib.closing(open_register(store)) as register:
         stranger = Record(7, "f" * 32, 1, 60_000, State.HELD, host=host, pid=4711, at_ms=wall_ms())
         assert register.swap(group, stranger.encode(), None)
@@ -44,7 +43,7 @@ def led_by(host: str, store: str, group: str) -> None:
 
 @contextlib.contextmanager
 def announced(name: str, group: str) -> Iterator[None]:
-    """Let two members be heard, on two stores of that name. A host that is no name would not be heard."""
+    """Announce two peers on two stores named after `name`. Their host must be valid, or they would be ignored."""
     with Beacon(["127.0.0.1"]) as beacon:
         for number in (1, 2):
             peer = Peer(group, secrets.token_hex(8), "web", 4711 + number, f"memcached:{name[:40]}{number}", number)
@@ -52,9 +51,8 @@ def announced(name: str, group: str) -> Iterator[None]:
         yield
 
 
-def test_status_doctor_and_resign_show_a_host_as_it_is(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The host of the record, and the store that a member names; none of them ends with an error of its own."""
-    monkeypatch.setattr("politics.peers.peer.LISTEN", DEADLINE)  # a busy machine may hold up an answer for so long
+def test_status_doctor_and_resign_show_hosts_literally(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("politics.peers.peer.LISTEN", DEADLINE)  # responses can be slow under load
     monkeypatch.setattr("politics.peers.peer.QUIET", 1.0)
     groups = {f"group {secrets.token_hex(4)} {host[:8]}": host for host in HOSTS}
     with contextlib.ExitStack() as stack:
@@ -77,20 +75,18 @@ def test_status_doctor_and_resign_show_a_host_as_it_is(store: str, monkeypatch: 
 
 
 @every_host
-def test_lock_says_who_holds_the_lease(host: str, store: str) -> None:
-    """Whatever the holder calls its host."""
+def test_lock_shows_the_holder_literally(host: str, store: str) -> None:
     led_by(host, store, "x")
     ended = politics("lock", "x", "--wait", "0", "--store", store, "--", "true")
     assert (ended.status, ended.err) == (75, f"politics: x is held by {host}:4711 (fence 7)\n")
 
 
-def test_a_watching_terminal_shows_a_host_as_it_is(store: str) -> None:
-    """A table that is drawn again and again is drawn with it, and has no live link."""
+def test_status_watch_shows_hosts_literally(store: str) -> None:
     groups = [f"x{number}" for number in range(len(HOSTS))]
     for group, host in zip(groups, HOSTS, strict=True):
         led_by(host, store, group)
     with terminal(POLITICS, "status", *groups, "--watch", "--store", store) as watch:
-        until(lambda: watch.text.count("leader") > 1, "two looks")
+        until(lambda: watch.text.count("leader") > 1, "two refreshes")
         for host in HOSTS:
             assert f"{host}:4711" in "\n".join(watch.lines)
         assert "\x1b]8" not in watch.text
@@ -99,8 +95,7 @@ def test_a_watching_terminal_shows_a_host_as_it_is(store: str) -> None:
         assert "Traceback" not in watch.text
 
 
-def test_a_terminal_obeys_no_name(store: str) -> None:
-    """Escapes, line breaks and reversed writing in a record's host are other signs when they are shown."""
+def test_control_characters_are_replaced(store: str) -> None:
     led_by("a\x1b]0;owned\x07\n\u202eb", store, "x")
     for said in (
         politics("status", "x", "--store", store).out.splitlines()[1],
@@ -111,8 +106,7 @@ def test_a_terminal_obeys_no_name(store: str) -> None:
         assert said.isprintable()
 
 
-def test_text_has_one_door_to_the_terminal() -> None:
-    """The consoles take no text for markup, whoever prints; only the module that makes them makes styled text."""
+def test_only_the_shared_consoles_produce_styled_text() -> None:
     for console in (out, err):
         with console.capture() as captured:
             console.print("[/x] [red]a[/red] :skull:\x1b\n")
@@ -124,8 +118,7 @@ def test_text_has_one_door_to_the_terminal() -> None:
     assert set(makers) <= {"common.py"}
 
 
-def test_a_group_that_cannot_be_one_is_not_heard(store: str) -> None:
-    """An announcement of a name that no lease can have is nobody's; it does not end `status`."""
+def test_peer_with_an_invalid_group_is_ignored(store: str) -> None:
     strangers = [Peer(group, secrets.token_hex(8), "web", 1) for group in (" ", "x" * 81, "ü" * 41, "\u202ea", "")]
     assert [parse(stranger.properties()) for stranger in strangers] == [None] * 5
     with Beacon(["127.0.0.1"]) as beacon:
@@ -134,14 +127,12 @@ def test_a_group_that_cannot_be_one_is_not_heard(store: str) -> None:
         assert politics("status", "--store", store).status == 0
 
 
-def test_a_host_that_is_too_long_is_not_heard() -> None:
-    """A worker announces 64 characters at most."""
+def test_peer_with_an_overlong_host_is_ignored() -> None:
     assert parse(Peer("pork", "a", "h" * 64, 1).properties())
     assert parse(Peer("pork", "a", "h" * 65, 1).properties()) is None
 
 
-def test_a_store_may_list_what_is_no_group(store: str) -> None:
-    """A cell that somebody wrote under a name that no group can have is left out, and the groups are shown."""
+def test_status_skips_invalid_group_names_in_the_store(store: str) -> None:
     led_by("web", store, "pork")
     with contextlib.closing(open_register(store)) as register:
         register.swap(" ", b"{}", None)

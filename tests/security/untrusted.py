@@ -1,4 +1,4 @@
-"""Connections as strangers make them."""
+"""Low-level connections for sending arbitrary data."""
 
 import socket
 
@@ -8,8 +8,8 @@ from discovery.remote.protocol import Role
 from tests.support.waiting import DEADLINE
 
 
-def stranger(server: Server) -> MessageSocket:
-    """A connection to a server that has been greeted, and on which anything may be sent."""
+def untrusted_connection(server: Server) -> MessageSocket:
+    """Connect to `server` and read the greeting."""
     connection = MessageSocket(socket.create_connection(("127.0.0.1", server.port), DEADLINE), Role.CLIENT)
     connection.receive(DEADLINE)
     return connection

@@ -51,10 +51,10 @@ Resolve = Callable[[str], Any]
 T = TypeVar("T")
 
 _STATE = "__state__"  # the key of a record's state among its decoded fields, see `_pack_record`
-_FLAT = {str, float, bool, type(None)}  # JSON has these types
+_JSON_SCALARS = {str, float, bool, type(None)}  # JSON has these types
 _TYPES: dict[str, type] = {
-    kind.__name__: kind
-    for kind in (
+    value_type.__name__: value_type
+    for value_type in (
         *(str, bytes, bytearray, int, float, complex, bool, tuple, list, dict, set, frozenset, range, object),
         *(type(None), datetime.datetime, datetime.date, datetime.time, datetime.timedelta, decimal.Decimal, uuid.UUID),
         *IP,
@@ -93,9 +93,9 @@ class Codec:
                 return tuple(body)
             if tag == "r":
                 return resolve(text_of(body))
-            kind, unpack = _UNPACK[tag]
-            if type(body) is not kind:
-                raise BadMessage(f"Expected {kind.__name__} in tag {tag!r:.20}, got {type(body).__name__}")
+            value_type, unpack = _UNPACK[tag]
+            if type(body) is not value_type:
+                raise BadMessage(f"Expected {value_type.__name__} in tag {tag!r:.20}, got {type(body).__name__}")
             return unpack(body)
 
         self._refer = refer
@@ -136,27 +136,29 @@ class Codec:
 
 
 def _pack(value: Any, refer: Refer, depth: int) -> Any:
-    kind = type(value)
-    if kind in _FLAT:
+    value_type = type(value)
+    if value_type in _JSON_SCALARS:
         return value
-    if kind is int:
+    if value_type is int:
         return value if -(2**63) <= value < 2**63 else {"i": _hex(value)}
     if depth > MAX_DEPTH:
-        raise CannotTravel(f"A {kind.__name__} is circular or nested more than {MAX_DEPTH} deep") from RecursionError()
+        raise CannotTravel(
+            f"A {value_type.__name__} is circular or nested more than {MAX_DEPTH} deep"
+        ) from RecursionError()
     depth += 1
-    if kind is tuple:
-        return {"t": [item if type(item) in _FLAT else _pack(item, refer, depth) for item in value]}
-    if kind is list:
-        return [item if type(item) in _FLAT else _pack(item, refer, depth) for item in value]
-    if kind is dict:
+    if value_type is tuple:
+        return {"t": [item if type(item) in _JSON_SCALARS else _pack(item, refer, depth) for item in value]}
+    if value_type is list:
+        return [item if type(item) in _JSON_SCALARS else _pack(item, refer, depth) for item in value]
+    if value_type is dict:
         return {"d": [_pack(item, refer, depth) for pair in value.items() for item in pair]}
     if found := apart(value):
         return {"o": _pack([*found], refer, depth)}
-    if kind is Unknown:
-        state = {name: _pack(held, refer, depth + 2) for name, held in value._state.items()}
+    if value_type is Unknown:
+        state = {name: _pack(item, refer, depth + 2) for name, item in value._state.items()}
         return _pack_record(value.class_name, _pack(value.fields, refer, depth + 1), state)
-    if kind in _PACK:
-        tag, pack = _PACK[kind]
+    if value_type in _PACK:
+        tag, pack = _PACK[value_type]
         return {tag: _pack(pack(value), refer, depth)}
     return _pack_object(value, refer, depth)
 
@@ -172,14 +174,14 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
             return {"y": value.__name__}
         raise CannotTravel(f"{value!r} cannot be sent. Serve the class to pass it by reference")
     if isinstance(value, BaseException):
-        return {"e": pack_error(value, lambda made_of: _pack(made_of, refer, depth))}
+        return {"e": pack_error(value, lambda part: _pack(part, refer, depth))}
     if goes_by_value(value):
         fields, state = _pack(fields_of(value), refer, depth), {}
         if not isinstance(value, enum.Enum):
-            state = state_of(value, lambda held: _pack(held, refer, depth + 1), lambda cls: class_name(cls) in known)
+            state = state_of(value, lambda item: _pack(item, refer, depth + 1), lambda cls: class_name(cls) in known)
         return _pack_record(class_name(type(value)), fields, state)
     raise CannotTravel(
-        f"{describe(value)} cannot be sent: only plain data and dataclasses are passed by value{_advice(value)}. "
+        f"{describe(value)} cannot be sent: only plain data and dataclasses are passed by value{_conversion_hint(value)}. "
         "To pass it by reference, serve it or decorate its class with by_reference"
     )
 
@@ -202,7 +204,7 @@ def _unpack_dict(body: list[Any]) -> dict[Any, Any]:
     return dict(zip(spread(body[::2]), body[1::2], strict=True)) if body else {}
 
 
-def _advice(value: Any) -> str:
+def _conversion_hint(value: Any) -> str:
     """Return a hint on converting an unsupported value to plain data, to append to an error message."""
     if isinstance(value, enum.Enum) or (isinstance(value, tuple) and hasattr(value, "_fields")):
         plain = "" if isinstance(value, enum.Enum) else "send tuple(…) of it, or "
@@ -226,7 +228,7 @@ def _advice(value: Any) -> str:
         os.PathLike: "os.fspath",
         Iterable: "list",
     }
-    return next((f"; send {forms[kind]}(…) of it" for kind in forms if isinstance(value, kind)), "")
+    return next((f"; send {forms[value_type]}(…) of it" for value_type in forms if isinstance(value, value_type)), "")
 
 
 def _unpack_object(body: list[Any]) -> Any:
@@ -240,7 +242,7 @@ def _unpack_object(body: list[Any]) -> Any:
     return Unknown(name, fields, _state=state) if value is None else value
 
 
-def _offset_only(moment: Any) -> str:
+def _isoformat(moment: Any) -> str:
     if moment.tzinfo is not None and type(moment.tzinfo) is not datetime.timezone:
         offset = None
         with contextlib.suppress(Exception):
@@ -299,10 +301,10 @@ def _bytes(text: str) -> bytes:
     return b64decode(text, validate=True)
 
 
-def _moment(kind: type[T]) -> Callable[[list[Any]], T]:
+def _time_decoder(value_type: type[T]) -> Callable[[list[Any]], T]:
     def unpack(body: list[Any]) -> T:
         text, fold = parts(body, str, int)
-        return kind.fromisoformat(text).replace(fold=fold)  # type: ignore[attr-defined, no-any-return]
+        return value_type.fromisoformat(text).replace(fold=fold)  # type: ignore[attr-defined, no-any-return]
 
     return unpack
 
@@ -318,8 +320,8 @@ _PACK: dict[type, tuple[str, Callable[[Any], Any]]] = {
     range: ("n", lambda v: [v.start, v.stop, v.step]),
     re.Pattern: ("p", _pack_pattern),
     ForeignPattern: ("p", _pack_pattern),
-    datetime.datetime: ("datetime", lambda v: [_offset_only(v), v.fold]),
-    datetime.time: ("time", lambda v: [_offset_only(v), v.fold]),
+    datetime.datetime: ("datetime", lambda v: [_isoformat(v), v.fold]),
+    datetime.time: ("time", lambda v: [_isoformat(v), v.fold]),
     datetime.date: ("date", datetime.date.isoformat),
     datetime.timedelta: ("timedelta", lambda v: [v.days, v.seconds, v.microseconds]),
     decimal.Decimal: ("decimal", _pack_decimal),
@@ -341,8 +343,8 @@ _UNPACK: dict[str, tuple[type, Callable[[Any], Any]]] = {
     "y": (str, _TYPES.__getitem__),
     "e": (list, unpack_error),
     "o": (list, _unpack_object),
-    "datetime": (list, _moment(datetime.datetime)),
-    "time": (list, _moment(datetime.time)),
+    "datetime": (list, _time_decoder(datetime.datetime)),
+    "time": (list, _time_decoder(datetime.time)),
     "date": (str, datetime.date.fromisoformat),
     "timedelta": (list, lambda body: datetime.timedelta(*parts(body, int, int, int))),
     "decimal": (str, _unpack_decimal),
@@ -350,15 +352,15 @@ _UNPACK: dict[str, tuple[type, Callable[[Any], Any]]] = {
 }
 
 
-def _by_value(value: Any) -> None:
+def _reject_reference(value: Any) -> None:
     """Reject a value that could only be passed by reference."""
     if not isinstance(value, type | BaseException) and not goes_by_value(value):
-        raise CannotTravel(f"{describe(value)} is neither plain data nor a dataclass{_advice(value)}")
+        raise CannotTravel(f"{describe(value)} is neither plain data nor a dataclass{_conversion_hint(value)}")
 
 
-def _no_reference(_: str) -> None:
+def _reject_received_reference(_: str) -> None:
     raise ValueError("References cannot be stored")
 
 
-by_text = Codec(_by_value, _no_reference)
+by_text = Codec(_reject_reference, _reject_received_reference)
 """Codec for stored values, which must not contain references."""

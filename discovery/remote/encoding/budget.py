@@ -27,12 +27,12 @@ MAX_INT = 10**MAX_DIGITS - 1
 """Size limits for `Decimal` and `int`. Python refuses to print longer ints, and comparing an int with a `Decimal` takes
 quadratic time."""
 
-MAX_ALIKE, MAX_LEVELS = 16, 3
+MAX_COLLISIONS, MAX_COLLISION_LEVELS = 16, 3
 """Limits for set members with colliding hashes: average comparisons per member (weighted by size), and nesting levels
 of such sets. Some collisions are legitimate: `hash(-1) == hash(-2)`."""
 
-_FLAT, _LISTS = {str, int, float, bool, type(None), bytes}, {list, tuple}
-_SMALL = 2**53
+_SCALARS, _LISTS = {str, int, float, bool, type(None), bytes}, {list, tuple}
+_SMALL_INT = 2**53
 """Ints below this have at most 16 digits and compare as fast as floats."""
 _STRINGS = re.compile(rb'"(?:[^"\\]++|\\.)*+"?')
 
@@ -46,8 +46,8 @@ def too_deep(value: Any) -> bool:
     """Return whether a value is nested more than `MAX_DEPTH` deep."""
     level = [value]
     for _ in range(MAX_DEPTH + 2):
-        held = [item if type(item) in _LISTS else inside(item) for item in level if type(item) not in _FLAT]
-        level = list(chain.from_iterable(held))
+        child = [item if type(item) in _LISTS else inside(item) for item in level if type(item) not in _SCALARS]
+        level = list(chain.from_iterable(child))
         if not level:
             return False
     return True
@@ -62,42 +62,42 @@ def spread(members: list[Any]) -> list[Any]:
     if len(members) > 1:
         hashes = [hash(member) for member in members]
         if len(set(hashes)) < len(hashes):
-            size, comparisons, levels = _alike(members, hashes)
-            if comparisons > MAX_ALIKE * size or levels > MAX_LEVELS:
+            size, comparisons, levels = _collision_cost(members, hashes)
+            if comparisons > MAX_COLLISIONS * size or levels > MAX_COLLISION_LEVELS:
                 raise BadMessage("Too many set members or dictionary keys share a hash")
     return members
 
 
-def _alike(members: Collection[Any], hashes: list[int]) -> tuple[int, int, int]:
+def _collision_cost(members: Collection[Any], hashes: list[int]) -> tuple[int, int, int]:
     """Return the total size, comparison cost and nesting levels of the members whose hashes collide."""
     count = Counter(hashes)
     size = comparisons = levels = 0
-    for member, own in zip(members, hashes, strict=True):
-        if count[own] > 1:
-            its_size, its_cost, its_levels = _cost(member)
-            size += its_size
-            comparisons += count[own] * its_cost
-            levels = max(levels, its_levels + 1)
+    for member, member_hash in zip(members, hashes, strict=True):
+        if count[member_hash] > 1:
+            child_size, child_cost, child_levels = _cost(member)
+            size += child_size
+            comparisons += count[member_hash] * child_cost
+            levels = max(levels, child_levels + 1)
     return size, comparisons, levels
 
 
 def _cost(value: Any) -> tuple[int, int, int]:
     """Return a value's size, the cost of comparing it once, and its nesting levels of colliding sets.
 
-    This takes linear time, because `spread` has already rejected sets with more than `MAX_LEVELS` levels.
+    This takes linear time, because `spread` has already rejected sets with more than `MAX_COLLISION_LEVELS` levels.
     """
     if isinstance(value, int | decimal.Decimal):
         digits = len(str(value)) if isinstance(value, decimal.Decimal) else value.bit_length() * 3 // 10
         return 1 + digits // 16, 1 + (digits // 16) ** 2 // 10, 0  # comparing with a Decimal converts the int
     size, cost, levels = 1, 1, 0
-    for held in inside(value):
-        kind = type(held)
-        if kind in _FLAT and (kind is not int or -_SMALL < held < _SMALL):
+    for child in inside(value):
+        child_type = type(child)
+        if child_type in _SCALARS and (child_type is not int or -_SMALL_INT < child < _SMALL_INT):
             size, cost = size + 1, cost + 1
             continue
-        its_size, its_cost, its_levels = _cost(held)
-        size, cost, levels = size + its_size, cost + its_cost, max(levels, its_levels)
+        child_size, child_cost, child_levels = _cost(child)
+        size, cost, levels = size + child_size, cost + child_cost, max(levels, child_levels)
     if isinstance(value, set | frozenset | dict):
-        _, comparisons, its_levels = _alike(value, [hash(member) for member in value])
-        cost, levels = cost + comparisons, max(levels, its_levels)
+        _, comparisons, child_levels = _collision_cost(value, [hash(member) for member in value])
+        cost, levels = cost + comparisons, max(levels, child_levels)
     return size, cost, levels

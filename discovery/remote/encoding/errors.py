@@ -18,9 +18,9 @@ from discovery.remote.encoding.values import class_name, known, text_of
 __all__ = ["pack_error", "unpack_error"]
 
 _ERRORS: dict[str, type[Exception]] = {
-    f"{kind.__module__}.{kind.__qualname__}": kind
-    for kind in [*vars(__import__("builtins")).values(), *vars(errors).values()]
-    if isinstance(kind, type) and issubclass(kind, Exception) and not issubclass(kind, SyntaxError)
+    f"{error_class.__module__}.{error_class.__qualname__}": error_class
+    for error_class in [*vars(__import__("builtins")).values(), *vars(errors).values()]
+    if isinstance(error_class, type) and issubclass(error_class, Exception) and not issubclass(error_class, SyntaxError)
 }  # SyntaxError is excluded: printing one draws a sender-controlled number of carets
 _ATTRIBUTES: dict[str, type] = {"maybe_executed": bool, "value": object, "type_name": str, "remote_traceback": str}
 
@@ -31,7 +31,7 @@ def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:
     An unserializable argument is replaced by its `repr`, and an unserializable attribute is omitted and noted in the
     traceback. The exception therefore keeps its class, whatever it contains.
     """
-    name, attributes, trace = class_name(type(error)), list[Any](), _trace(error)
+    name, attributes, trace = class_name(type(error)), list[Any](), _format_traceback(error)
     notes = {"__notes__": error.__notes__} if hasattr(error, "__notes__") else {}
     for attribute, value in (attributes_of(error) | notes).items():
         if attribute in _ATTRIBUTES or _has_custom_attributes(name):
@@ -40,7 +40,7 @@ def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:
             except CannotTravel:
                 trace += f"The attribute {attribute!r} ({type(value).__name__}) could not be sent.\n" if trace else ""
     args = OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args  # includes the filename
-    return [name, str(error), [[_packed(value, pack) for value in args], {"d": attributes}], trace]
+    return [name, str(error), [[_pack_or_repr(value, pack) for value in args], {"d": attributes}], trace]
 
 
 def _has_custom_attributes(name: str) -> bool:
@@ -48,51 +48,55 @@ def _has_custom_attributes(name: str) -> bool:
     return name in known or name.startswith("builtins.")
 
 
-def _packed(value: Any, pack: Callable[[Any], Any]) -> Any:
+def _pack_or_repr(value: Any, pack: Callable[[Any], Any]) -> Any:
     try:
         return pack(value)
     except CannotTravel:
         return repr(value)[:1000]
 
 
-def _trace(error: BaseException) -> str:
+def _format_traceback(error: BaseException) -> str:
     """Format the tail of an exception's traceback and its causes, without local directory names."""
     if error.__traceback__ is None:
         return ""
-    told = traceback.TracebackException.from_exception(error, limit=-20)
-    following = [told]
-    while following:
-        part = following.pop()
+    summary = traceback.TracebackException.from_exception(error, limit=-20)
+    pending = [summary]
+    while pending:
+        part = pending.pop()
         for frame in part.stack:
             frame.filename = os.path.basename(frame.filename)
-        following += [each for each in (part.__cause__, part.__context__, *(part.exceptions or ())) if each]
-    return "".join(told.format())[-20_000:]
+        pending += [item for item in (part.__cause__, part.__context__, *(part.exceptions or ())) if item]
+    return "".join(summary.format())[-20_000:]
 
 
 def unpack_error(body: list[Any]) -> Exception:
     """Rebuild a received exception, falling back to `RemoteError`."""
-    name, message, made_of, trace = body
-    error = _rebuilt(text_of(name), made_of) or RemoteError(name, text_of(message), text_of(trace))
+    name, message, payload, trace = body
+    error = _rebuild(text_of(name), payload) or RemoteError(name, text_of(message), text_of(trace))
     if text_of(trace):
         error.add_note(f"Remote traceback:\n{trace.rstrip()}")
-    program, _, kind = name.partition(".")
-    if type(error) is RemoteError and program == "__main__" and kind in {each.__qualname__ for each in known.values()}:
-        error.add_note(f'To catch it as {kind}, give the class a name on both sides: @by_value(name="...")')
+    module, _, qualname = name.partition(".")
+    if (
+        type(error) is RemoteError
+        and module == "__main__"
+        and qualname in {item.__qualname__ for item in known.values()}
+    ):
+        error.add_note(f'To catch it as {qualname}, give the class a name on both sides: @by_value(name="...")')
     return error
 
 
-def _rebuilt(name: str, made_of: Any) -> Exception | None:
+def _rebuild(name: str, payload: Any) -> Exception | None:
     """Rebuild an exception, or return None if its class is unknown or rejects the arguments."""
-    kind = _ERRORS.get(name) or known.get(name)
-    if kind is None or not issubclass(kind, Exception) or made_of is None:
+    error_class = _ERRORS.get(name) or known.get(name)
+    if error_class is None or not issubclass(error_class, Exception) or payload is None:
         return None
-    args, attributes = made_of
+    args, attributes = payload
     try:
-        error = kind.__new__(kind, *args)
+        error = error_class.__new__(error_class, *args)
         # An application's `__init__` may take different arguments than `args`, so call the built-in one.
-        next(each for each in kind.__mro__ if each.__module__ == "builtins").__init__(error, *args)  # type: ignore[misc]
+        next(item for item in error_class.__mro__ if item.__module__ == "builtins").__init__(error, *args)  # type: ignore[misc]
         for attribute, value in attributes.items():
-            _restore(error, name, attribute, value)
+            _restore_attribute(error, name, attribute, value)
         if isinstance(error, UnicodeDecodeError | UnicodeEncodeError | UnicodeTranslateError):
             # Printing one with an invalid position would make Python read past the end of its string.
             return error if 0 <= error.start <= error.end <= len(error.object) else None
@@ -101,7 +105,7 @@ def _rebuilt(name: str, made_of: Any) -> Exception | None:
     return error
 
 
-def _restore(error: Exception, name: str, attribute: str, value: Any) -> None:
+def _restore_attribute(error: Exception, name: str, attribute: str, value: Any) -> None:
     """Set a received attribute, unless it could change how the error is handled or printed."""
     if not _has_custom_attributes(name):
         if isinstance(value, _ATTRIBUTES.get(attribute, ())):

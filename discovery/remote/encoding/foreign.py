@@ -26,17 +26,20 @@ IP = (
 )
 
 
-def _range(value: Any) -> Fields:
+def _range_fields(value: Any) -> Fields:
     bounds = ("[" if value.lower_inc else "(") + ("]" if value.upper_inc else ")")
     return {"lower": value.lower, "upper": value.upper, "bounds": bounds, "empty": value.isempty}
 
 
 FOREIGN: dict[tuple[str, str], Callable[[Any], Fields]] = {
-    **{("ipaddress", kind.__name__): lambda value: {"address": str(value)} for kind in IP},
-    ("psycopg.types.range", "Range"): _range,
+    **{("ipaddress", value_type.__name__): lambda value: {"address": str(value)} for value_type in IP},
+    ("psycopg.types.range", "Range"): _range_fields,
     ("psycopg.types.multirange", "Multirange"): lambda value: {"items": list(value)},
-    **{("psycopg2._range", f"{kind}Range"): _range for kind in ("Numeric", "Date", "DateTime", "DateTimeTZ")},
-    ("sqlalchemy.dialects.postgresql.ranges", "Range"): _range,
+    **{
+        ("psycopg2._range", f"{value_type}Range"): _range_fields
+        for value_type in ("Numeric", "Date", "DateTime", "DateTimeTZ")
+    },
+    ("sqlalchemy.dialects.postgresql.ranges", "Range"): _range_fields,
     ("pg8000.types", "Range"): lambda value: dict(vars(value)),
     ("asyncpg.types", "Range"): lambda value: (
         {name: getattr(value, name) for name in ("lower", "upper", "lower_inc", "upper_inc")} | {"empty": value.isempty}
@@ -68,23 +71,23 @@ ROWS: dict[tuple[str, str], Callable[[Any], Any]] = {
     ("pandas._libs.tslibs.timedeltas", "Timedelta"): lambda value: value.to_pytimedelta(),
     ("pandas._libs.tslibs.nattype", "NaTType"): lambda _: None,
     ("pandas._libs.missing", "NAType"): lambda _: None,
-    **{("numpy", kind): lambda value: value.item() for kind in _NUMPY.split()},
+    **{("numpy", name): lambda value: value.item() for name in _NUMPY.split()},
     # At nanosecond precision, `item()` would return an int.
-    **{("numpy", kind): _in_microseconds for kind in ("datetime64", "timedelta64")},
+    **{("numpy", name): _in_microseconds for name in ("datetime64", "timedelta64")},
 }
 """(module, class name) -> function that converts a value to plain data. Missing values become None."""
 
 
 def apart(value: Any) -> tuple[str, Fields] | None:
     """Return `(class name, fields)` for a supported library type, or else None."""
-    kind = type(value)
-    if kind is datetime.datetime and (zone := _zone_of(value.tzinfo)):
+    value_type = type(value)
+    if value_type is datetime.datetime and (zone := _zone_of(value.tzinfo)):
         offset = datetime.timezone(value.utcoffset())
         return "datetime.datetime", {"at": value.replace(tzinfo=offset), "zone": zone}
-    if kind is _PATH:
+    if value_type is _PATH:
         return "pathlib.Path", {"path": str(value)}
-    take = FOREIGN.get((kind.__module__, kind.__qualname__))
-    return (f"{kind.__module__}.{kind.__qualname__}", take(value)) if take else None
+    get_fields = FOREIGN.get((value_type.__module__, value_type.__qualname__))
+    return (f"{value_type.__module__}.{value_type.__qualname__}", get_fields(value)) if get_fields else None
 
 
 def _zone_of(tzinfo: datetime.tzinfo | None) -> str | None:
@@ -97,12 +100,12 @@ def _zone_of(tzinfo: datetime.tzinfo | None) -> str | None:
 def together(name: str, fields: Fields) -> Any:
     """Invert `apart`. Return None if the class is unsupported or its module is not imported."""
     if name == "datetime.datetime":
-        return _moment(**fields)
+        return _zoned_datetime(**fields)
     if name == "pathlib.Path":
         return _path(**fields)
-    module, _, kind = name.rpartition(".")
-    made_by = getattr(sys.modules.get(module), kind, None) if (module, kind) in FOREIGN else None
-    return made_by and made_by(**fields)
+    module, _, qualname = name.rpartition(".")
+    constructor = getattr(sys.modules.get(module), qualname, None) if (module, qualname) in FOREIGN else None
+    return constructor and constructor(**fields)
 
 
 def _path(path: str) -> Path:
@@ -112,7 +115,7 @@ def _path(path: str) -> Path:
     return Path(path)
 
 
-def _moment(at: datetime.datetime, zone: str) -> datetime.datetime:
+def _zoned_datetime(at: datetime.datetime, zone: str) -> datetime.datetime:
     """Convert `at` to `zone`, or keep its fixed offset if the zone is unknown here.
 
     If this host has different rules for the zone, the instant is preserved rather than the wall-clock time.
@@ -124,8 +127,8 @@ def _moment(at: datetime.datetime, zone: str) -> datetime.datetime:
         raise TypeError("Expected a datetime")
     if zone not in _zones():
         return at
-    there = at.replace(tzinfo=ZoneInfo(zone))
-    return there if there.utcoffset() == at.utcoffset() else at.astimezone(ZoneInfo(zone))
+    zoned = at.replace(tzinfo=ZoneInfo(zone))
+    return zoned if zoned.utcoffset() == at.utcoffset() else at.astimezone(ZoneInfo(zone))
 
 
 @cache

@@ -22,9 +22,9 @@ def is_named_tuple(cls: type) -> bool:
 def arguments_of(cls: Any) -> dict[str, str]:
     """Map each constructor argument of a class to the attribute that stores it."""
     if dataclasses.is_dataclass(cls):
-        return {each.name: each.name for each in dataclasses.fields(cls) if each.init}
+        return {item.name: item.name for item in dataclasses.fields(cls) if item.init}
     if hasattr(cls, "__attrs_attrs__"):
-        return {each.alias: each.name for each in cls.__attrs_attrs__ if each.init}
+        return {item.alias: item.name for item in cls.__attrs_attrs__ if item.init}
     return {
         name: name for name in (cls.model_fields if hasattr(cls, "model_construct") else getattr(cls, "_fields", ()))
     }
@@ -32,24 +32,24 @@ def arguments_of(cls: Any) -> dict[str, str]:
 
 def fields_of(value: Any) -> dict[str, Any]:
     """Return the constructor arguments from which `made_of` builds an equal instance."""
-    kind: type = type(value)
+    value_type: type = type(value)
     if isinstance(value, enum.Enum):
         return {"value": value.value}
-    if hasattr(kind, "model_construct"):
-        return {name: held for name, held in vars(value).items() if name in arguments_of(kind)} | (
+    if hasattr(value_type, "model_construct"):
+        return {name: held for name, held in vars(value).items() if name in arguments_of(value_type)} | (
             value.model_extra or {}
         )
-    return {argument: getattr(value, name) for argument, name in arguments_of(kind).items()}
+    return {argument: getattr(value, name) for argument, name in arguments_of(value_type).items()}
 
 
 def made_of(cls: type, fields: dict[str, Any]) -> Any:
     """Construct an instance from its fields. pydantic models validate them."""
     if hasattr(cls, "model_construct"):
         aliases = {name: field.validation_alias for name, field in cls.model_fields.items()}  # type: ignore[attr-defined]
-        fields = {_first(aliases.get(name)) or name: value for name, value in fields.items()}
+        fields = {_first_alias(aliases.get(name)) or name: value for name, value in fields.items()}
     return cls(**fields)
 
 
-def _first(alias: Any) -> str | None:
+def _first_alias(alias: Any) -> str | None:
     """Return the first string in a pydantic validation alias, if any."""
-    return next((each for each in getattr(alias, "choices", [alias]) if isinstance(each, str)), None)
+    return next((item for item in getattr(alias, "choices", [alias]) if isinstance(item, str)), None)

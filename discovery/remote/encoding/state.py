@@ -38,7 +38,7 @@ def attributes_of(value: Any) -> dict[str, Any]:
         with contextlib.suppress(AttributeError):  # unset
             found[name] = slot.__get__(value)
     found |= getattr(value, "__pydantic_private__", None) or {}
-    return {name: held for name, held in found.items() if name[:2] != "__" and name not in _LIBRARY_INTERNALS}
+    return {name: attribute for name, attribute in found.items() if name[:2] != "__" and name not in _LIBRARY_INTERNALS}
 
 
 def set_attribute(instance: Any, name: str, value: Any) -> None:
@@ -70,29 +70,29 @@ def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[ty
     """
     cls: type = type(value)
     arguments = arguments_of(cls).values()
-    attributes = {name: held for name, held in attributes_of(value).items() if name not in arguments}
+    attributes = {name: attribute for name, attribute in attributes_of(value).items() if name not in arguments}
     if not attributes and not models.has_validators(cls):
         return {}
     state, complete = {}, True
     fresh = functools.cache(lambda: _constructed_attributes(value))
 
-    def is_recreated(name: str, held: Any) -> bool:
-        return name in fresh() and _equivalent(held, fresh()[name])
+    def is_recreated(name: str, attribute: Any) -> bool:
+        return name in fresh() and _equivalent(attribute, fresh()[name])
 
-    for name, held in attributes.items():
-        kind = type(held)
-        arrives_as_stand_in = kind is re.Pattern or (has_fields(kind) and not is_registered(kind))
-        if (arrives_as_stand_in or held is value) and is_recreated(name, held):
+    for name, attribute in attributes.items():
+        value_type = type(attribute)
+        arrives_as_stand_in = value_type is re.Pattern or (has_fields(value_type) and not is_registered(value_type))
+        if (arrives_as_stand_in or attribute is value) and is_recreated(name, attribute):
             complete = False
             continue
         try:
-            state[name] = pack(held)
+            state[name] = pack(attribute)
         except CannotTravel as error:
             if isinstance(error.__cause__, RecursionError):
                 raise
             if isinstance(getattr(cls, name, None), functools.cached_property):
                 continue
-            if not is_recreated(name, held):
+            if not is_recreated(name, attribute):
                 raise CannotTravel(f"{cls.__name__}.{name} would be lost: {error}") from None
             complete = False
     if models.is_model(cls):
@@ -130,17 +130,17 @@ def rebuild(
     else:
         instance = made_of(cls, _isolated(fields))
     if is_named_tuple(cls):
-        instance = tuple.__new__(cls, [fields.get(name, held) for name, held in instance._asdict().items()])
+        instance = tuple.__new__(cls, [fields.get(name, attribute) for name, attribute in instance._asdict().items()])
     else:
         arguments = arguments_of(cls)
-        state |= {arguments[key]: held for key, held in fields.items() if key in arguments}
+        state |= {arguments[key]: attribute for key, attribute in fields.items() if key in arguments}
     constructed = attributes_of(instance)
-    for name, held in state.items():
-        if name in constructed and (constructed[name] is held or unchanged(constructed[name], held)):
+    for name, attribute in state.items():
+        if name in constructed and (constructed[name] is attribute or unchanged(constructed[name], attribute)):
             continue
         if name in fields and name not in _slots(cls) and inspect.isdatadescriptor(getattr(cls, name, None)):
             continue  # the descriptor decides where the field is stored, and that attribute is part of the state
-        set_attribute(instance, name, held)
+        set_attribute(instance, name, attribute)
     if models.is_model(cls):
         models.restore_bookkeeping(instance, fields, fields_set)
     return instance
@@ -161,20 +161,20 @@ def _isolated(value: Any, copy_records: bool = True) -> Any:
 
     Only the first level of nested records is copied, which keeps decoding linear.
     """
-    kind = type(value)
-    if kind in _SCALARS:
+    value_type = type(value)
+    if value_type in _SCALARS:
         return value
-    if kind is dict:
-        return {key: _isolated(held, copy_records) for key, held in value.items()}
-    if kind is list or kind is tuple:
-        return kind([_isolated(held, copy_records) for held in value])
-    if kind is set or kind is bytearray:
+    if value_type is dict:
+        return {key: _isolated(attribute, copy_records) for key, attribute in value.items()}
+    if value_type is list or value_type is tuple:
+        return value_type([_isolated(attribute, copy_records) for attribute in value])
+    if value_type is set or value_type is bytearray:
         return value.copy()
-    if not (copy_records and has_fields(kind)):
+    if not (copy_records and has_fields(value_type)):
         return value
     duplicate = copy.copy(value)
-    for name, held in attributes_of(value).items():
-        if (isolated := _isolated(held, copy_records=False)) is not held:
+    for name, attribute in attributes_of(value).items():
+        if (isolated := _isolated(attribute, copy_records=False)) is not attribute:
             set_attribute(duplicate, name, isolated)
     return duplicate
 
@@ -189,19 +189,19 @@ def _constructed_attributes(value: Any) -> dict[str, Any]:
 
 def _equivalent(ours: Any, theirs: Any, depth: int = 0) -> bool:
     """Compare by content, also for classes without `__eq__`. OS resources such as locks only need the same type."""
-    kind: Any = type(ours)
+    value_type: Any = type(ours)
     if ours is theirs or depth > _MAX_COMPARISON_DEPTH:
         return True
-    if kind is not type(theirs):
+    if value_type is not type(theirs):
         return False
-    if kind is dict:
+    if value_type is dict:
         return _equivalent(list(ours.items()), list(theirs.items()), depth)
-    if kind is list or kind is tuple:
+    if value_type is list or value_type is tuple:
         return len(ours) == len(theirs) and all(
             _equivalent(*pair, depth + 1) for pair in zip(ours, theirs, strict=True)
         )
-    compares_by_identity = inspect.getattr_static(kind, "__eq__") is vars(object)["__eq__"]
-    if not compares_by_identity and not has_fields(kind) and not inspect.isroutine(ours):
+    compares_by_identity = inspect.getattr_static(value_type, "__eq__") is vars(object)["__eq__"]
+    if not compares_by_identity and not has_fields(value_type) and not inspect.isroutine(ours):
         with contextlib.suppress(ValueError):  # arrays compare element by element
             return bool(ours == theirs)
     try:

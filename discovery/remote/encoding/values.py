@@ -25,7 +25,7 @@ T = TypeVar("T")
 _CONTAINERS = (list, tuple, set, frozenset)
 known: dict[str, type] = {}
 """Classes registered with `by_value`, by wire name."""
-_given: dict[type, str] = {}
+_custom_names: dict[type, str] = {}
 """Names set with `by_value(name=...)`."""
 
 
@@ -49,8 +49,8 @@ class Unknown:
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):
             raise AttributeError(name)  # `copy` and `pickle` look these up before `class_name` is set
-        module, _, name_there = self.class_name.rpartition(".")
-        hint = f"First import {module}" if (module, name_there) in FOREIGN else "Decorate the class with by_value"
+        module, _, qualname = self.class_name.rpartition(".")
+        hint = f"First import {module}" if (module, qualname) in FOREIGN else "Decorate the class with by_value"
         if self.class_name.startswith("__main__."):
             hint += (
                 '. If you already have, give it a name on both sides with @by_value(name="..."): '
@@ -90,31 +90,31 @@ def by_value(cls: type[T] | None = None, *, name: str = "") -> type[T] | Callabl
         ValueError: another class has that name.
     """
     if cls is None:
-        return lambda named: _named(named, name)
-    return _named(cls, name)
+        return lambda named: _register(named, name)
+    return _register(cls, name)
 
 
-def _named(cls: type[T], name: str) -> type[T]:
+def _register(cls: type[T], name: str) -> type[T]:
     if not has_fields(cls) and not issubclass(cls, enum.Enum | Exception) and not is_named_tuple(cls):
         raise TypeError(f"by_value does not support {cls!r}. Supported: dataclasses, enums, named tuples and errors")
     if name:
         other = known.get(name, cls)
         if (other.__module__, other.__qualname__) != (cls.__module__, cls.__qualname__):
             raise ValueError(f"{other!r} already has the name {name!r}. Choose another name for {cls!r}")
-        _given[cls] = name
+        _custom_names[cls] = name
     known[class_name(cls)] = cls
     return cls
 
 
 def class_name(cls: type) -> str:
     """Return the wire name of a class."""
-    return _given.get(cls) or f"{cls.__module__}.{cls.__qualname__}"
+    return _custom_names.get(cls) or f"{cls.__module__}.{cls.__qualname__}"
 
 
 def goes_by_value(value: Any) -> bool:
     """Return whether a value is a record with fields, or its class is registered with `by_value`."""
-    kind = type(value)
-    return has_fields(kind) or known.get(class_name(kind)) is kind
+    value_type = type(value)
+    return has_fields(value_type) or known.get(class_name(value_type)) is value_type
 
 
 def describe(value: Any) -> str:
@@ -133,24 +133,24 @@ def text_of(value: Any) -> str:
 def parts(body: list[Any], *kinds: type) -> list[Any]:
     """Return `body` if its items have exactly these types. Otherwise raise `BadMessage`."""
     if [type(part) for part in body] != [*kinds]:
-        raise BadMessage(f"Expected {', '.join(kind.__name__ for kind in kinds)}")
+        raise BadMessage(f"Expected {', '.join(value_type.__name__ for value_type in kinds)}")
     return body
 
 
 def inside(value: Any) -> Collection[Any]:
     """Return the direct children of a decoded value."""
-    kind = type(value)
-    if kind in _CONTAINERS:
+    value_type = type(value)
+    if value_type in _CONTAINERS:
         return value  # type: ignore[no-any-return]
-    if kind is dict:
+    if value_type is dict:
         return [*value.keys(), *value.values()]
-    if kind is Unknown:
+    if value_type is Unknown:
         return [value.fields, value._state]
     if isinstance(value, Exception):
         return [value.args, *vars(value).values()]
-    if known.get(class_name(kind)) is kind:
-        if dataclasses.is_dataclass(kind):
-            return [getattr(value, each.name, None) for each in dataclasses.fields(kind)]
+    if known.get(class_name(value_type)) is value_type:
+        if dataclasses.is_dataclass(value_type):
+            return [getattr(value, item.name, None) for item in dataclasses.fields(value_type)]
         return fields_of(value).values()
     if found := apart(value):
         return found[1].values()

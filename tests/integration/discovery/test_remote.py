@@ -1,4 +1,4 @@
-"""Objects served to other threads and processes, called by value and by reference."""
+"""Remote calls between threads and processes, by value and by reference."""
 
 import asyncio
 import dataclasses
@@ -110,7 +110,7 @@ class Hello:
     def fail(self) -> None:
         raise Odd("on purpose")
 
-    def lose_another(self) -> None:
+    def raise_connection_lost(self) -> None:
         raise ConnectionLost("to a third party", maybe_executed=False)
 
     def block(self) -> None:
@@ -168,49 +168,45 @@ def hello(server: Server) -> Proxy:
     return connect(server.serve(Hello()))
 
 
-def test_plain_data_goes_both_ways(hello: Proxy) -> None:
-    """Arguments and results are what they were, keyword arguments included."""
+def test_positional_and_keyword_arguments_round_trip(hello: Proxy) -> None:
     assert hello.echo(1, (b"\0", [None]), key={(1, 2): {3}}) == ((1, (b"\0", [None])), {"key": {(1, 2): {3}}})
 
 
 @pytest.mark.parametrize("name", ["_private", "__init__", "__class__", "prop", "secret", "callback", "nothing", "user"])
-def test_only_public_methods_exist(client: Client, hello: Proxy, name: str) -> None:
-    """Neither attributes nor properties nor anything private can be reached, whatever the proxy lets through."""
+def test_only_public_methods_are_callable(client: Client, hello: Proxy, name: str) -> None:
     with pytest.raises(NoSuchMethod, match=f"Hello has no public method '{name}'"):
         client.call(address_of(hello), name)
 
 
-def test_attributes_cannot_be_set(hello: Proxy) -> None:
-    """A proxy has no attributes to set, and hides private names at once."""
-    with pytest.raises(AttributeError, match="give its class a method"):
+def test_proxy_rejects_attribute_writes_and_private_names(hello: Proxy) -> None:
+    with pytest.raises(AttributeError, match="setter"):
         hello.secret = 1
     with pytest.raises(AttributeError, match="_private"):
         hello._private()
 
 
-def test_an_attribute_is_read_where_its_class_allows_it(client: Client, server: Server) -> None:
-    """By a call. Without the parentheses it is never silently true, nor silently unequal."""
+def test_readable_attribute_is_read_with_a_call(client: Client, server: Server) -> None:
+    """Forgetting the parentheses must never be silently true or silently unequal."""
     user = client.proxy(server.serve(User("bob")))
     assert (user.name(), user.is_admin()) == ("bob", False)
     assert [bool(attribute) for attribute in (user.name, user.is_admin, user.rename)] == [True, False, True]
     user.rename("ann")
     assert user.is_admin
     for other in ("ann", ["ann"], uuid.UUID(int=1)):
-        with pytest.raises(TypeError, match=r"compared with .*: write name\(\)"):
+        with pytest.raises(TypeError, match=r"compare .* Write name\(\)"):
             user.name == other  # noqa: B015
-    with pytest.raises(AttributeError, match=r"write name\(\)\.upper"):
+    with pytest.raises(AttributeError, match=r"Write name\(\)\.upper"):
         user.name.upper()
     for read in (user.password, lambda: bool(user.password)):
-        with pytest.raises(NoSuchMethod, match="no public method 'password', and no attribute that is @readable"):
+        with pytest.raises(NoSuchMethod, match=r"no public method 'password'.*@readable"):
             read()
     with pytest.raises(NoSuchMethod):
         client.proxy(server.serve(User)).name()
-    with pytest.raises(ValueError, match="not '_name'"):
+    with pytest.raises(ValueError, match="'_name'"):
         readable("name", "_name")
 
 
-def test_a_remote_method_can_be_passed_on(client: Client, server: Server) -> None:
-    """Programs test whether there is a callback, compare callbacks, and serve them. Debuggers look at them."""
+def test_remote_method_can_be_compared_hashed_and_served(client: Client, server: Server) -> None:
     user = client.proxy(server.serve(User("bob")))
     assert user.rename == user.rename
     assert len({user.rename, user.rename, user.get}) == 2
@@ -219,35 +215,31 @@ def test_a_remote_method_can_be_passed_on(client: Client, server: Server) -> Non
     assert client.proxy(server.serve(user.get))() == "bob"
 
 
-def test_a_server_of_an_earlier_version_cannot_say_what_is_a_method(
+def test_remote_method_is_truthy_on_an_older_server(
     client: Client, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """There all are true, as they were."""
     monkeypatch.setattr(objects, "TRUTH", "")
     assert client.proxy(server.serve(User("bob"))).rename
 
 
-def test_errors_arrive(hello: Proxy) -> None:
-    """Python's errors as themselves, others by name, each with where it was raised."""
+def test_exceptions_reach_the_caller(hello: Proxy) -> None:
     with pytest.raises(TypeError, match="missing") as caught:
         hello.call()
     with pytest.raises(RemoteError, match="Odd: on purpose") as other:
         hello.fail()
     assert other.value.type_name.endswith("Odd")
     assert 'raise Odd("on purpose")' in other.value.remote_traceback
-    assert "_answer" not in other.value.remote_traceback
+    assert "handler.py" not in other.value.remote_traceback
     assert not hasattr(caught.value, "remote_traceback")
 
 
-def test_a_method_that_exits_ends_neither_process_nor_connection(hello: Proxy) -> None:
-    """The caller gets an error, and not that the server has gone."""
+def test_sys_exit_in_a_method_keeps_the_server_and_connection_alive(hello: Proxy) -> None:
     with pytest.raises(RemoteError, match="SystemExit: on purpose"):
         hello.exit()
     assert hello.echo() == ((), {})
 
 
-def test_a_generator_runs_as_far_as_its_caller_reads(server: Server) -> None:
-    """An error comes after the values before it. When the caller reads no further, the generator is closed."""
+def test_generator_runs_lazily_and_is_closed_when_the_client_stops(server: Server) -> None:
     target = Hello()
     numbers = connect(server.serve(target)).count(2)
     assert (next(numbers), next(numbers), target.released.is_set()) == (0, 1, False)
@@ -259,8 +251,7 @@ def test_a_generator_runs_as_far_as_its_caller_reads(server: Server) -> None:
     assert target.released.wait(DEADLINE)
 
 
-def test_an_async_generator_ends_with_its_caller(server: Server) -> None:
-    """Also while it waits for its next value."""
+def test_async_generator_is_cancelled_when_the_client_closes_the_stream(server: Server) -> None:
     target = Hello()
     numbers = connect(server.serve(target)).endless()
     assert next(numbers) == 1
@@ -270,8 +261,7 @@ def test_an_async_generator_ends_with_its_caller(server: Server) -> None:
     assert target.released.wait(DEADLINE)
 
 
-def test_async_methods_share_a_loop(server: Server) -> None:
-    """That in which their object was served, or else one of their own, so clients that belong to a loop can be kept."""
+def test_async_methods_share_an_event_loop(server: Server) -> None:
     hello = connect(server.serve(Hello()))
     assert {hello.loop(), *hello.slowly()} == {hello.loop()}
 
@@ -283,8 +273,7 @@ def test_async_methods_share_a_loop(server: Server) -> None:
     assert hello.loop() == hello.loop()
 
 
-def test_an_answer_that_cannot_travel_is_an_error_for_the_caller(hello: Proxy) -> None:
-    """Results that cannot be sent, or are too large, are refused by name; the connection lives on."""
+def test_unserializable_or_oversized_value_raises_and_keeps_the_connection(hello: Proxy) -> None:
     with pytest.raises(CannotTravel, match="object"):
         hello.unsendable()
     with pytest.raises(CannotTravel, match="bytes"):
@@ -294,15 +283,14 @@ def test_an_answer_that_cannot_travel_is_an_error_for_the_caller(hello: Proxy) -
     assert hello.echo() == ((), {})
 
 
-def test_by_reference_changes_happen_at_the_server(hello: Proxy) -> None:
-    """The book's user server: a change through one reference shows through the next."""
+def test_changes_through_a_reference_apply_on_the_server(hello: Proxy) -> None:
     hello.find().rename("ann")
     assert hello.find().get() == "ann"
     assert hello.find() == hello.find()
 
 
-def test_a_reference_that_comes_home_is_the_object_itself(server: Server) -> None:
-    """The server gets its own object back, not a proxy for it. (A process of its own, since in one all is at home.)"""
+def test_returned_reference_resolves_to_the_original_object(server: Server) -> None:
+    """The client needs its own process, because within one process every reference is local."""
     code = """
 from discovery.remote import connect
 import sys
@@ -314,13 +302,11 @@ print(hello.same(hello.find()), type(hello.find()).__name__, type(hello.letter()
     assert (code_, output) == (0, f"True Proxy Unknown <Unknown {__name__}.Letter text='dear'>")
 
 
-def test_unmarked_dataclasses_go_by_value(hello: Proxy) -> None:
-    """By value, of a class that this side has not named: its name and its fields."""
+def test_unregistered_dataclass_arrives_as_unknown(hello: Proxy) -> None:
     assert hello.letter() == Unknown(f"{__name__}.Letter", {"text": "dear"})
 
 
-def test_callbacks(server: Server) -> None:
-    """A function or method that a client serves can be called by the server."""
+def test_server_can_call_back_into_the_client(server: Server) -> None:
     code = """
 import sys
 from discovery.remote import connect, serve
@@ -336,47 +322,42 @@ print(hello.call(double, 21), hello.call(doubler.double, 22))
         assert caller.result() == (0, "42 44")
 
 
-@pytest.mark.parametrize("host", ["10.0.0.7:7650", "http://web1", "a b"])
-def test_what_is_advertised_is_a_host_alone(host: str) -> None:
-    """Nobody could call an address with two ports."""
-    with pytest.raises(BadAddress, match="its port is that of port="):
+@pytest.mark.parametrize("host", ["192.0.2.7:7650", "http://web1", "a b"])
+def test_advertise_must_be_a_bare_host(host: str) -> None:
+    with pytest.raises(BadAddress, match="port="):
         Server(advertise=host)
-    assert Server(advertise="fd00::7").advertise == "fd00::7"
+    assert Server(advertise="2001:db8::7").advertise == "2001:db8::7"
 
 
-def test_servers_share_the_ports_that_a_container_publishes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Others are told the host of these. One server too many says so, and one with a port of its own has that."""
-    monkeypatch.setenv("POLITICS_ADVERTISE", "10.0.0.7:7650-7799")
+def test_servers_share_the_published_port_range(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("POLITICS_ADVERTISE", "192.0.2.7:7650-7799")
     with Server() as one, Server() as other:
         assert one.port != other.port
         assert {one.port, other.port} <= {*range(7650, 7800)}
-        assert one.serve(print, "print") == f"remote://10.0.0.7:{one.port}/print"
+        assert one.serve(print, "print") == f"remote://192.0.2.7:{one.port}/print"
         monkeypatch.setenv("POLITICS_ADVERTISE", f":{one.port}")
-        with pytest.raises(OSError, match=r"all ports in \$POLITICS_ADVERTISE are in use"):
+        with pytest.raises(OSError, match=r"POLITICS_ADVERTISE.*in use"):
             Server().start()
         assert Server(port=1).port == 1
-    for wrong in ("10.0.0.7", "10.0.0.7:0", "10.0.0.7:9-8", "http://10.0.0.7:7650"):
+    for wrong in ("192.0.2.7", "192.0.2.7:0", "192.0.2.7:9-8", "http://192.0.2.7:7650"):
         monkeypatch.setenv("POLITICS_ADVERTISE", wrong)
-        with pytest.raises(BadAddress, match="of the form HOST:PORT or HOST:PORT-PORT"):
+        with pytest.raises(BadAddress, match="HOST:PORT-PORT"):
             Server()
 
 
-def test_a_class_is_served_with_its_instances(server: Server) -> None:
-    """Calling the proxy of a class makes an instance at the server; class and static methods work, others do not."""
+def test_served_class_exposes_its_constructor_and_class_methods(server: Server) -> None:
     users = connect(server.serve(User))
     assert users("eve").get() == "eve"
     assert (users.count(), users.planet()) == (5, "Earth")
-    with pytest.raises(NoSuchMethod, match="User has no public method 'get': it belongs to the instances"):
+    with pytest.raises(NoSuchMethod, match=r"'get'.*instance method"):
         users.get()
 
 
-def test_instances_of_an_unmarked_class_go_by_reference_when_made_remotely(server: Server) -> None:
-    """Only the class is served, and an instance made through it still is a reference."""
+def test_remotely_constructed_instance_is_passed_by_reference(server: Server) -> None:
     assert connect(server.serve(Hello))().echo(1) == ((1,), {})
 
 
-def test_lent_objects_are_let_go_after_a_while(client: Client) -> None:
-    """A reference lives for `keep` seconds after its last use; what was served by name stays."""
+def test_lent_object_expires_when_idle(client: Client) -> None:
     now = [0.0]
     with Server("127.0.0.1", keep=10, clock=lambda: now[0]) as server:
         hello = connect(server.serve(Hello(), "hello"))
@@ -389,13 +370,12 @@ def test_lent_objects_are_let_go_after_a_while(client: Client) -> None:
         now[0] = 18.0
         assert user.get() == "bob"
         now[0] = 28.0
-        with pytest.raises(NoSuchObject, match="no longer"):
+        with pytest.raises(NoSuchObject, match="expired"):
             user.get()
         assert hello.echo() == ((), {})
 
 
-def test_served_objects_can_be_withdrawn(server: Server) -> None:
-    """After `unserve` the address is refused."""
+def test_served_names_are_validated_and_can_be_withdrawn(server: Server) -> None:
     target = Hello()
     proxy = connect(server.serve(target, "name"))
     with pytest.raises(ValueError, match="'name'"):
@@ -407,8 +387,7 @@ def test_served_objects_can_be_withdrawn(server: Server) -> None:
         proxy.echo()
 
 
-def test_the_default_server() -> None:
-    """`serve` and `connect` need no settings, and their proxies are pickled, as for `multiprocessing`."""
+def test_only_default_client_proxies_can_be_pickled() -> None:
     proxy = connect(serve(Hello()))
     assert proxy.echo(1, self=2) == ((1,), {"self": 2})
     assert pickle.loads(pickle.dumps([proxy, proxy.echo])) == [proxy, proxy.echo]
@@ -417,17 +396,15 @@ def test_the_default_server() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "hello", "remote://h/x", "PYRO:x@h:1"])
-def test_bad_addresses_are_named(text: str) -> None:
-    """What is no address is refused before anything is sent."""
+def test_connect_rejects_a_malformed_address(text: str) -> None:
     with pytest.raises(BadAddress, match=repr(text)):
         connect(text)
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "no..name", "n" * 70])
-def test_a_server_that_is_not_there(host: str) -> None:
-    """Nothing was executed, and the error says so; a host that cannot even be looked up is no other case."""
+def test_unreachable_server_raises_connection_lost(host: str) -> None:
     with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))  # where nobody listens, and nobody else can
+        taken.bind(("127.0.0.1", 0))  # reserved, but not listening
         port = taken.getsockname()[1]
         with pytest.raises(ConnectionLost, match=str(port)) as caught:
             connect(f"remote://{host}:{port}/x").call()
@@ -448,8 +425,8 @@ threading.Event().wait()
 """
 
 
-def test_who_cannot_connect_keeps_nothing_of_the_caller_alive() -> None:
-    """Otherwise its open sockets, say, would wait for the garbage collector."""
+def test_failed_connect_leaves_no_reference_cycle() -> None:
+    """A cycle would keep the caller's sockets open until the next garbage collection."""
 
     def call() -> weakref.ref[User]:
         mine = User("ann")
@@ -464,8 +441,7 @@ def test_who_cannot_connect_keeps_nothing_of_the_caller_alive() -> None:
         gc.enable()
 
 
-def test_a_server_that_dies_ends_the_call_at_once() -> None:
-    """SIGKILL in the middle of a call: an error within a second that says that it may have been executed."""
+def test_killed_server_fails_the_call_immediately() -> None:
     with python(SERVER.replace("PORT", "0")) as process:
         proxy = connect(process.line("remote://"))
         errors: list[ConnectionLost] = []
@@ -486,8 +462,7 @@ def test_a_server_that_dies_ends_the_call_at_once() -> None:
         assert [error.maybe_executed for error in errors] == [True]
 
 
-def test_a_server_that_comes_back_is_used_again() -> None:
-    """Connections of the dead one are noticed before anything is sent on them."""
+def test_client_reconnects_to_a_restarted_server() -> None:
     code = SERVER.replace("PORT", str(free_port()))
     with python(code) as process:
         proxy = connect(process.line("remote://"))
@@ -497,31 +472,29 @@ def test_a_server_that_comes_back_is_used_again() -> None:
         assert proxy.ping() == "pong"
 
 
-def test_a_server_that_hangs_is_given_up(server: Server) -> None:
-    """With a timeout a call that is not answered ends, and may have been executed."""
+def test_call_to_a_hung_server_times_out(server: Server) -> None:
     target = Hello()
     address = Address.parse(server.serve(target))
     with Client(timeout=0.2) as client:
-        client.call(address, "echo", within=DEADLINE)  # on a connection that is there, only the answer takes time
+        client.call(address, "echo", within=DEADLINE)  # connect first, so the timeout covers only the response
         with pytest.raises(CallTimeout, match=r"in 0\.2 s") as caught:
             client.call(address, "block")
     target.released.set()
     assert caught.value.maybe_executed
 
 
-def test_a_call_that_outlasts_its_client_leaves_no_connection(server: Server) -> None:
-    """Closed while it waits for the answer, a client keeps none of its connections; used again, it keeps them again."""
-    begun, answer = threading.Event(), threading.Event()
+def test_closing_a_client_mid_call_does_not_pool_the_connection(server: Server) -> None:
+    started, answer = threading.Event(), threading.Event()
 
     def slow() -> bool:
-        begun.set()
+        started.set()
         return answer.wait(DEADLINE)
 
     with Client() as client:
         proxy = client.proxy(server.serve(slow))
         thread = threading.Thread(target=proxy)
         thread.start()
-        assert begun.wait(DEADLINE)
+        assert started.wait(DEADLINE)
         client.close()
         answer.set()
         thread.join(DEADLINE)
@@ -530,15 +503,13 @@ def test_a_call_that_outlasts_its_client_leaves_no_connection(server: Server) ->
         assert any(client._pool._idle.values())
 
 
-def test_a_connection_that_the_method_lost_is_not_ours(hello: Proxy) -> None:
-    """The method was executed, even if it says of its own call that it was not."""
+def test_connection_lost_raised_by_the_method_counts_as_executed(hello: Proxy) -> None:
     with pytest.raises(ConnectionLost, match="third party") as caught:
-        hello.lose_another()
+        hello.raise_connection_lost()
     assert caught.value.maybe_executed
 
 
-def test_a_method_may_close_its_server() -> None:
-    """Its caller gets the answer, and the next call finds nothing."""
+def test_method_can_close_its_own_server() -> None:
     server = Server("127.0.0.1")
     stop = connect(server.serve(server.close))
     assert stop() is None
@@ -546,8 +517,7 @@ def test_a_method_may_close_its_server() -> None:
         stop()
 
 
-def test_closing_a_server_is_prompt() -> None:
-    """Clients that wait get an error, and the port is free again."""
+def test_close_fails_waiting_clients_and_frees_the_port() -> None:
     server = Server("127.0.0.1", free_port()).start()
     target = Hello()
     proxy = connect(server.serve(target))
@@ -572,61 +542,59 @@ def test_closing_a_server_is_prompt() -> None:
         server.serve(target)
 
 
-class Held(Pending):
-    """An answer that comes when the test says so, and remembers what became of it."""
+class HeldResult(Pending):
+    """A pending result that the test releases, and that records the server's callbacks."""
 
     def __init__(self) -> None:
         self.answer = threading.Event()
         self.waiting = threading.Event()
-        self.over = threading.Event()
-        self.fate: list[str] = []
+        self.finished = threading.Event()
+        self.outcomes: list[str] = []
 
-    def take(self) -> "Held":
+    def take(self) -> "HeldResult":
         return self
 
     def wait(self) -> str:
         self.waiting.set()
         assert self.answer.wait(DEADLINE)
-        if self.fate:
+        if self.outcomes:
             raise RuntimeError("cancelled")
         return "the answer"
 
     def cancel(self) -> None:
-        self.fate.append("cancelled")
+        self.outcomes.append("cancelled")
         self.answer.set()
 
     def confirm(self) -> None:
-        self.fate.append("confirmed")
-        self.over.set()
+        self.outcomes.append("confirmed")
+        self.finished.set()
 
     def put_back(self) -> None:
-        self.fate.append("put back")
-        self.over.set()
+        self.outcomes.append("put back")
+        self.finished.set()
 
 
-def test_a_held_answer_is_confirmed_when_it_has_arrived(server: Server) -> None:
-    """By the time that the caller has the answer, the server knows."""
-    held = Held()
+def test_held_result_is_confirmed_before_the_call_returns(server: Server) -> None:
+    held = HeldResult()
     proxy = connect(server.serve(held))
     held.answer.set()
     assert proxy.take() == "the answer"
-    assert held.fate == ["confirmed"]
+    assert held.outcomes == ["confirmed"]
 
 
-def test_a_held_answer_that_is_given_back(client: Client, server: Server) -> None:
-    """Who cancels after the answer has come gives it back."""
-    held = Held()
+def test_cancel_puts_back_a_held_result(client: Client, server: Server) -> None:
+    held = HeldResult()
     held.answer.set()
     call = Call(client, Address.parse(server.serve(held)), "take")
     assert (call.result(), call.held) == ("the answer", True)
     call.cancel()
-    assert held.over.wait(DEADLINE)
-    assert held.fate == ["put back"]
+    assert held.finished.wait(DEADLINE)
+    assert held.outcomes == ["put back"]
 
 
-def test_a_call_that_is_over_cannot_be_cancelled(client: Client, server: Server) -> None:
-    """Its connection is back in the pool, where another call may use it."""
-    held = Held()
+def test_cancel_after_completion_does_nothing(client: Client, server: Server) -> None:
+    """The connection is back in the pool, where another call may be using it."""
+    held = HeldResult()
     held.answer.set()
     done = Call(client, Address.parse(server.serve(Hello())), "echo")
     done.result()
@@ -637,30 +605,28 @@ def test_a_call_that_is_over_cannot_be_cancelled(client: Client, server: Server)
         call.cancel()
         assert not call.held
         assert not call._connection.readable
-    assert held.fate == ["confirmed"]
+    assert held.outcomes == ["confirmed"]
 
 
-def test_a_call_that_is_cancelled(client: Client, server: Server) -> None:
-    """Another thread ends the wait; the server hears of it."""
-    held = Held()
+def test_cancel_from_another_thread_reaches_the_server(client: Client, server: Server) -> None:
+    held = HeldResult()
     call = Call(client, Address.parse(server.serve(held)), "take")
     assert held.waiting.wait(DEADLINE)
     threading.Timer(0.01, call.cancel).start()
     with pytest.raises(RequestCanceled):
         call.result()
-    assert held.over.wait(DEADLINE)
-    assert held.fate == ["cancelled", "put back"]
+    assert held.finished.wait(DEADLINE)
+    assert held.outcomes == ["cancelled", "put back"]
 
 
-def test_a_caller_that_dies_while_it_waits_is_noticed(server: Server) -> None:
-    """SIGKILL while a call waits: it is cancelled at once, without anybody polling."""
-    held = Held()
+def test_killed_client_cancels_its_pending_call(server: Server) -> None:
+    held = HeldResult()
     code = "import sys; from discovery.remote import connect; connect(sys.argv[1]).take()"
     with python(code, server.serve(held)) as caller:
         assert held.waiting.wait(DEADLINE)
         os.kill(caller.popen.pid, signal.SIGKILL)
-        assert held.over.wait(DEADLINE)
-    assert held.fate == ["cancelled", "put back"]
+        assert held.finished.wait(DEADLINE)
+    assert held.outcomes == ["cancelled", "put back"]
 
 
 class Numbers(Stream):
@@ -684,8 +650,7 @@ class Numbers(Stream):
         self.cancelled.set()
 
 
-def test_a_stream_is_fetched_batch_by_batch(client: Client, server: Server) -> None:
-    """All that it holds arrives in order; a wait can be bounded and taken up again; closing ends both sides."""
+def test_stream_supports_batches_timeouts_and_close(client: Client, server: Server) -> None:
     numbers = Numbers([1, 2], [3])
     address = Address.parse(server.serve(numbers))
     stream = client.stream(address, "numbers")
@@ -698,8 +663,7 @@ def test_a_stream_is_fetched_batch_by_batch(client: Client, server: Server) -> N
     assert stream.next_batch() is None
 
 
-def test_a_stream_ends_or_fails_for_its_reader(client: Client, server: Server) -> None:
-    """The end is the end, an error is raised, and a method that has no stream is a clear error."""
+def test_stream_end_and_errors_reach_the_reader(client: Client, server: Server) -> None:
     ending, failing = Numbers([1], None), Numbers([2], LookupError("no more"))
     assert list(client.stream(Address.parse(server.serve(ending)), "numbers")) == [1]
     with pytest.raises(LookupError, match="no more"):
@@ -708,8 +672,7 @@ def test_a_stream_ends_or_fails_for_its_reader(client: Client, server: Server) -
         client.stream(Address.parse(server.serve(Numbers())), "nothing")
 
 
-def test_a_forked_child_neither_serves_nor_shares_connections(server: Server, hello: Proxy) -> None:
-    """A child of `fork` calls on connections of its own, and does not keep its parent's port open."""
+def test_forked_child_shares_neither_port_nor_connections(server: Server, hello: Proxy) -> None:
     assert hello.echo(1) == ((1,), {})
     reading, writing = os.pipe()
     child = os.fork()
@@ -726,8 +689,7 @@ def test_a_forked_child_neither_serves_nor_shares_connections(server: Server, he
     assert hello.echo(3) == ((3,), {})
 
 
-def test_two_hundred_clients_at_once(server: Server) -> None:
-    """Nobody is refused for want of a thread, and each gets its own answer."""
+def test_two_hundred_concurrent_clients(server: Server) -> None:
     client = Client(connect_timeout=DEADLINE)
     hello = client.proxy(server.serve(Hello()))
     start = threading.Barrier(200)
@@ -747,8 +709,8 @@ def test_two_hundred_clients_at_once(server: Server) -> None:
     assert not wrong
 
 
-def test_a_server_is_reached_through_the_chosen_interfaces_alone() -> None:
-    """Linux takes 127.0.0.2 for this machine, too, but no interface has it."""
+def test_server_accepts_only_the_configured_interfaces() -> None:
+    """Linux routes 127.0.0.2 locally, although no interface has that address."""
     with Server(interfaces=["127.0.0.1", "203.0.113.0/24"]) as server, Client() as client:
         address = Address.parse(server.serve(Hello()))
         assert address.host == "127.0.0.1"
@@ -757,13 +719,12 @@ def test_a_server_is_reached_through_the_chosen_interfaces_alone() -> None:
             client.proxy(address._replace(host="127.0.0.2")).echo(1)
 
 
-def test_an_interface_that_is_not_there_is_a_mistake() -> None:
-    """The error names those that are, since each machine calls them differently."""
-    with pytest.raises(OSError, match=r"no eth99 or 203\.0\.113\.0/24: it has lo \(127\.0\.0\.1\)"):
+def test_missing_interface_error_lists_the_available_ones() -> None:
+    with pytest.raises(OSError, match=r"eth99.*203\.0\.113\.0/24.*lo \(127\.0\.0\.1\)"):
         Server(interfaces=["eth99", "203.0.113.0/24"]).start()
 
 
-def test_a_name_that_means_this_machine_alone_is_warned_of(caplog: pytest.LogCaptureFixture) -> None:
-    """Debian writes the machine's name into /etc/hosts, as 127.0.1.1. Here it is another way to write 127.0.0.1."""
+def test_host_name_that_resolves_to_loopback_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    """Debian maps the host name to 127.0.1.1 in /etc/hosts. Here "127.1" stands in for such a name."""
     with Server("127.1"):
-        assert "127.1 is 127.0.0.1 on this machine" in caplog.text
+        assert "127.1 resolves to 127.0.0.1" in caplog.text

@@ -1,4 +1,4 @@
-"""Access lists, TLS in both strengths, and everything that a stranger may throw at an open port."""
+"""Access lists, TLS, mutual TLS and malformed traffic on an open port."""
 
 import contextlib
 import random
@@ -28,7 +28,7 @@ class Hello:
 
 
 def refused(client: Client, address: str) -> str:
-    """The error of a client that is not let in, which has executed nothing."""
+    """Assert that the connection is rejected before the call runs, and return the error message."""
     with pytest.raises(ConnectionLost) as caught:
         client.proxy(address).echo(1)
     assert not caught.value.maybe_executed
@@ -39,8 +39,7 @@ def refused(client: Client, address: str) -> str:
     ("rules", "admitted"),
     [("deny all allow 127.0.0.1", True), ("allow all deny 127.0.0.1", False), ("deny 127.0.0.1 allow all", False)],
 )
-def test_an_access_list_is_asked_at_the_door(rules: str, admitted: bool) -> None:
-    """Who is denied is turned away before anything is read from him, also where everybody else is allowed."""
+def test_access_list_is_checked_on_connect(rules: str, admitted: bool) -> None:
     with Server("127.0.0.1", access=Access(rules)) as server, Client() as client:
         address = server.serve(Hello())
         if admitted:
@@ -49,17 +48,17 @@ def test_an_access_list_is_asked_at_the_door(rules: str, admitted: bool) -> None
             assert "access list" in refused(client, address)
 
 
-def openssl(folder: Path, *arguments: str) -> None:
-    warm.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True, timeout=DEADLINE)
+def openssl(directory: Path, *arguments: str) -> None:
+    warm.run(["openssl", *arguments], cwd=directory, check=True, capture_output=True, timeout=DEADLINE)
 
 
 @pytest.fixture(scope="session")
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An authority, a certificate of its making for a server and one for a client, and a stranger's authority."""
-    folder = tmp_path_factory.mktemp("certificates")
+    """Two CAs: ours signs the server and client certificates, and theirs signs an untrusted one."""
+    directory = tmp_path_factory.mktemp("certificates")
     new = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"]
     for authority in ("ours", "theirs"):
-        openssl(folder, *new, "-subj", f"/CN={authority}", "-keyout", f"{authority}.key", "-out", f"{authority}.pem")
+        openssl(directory, *new, "-subj", f"/CN={authority}", "-keyout", f"{authority}.key", "-out", f"{authority}.pem")
     for name, authority in (("server", "ours"), ("client", "ours"), ("stranger", "theirs")):
         files = [
             "-keyout",
@@ -71,34 +70,33 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
             "-CAkey",
             f"{authority}.key",
         ]
-        openssl(folder, *new, "-subj", f"/CN={name}", *files, "-addext", "subjectAltName=IP:127.0.0.1")
-    return folder
+        openssl(directory, *new, "-subj", f"/CN={name}", *files, "-addext", "subjectAltName=IP:127.0.0.1")
+    return directory
 
 
-def tls(folder: Path, name: str | None, authority: str | None) -> TLS:
+def tls(directory: Path, name: str | None, authority: str | None) -> TLS:
     return TLS(
-        certificate=folder / f"{name}.pem" if name else None,
-        key=folder / f"{name}.key" if name else None,
-        authority=folder / f"{authority}.pem" if authority else None,
+        certificate=directory / f"{name}.pem" if name else None,
+        key=directory / f"{name}.key" if name else None,
+        authority=directory / f"{authority}.pem" if authority else None,
     )
 
 
-def test_tls_proves_the_server(certificates: Path) -> None:
-    """A client that trusts the authority gets through, one that trusts another or speaks no TLS does not.
-
-    Nor does one that wants TLS from a server without it.
-    """
-    with Server("127.0.0.1") as naked, Client(tls=tls(certificates, None, "ours"), connect_timeout=2.0) as trusting:
-        assert "TLS" in refused(trusting, naked.serve(Hello()))
+def test_tls_authenticates_the_server(certificates: Path) -> None:
+    with (
+        Server("127.0.0.1") as plain_server,
+        Client(tls=tls(certificates, None, "ours"), connect_timeout=2.0) as trusting,
+    ):
+        assert "TLS" in refused(trusting, plain_server.serve(Hello()))
     with Server("127.0.0.1", tls=tls(certificates, "server", None)) as server:
         address = server.serve(Hello())
         with Client(tls=tls(certificates, None, "ours")) as trusting:
             for value in ("x", "y" * 100_000, "z"):
                 assert trusting.proxy(address).echo(value) == value
-        with Client(tls=tls(certificates, None, "theirs")) as doubting:
-            why = refused(doubting, address)
-            assert "CERTIFICATE_VERIFY_FAILED" in why
-            assert "access list" not in why  # TLS has said what it is; guesses would mislead
+        with Client(tls=tls(certificates, None, "theirs")) as wrong_ca:
+            message = refused(wrong_ca, address)
+            assert "CERTIFICATE_VERIFY_FAILED" in message
+            assert "access list" not in message  # the TLS error is specific, so other hints would mislead
         with Client(connect_timeout=0.2) as plain:
             assert "TLS" in refused(plain, address)
         elsewhere = address.replace("127.0.0.1", "localhost")
@@ -106,21 +104,19 @@ def test_tls_proves_the_server(certificates: Path) -> None:
             assert "mismatch" in refused(misled, elsewhere)
 
 
-def test_tls_proves_the_client(certificates: Path) -> None:
-    """With an authority of its own the server admits only clients that it has signed for."""
+def test_mutual_tls_authenticates_the_client(certificates: Path) -> None:
     with Server("127.0.0.1", tls=tls(certificates, "server", "ours")) as server:
         address = server.serve(Hello())
         with Client(tls=tls(certificates, "client", "ours")) as known:
             assert known.proxy(address).echo(1) == 1
         for name in (None, "stranger"):
             with Client(tls=tls(certificates, name, "ours")) as unknown:
-                why = refused(unknown, address)
-                assert "ALERT" in why
-                assert "access list" not in why
+                message = refused(unknown, address)
+                assert "ALERT" in message
+                assert "access list" not in message
 
 
-def test_two_servers_with_their_own_settings(certificates: Path) -> None:
-    """One process, one server with TLS and one with neither TLS nor friends: no setting is global."""
+def test_security_settings_are_per_server(certificates: Path) -> None:
     with (
         Server("127.0.0.1", tls=tls(certificates, "server", None)) as secret,
         Server("127.0.0.1", access=Access("deny all"), max_message=100) as closed,
@@ -133,8 +129,7 @@ def test_two_servers_with_their_own_settings(certificates: Path) -> None:
         assert "access list" in refused(plain, closed.serve(Hello()))
 
 
-def test_a_ring_with_tls(certificates: Path) -> None:
-    """Both sides prove themselves, in both directions: the ring asks a renewer of the client's, over TLS too."""
+def test_ring_uses_mutual_tls_in_both_directions(certificates: Path) -> None:
     mine = tls(certificates, "client", "ours")
     asked: list[object] = []
 
@@ -157,8 +152,7 @@ def test_a_ring_with_tls(certificates: Path) -> None:
             RingFinger(["127.0.0.1"], ring.port, client=plain).lookup_ring_any(DEADLINE)
 
 
-def test_a_registry_with_tls_and_one_with_an_access_list(certificates: Path) -> None:
-    """Who has a certificate calls and borrows; who has none, or is not on the list, is told why."""
+def test_registry_enforces_tls_and_access_lists(certificates: Path) -> None:
     secret, loopback = secrets.token_hex(8), ["127.0.0.1"]
     with (
         Registry("owner", interfaces=loopback, secret=secret, tls=tls(certificates, "server", "ours")) as owner,
@@ -166,18 +160,17 @@ def test_a_registry_with_tls_and_one_with_an_access_list(certificates: Path) -> 
         Registry("friend", interfaces=loopback, secret=secret, tls=tls(certificates, "client", "ours")) as friend,
         Registry("plain", interfaces=loopback, secret=secret) as plain,
     ):
-        url, shut = owner.register("Echo", Hello()), closed.register("Echo", Hello())
+        url, denied_url = owner.register("Echo", Hello()), closed.register("Echo", Hello())
         assert friend.lookup(url, timeout=DEADLINE).echo("x") == "x"
         with friend.borrow(url, timeout=DEADLINE) as hello:
             assert hello.echo("y") == "y"
         with pytest.raises(DiscoveryError, match="TLS"):
             plain.lookup(url, timeout=DEADLINE).echo("x")
         with pytest.raises(DiscoveryError, match="access list"):
-            plain.lookup(shut, timeout=DEADLINE).echo("x")
+            plain.lookup(denied_url, timeout=DEADLINE).echo("x")
 
 
-def test_a_client_that_is_slow_with_tls_holds_up_nobody(certificates: Path) -> None:
-    """A connection on which nothing is said costs the others nothing."""
+def test_stalled_tls_handshake_does_not_block_other_clients(certificates: Path) -> None:
     with Server("127.0.0.1", tls=tls(certificates, "server", None)) as server:
         address = server.serve(Hello())
         with (
@@ -187,8 +180,7 @@ def test_a_client_that_is_slow_with_tls_holds_up_nobody(certificates: Path) -> N
             assert client.proxy(address).echo(1) == 1
 
 
-def test_ids_cannot_be_guessed_or_asked_for() -> None:
-    """No object lists the ids of others, and nothing can be called without its id."""
+def test_object_ids_are_unguessable() -> None:
     with Server("127.0.0.1") as server, Client() as client:
         first, second = (Address.parse(server.serve(Hello())) for _ in range(2))
         assert len(first.object_id) >= 20
@@ -200,16 +192,19 @@ def test_ids_cannot_be_guessed_or_asked_for() -> None:
 
 @pytest.fixture
 def server() -> Iterator[Server]:
-    # A server of an earlier test may still have a client, which keeps its connection for a minute.
+    # Clients of earlier tests keep their connections, and so their server threads, for a minute.
     before = set(threading.enumerate())
     with Server("127.0.0.1", max_message=100_000, max_connections=20) as server:
         yield server
-    # What a connection says of its end belongs to this test.
-    until(lambda: not any(each.name.startswith("client ") for each in {*threading.enumerate()} - before), "the ends")
+    # Wait for this test's connections to close, so their log lines do not leak into the next test.
+    until(
+        lambda: not any(thread.name.startswith("client ") for thread in {*threading.enumerate()} - before),
+        "client threads to exit",
+    )
 
 
-def raw(server: Server) -> MessageSocket:
-    """A connection as a stranger makes it, greeting read."""
+def raw_connection(server: Server) -> MessageSocket:
+    """Open a low-level connection and read the greeting."""
     connection = MessageSocket(socket.create_connection(("127.0.0.1", server.port), DEADLINE), Role.CLIENT, 100_000)
     connection.receive(DEADLINE)
     return connection
@@ -220,7 +215,7 @@ def header(kind: int = Kind.CALL, size: int = 0, magic: bytes = MAGIC, version: 
 
 
 def tls_hello() -> bytes:
-    """What a client says first when it takes us for a server with TLS."""
+    """Return a TLS ClientHello."""
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = ssl.create_default_context().wrap_bio(incoming, outgoing, server_hostname="localhost")
     with pytest.raises(ssl.SSLWantReadError):
@@ -229,35 +224,36 @@ def tls_hello() -> bytes:
 
 
 GARBAGE = {
-    "random bytes": (random.Random(1).randbytes(5000), "not one of our messages"),
-    "another protocol": (b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n", "it begins with b'GET / HT'"),
-    "a single wrong byte": (b"\x00", "not one of our messages"),
-    "TLS": (tls_hello(), "not one of our messages: it begins with b'\\x16\\x03"),
-    "Pyro5": (b"PYRO" + b"\0" * 36, "not one of our messages"),
+    "random bytes": (random.Random(1).randbytes(5000), "Unrecognized protocol"),
+    "another protocol": (b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n", "b'GET / HT'"),
+    "a single wrong byte": (b"\x00", "Unrecognized protocol"),
+    "TLS": (tls_hello(), "b'\\x16\\x03"),
+    "Pyro5": (b"PYRO" + b"\0" * 36, "Unrecognized protocol"),
     "nothing": (b"", None),
     "half a header": (header()[:5], None),
     "half a message": (header(size=100) + b"x" * 50, None),
-    "a huge length": (header(size=2**32 - 1), "a message of 4294967295 bytes, of 100000 that are allowed"),
-    "more than is allowed": (header(size=100_001) + b"x" * 100_001, "a message of 100001 bytes"),
-    "wrong magic": (header(magic=b"\xabS"), "not one of our messages"),
-    "another version": (header(version=2), "version 2 of the protocol, and this is version 1"),
-    "another kind": (header(kind=99), "a message of kind 99, where only CALL may arrive"),
-    "a greeting": (header(kind=Kind.GREETING), "GREETING, where only CALL"),
-    "a confirmation of nothing": (header(kind=Kind.CONFIRM), "CONFIRM, where only CALL"),
-    "more of no stream": (header(kind=Kind.NEXT), "NEXT, where only CALL"),
-    "an answer": (header(kind=Kind.RESULT), "RESULT, where only CALL"),
-    "two calls at once": (header() * 2, "8 bytes more than one message"),
+    "a huge length": (header(size=2**32 - 1), "4294967295 bytes"),
+    "more than is allowed": (header(size=100_001) + b"x" * 100_001, "100001 bytes"),
+    "wrong magic": (header(magic=b"\xabS"), "Unrecognized protocol"),
+    "another version": (header(version=2), "version 2"),
+    "another kind": (header(kind=99), "kind 99"),
+    "a greeting": (header(kind=Kind.GREETING), "GREETING"),
+    "an unexpected confirm": (header(kind=Kind.CONFIRM), "CONFIRM"),
+    "an unexpected next": (header(kind=Kind.NEXT), "NEXT"),
+    "a result": (header(kind=Kind.RESULT), "RESULT"),
+    "two calls at once": (header() * 2, "8 extra bytes"),
 }
 
 
 @pytest.mark.parametrize("name", GARBAGE)
-def test_garbage_ends_that_connection_only(server: Server, name: str, caplog: pytest.LogCaptureFixture) -> None:
-    """Whatever is wrong with the frame, that client is hung up on with one line in the log, and nobody else notices."""
-    garbage, complaint = GARBAGE[name]
+def test_malformed_frame_closes_only_that_connection(
+    server: Server, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    garbage, expected = GARBAGE[name]
     with Client() as client:
         proxy = client.proxy(server.serve(Hello()))
         assert proxy.echo(1) == 1
-        with raw(server).sock as stranger:
+        with raw_connection(server).sock as stranger:
             try:
                 stranger.sendall(garbage)
                 stranger.shutdown(socket.SHUT_WR)
@@ -265,22 +261,22 @@ def test_garbage_ends_that_connection_only(server: Server, name: str, caplog: py
             except TimeoutError:
                 raise
             except OSError:
-                pass  # hung up on before it had finished
+                pass  # disconnected while still sending
         assert proxy.echo(2) == 2
         lines = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-        assert len(lines) == (complaint is not None)
-        assert all(line.startswith("hung up on 127.0.0.1: ") and complaint in line for line in lines)
+        assert len(lines) == (expected is not None)
+        assert all("127.0.0.1" in line and expected in line for line in lines)
         assert all(len(line) < 200 for line in lines)
 
 
 @contextlib.contextmanager
-def hostile(*said: bytes) -> Iterator[Address]:
-    """A server that says these things, each after something has arrived, and then waits for the end."""
+def fake_server(*reply: bytes) -> Iterator[Address]:
+    """Run a server that sends each reply, reading in between, and then waits for the client to disconnect."""
 
     def serve() -> None:
         with listener.accept()[0] as sock:
-            for words in said:
-                sock.sendall(words)
+            for chunk in reply:
+                sock.sendall(chunk)
                 if not sock.recv(1000):
                     return
             while sock.recv(1000):
@@ -291,30 +287,28 @@ def hostile(*said: bytes) -> Iterator[Address]:
         thread.start()
         yield Address("x", "127.0.0.1", listener.getsockname()[1])
         thread.join(DEADLINE)
-        assert not thread.is_alive()  # the client has hung up
+        assert not thread.is_alive()  # the client disconnected
 
 
 GREETING, STREAM = header(Kind.GREETING), header(Kind.STREAM)
 
 
 @pytest.mark.parametrize(
-    "said", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"SSH-2.0-x\r\n", header(Kind.RESULT), GREETING * 2]
+    "reply", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"SSH-2.0-x\r\n", header(Kind.RESULT), GREETING * 2]
 )
-def test_a_server_of_another_kind(said: bytes) -> None:
-    """What does not greet as ours does has been sent nothing."""
-    with hostile(said) as address, Client() as client:
-        assert "cannot connect" in refused(client, str(address))
+def test_client_rejects_an_invalid_greeting(reply: bytes) -> None:
+    with fake_server(reply) as address, Client() as client:
+        assert "Cannot connect" in refused(client, str(address))
 
 
 @pytest.mark.parametrize(
-    "said", [b"HTTP/1.1", GREETING, header(Kind.BATCH), header(Kind.RESULT, 2**31), header(Kind.RESULT) * 2]
+    "reply", [b"HTTP/1.1", GREETING, header(Kind.BATCH), header(Kind.RESULT, 2**31), header(Kind.RESULT) * 2]
 )
-def test_answers_that_are_none(said: bytes) -> None:
-    """A hostile server costs its client that one call, whatever it answers."""
-    with hostile(GREETING, said) as address, Client() as client, pytest.raises(BadMessage):
+def test_malformed_response_raises_bad_message(reply: bytes) -> None:
+    with fake_server(GREETING, reply) as address, Client() as client, pytest.raises(BadMessage):
         client.call(address, "echo")
     with (
-        hostile(GREETING, STREAM, said.replace(header(Kind.BATCH), header(Kind.STREAM))) as address,
+        fake_server(GREETING, STREAM, reply.replace(header(Kind.BATCH), header(Kind.STREAM))) as address,
         Client() as client,
     ):
         stream = client.stream(address, "echo")
@@ -324,28 +318,25 @@ def test_answers_that_are_none(said: bytes) -> None:
 
 
 @pytest.mark.parametrize("body", [b"5", b"null", b'"x"'])
-def test_an_error_that_is_none(body: bytes) -> None:
-    """What a hostile server sends as an error is raised as an error of ours, in a call and in a stream."""
-    said = header(Kind.ERROR, len(body)) + body
-    with hostile(GREETING, said) as address, Client() as client, pytest.raises(BadMessage):
+def test_error_response_without_an_exception_raises_bad_message(body: bytes) -> None:
+    reply = header(Kind.ERROR, len(body)) + body
+    with fake_server(GREETING, reply) as address, Client() as client, pytest.raises(BadMessage):
         client.call(address, "echo")
-    with hostile(GREETING, STREAM, said) as address, Client() as client, pytest.raises(BadMessage):
+    with fake_server(GREETING, STREAM, reply) as address, Client() as client, pytest.raises(BadMessage):
         client.stream(address, "echo").next_batch(DEADLINE)
 
 
 @pytest.mark.parametrize("body", [b"5", b'"xy"', b"[5]", b"[[]]", b"[[1,2,3,4,5]]", b"nonsense"])
-def test_events_that_are_none(body: bytes) -> None:
-    """A hostile ring's listener gets an error of ours, and its connection is closed."""
-    with hostile(GREETING, STREAM, header(Kind.BATCH, len(body)) + body) as address, Client() as client:
+def test_malformed_events_raise_bad_message(body: bytes) -> None:
+    with fake_server(GREETING, STREAM, header(Kind.BATCH, len(body)) + body) as address, Client() as client:
         events = RemoteSpace(client, address).notify(None, (None,))
         with pytest.raises(BadMessage):
             events.get(DEADLINE)
 
 
-def test_an_answer_that_should_be_a_stream() -> None:
-    """Where an answer is held for us instead, it goes back, and the connection is closed."""
+def test_held_result_instead_of_a_stream_is_released() -> None:
     held = header(Kind.HOLD, 1) + b"5"
-    with hostile(GREETING, held) as address, Client() as client, pytest.raises(BadMessage, match="no stream"):
+    with fake_server(GREETING, held) as address, Client() as client, pytest.raises(BadMessage, match="no stream"):
         client.stream(address, "echo")
 
 
@@ -369,11 +360,10 @@ BAD_CALLS = [
 ]
 
 
-def test_bad_calls_are_answered_with_an_error(server: Server) -> None:
-    """Where the frame is sound the client is told what is wrong, and may go on."""
+def test_malformed_call_gets_an_error_and_keeps_the_connection(server: Server) -> None:
     object_id = Address.parse(server.serve(Hello())).object_id.encode()
     codec = Codec(lambda value: None, str)
-    with contextlib.closing(raw(server)) as connection:
+    with contextlib.closing(raw_connection(server)) as connection:
         for body in BAD_CALLS:
             connection.send(Kind.CALL, body.replace(b"ID", object_id))
             kind, answer = connection.receive(DEADLINE)
@@ -384,35 +374,33 @@ def test_bad_calls_are_answered_with_an_error(server: Server) -> None:
         assert (kind, codec.loads(answer)) == (Kind.RESULT, (1,))
 
 
-def test_random_mutations_of_a_call(server: Server) -> None:
-    """Seven hundred calls with bytes changed at random: errors, hang-ups, and a server that is still well."""
-    dice = random.Random(7)
+def test_server_survives_random_mutations_of_a_call(server: Server) -> None:
+    rng = random.Random(7)
     address = Address.parse(server.serve(Hello()))
     good = Codec(lambda value: None, str).dumps([address.object_id, "echo", [(1, b"x", {"k": [None]})], {}])
-    frame_of_good = header(size=len(good)) + good
-    connection = raw(server)
+    valid_frame = header(size=len(good)) + good
+    connection = raw_connection(server)
     for _ in range(700):
-        frame = bytearray(frame_of_good)
-        for _ in range(dice.randint(1, 4)):
-            frame[dice.randrange(0 if dice.random() < 0.1 else HEADER.size, len(frame))] = dice.randrange(256)
+        frame = bytearray(valid_frame)
+        for _ in range(rng.randint(1, 4)):
+            frame[rng.randrange(0 if rng.random() < 0.1 else HEADER.size, len(frame))] = rng.randrange(256)
         try:
-            connection.protocol.send(Kind.CALL, good)  # what the server is to be taken for having received
+            connection.protocol.send(Kind.CALL, good)  # advance our state as if the valid call had been sent
             connection.sock.sendall(frame)
             connection.receive(0.04)
         except (OSError, BadMessage):
             connection.close()
-            until(lambda: not server._connections)  # or there may be too many that are about to end
-            connection = raw(server)
+            until(lambda: not server._connections)  # or closing connections could hit the limit
+            connection = raw_connection(server)
     connection.close()
     with Client() as client:
         assert client.proxy(address).echo("well") == "well"
 
 
-def test_a_message_that_is_too_large_is_refused_at_the_sender() -> None:
-    """Before anything is sent; where only the server's limit is smaller, it hangs up."""
+def test_message_size_limit_is_enforced_on_both_sides() -> None:
     with Server("127.0.0.1", max_message=1000) as server, Client(max_message=1000) as small, Client() as large:
         address = server.serve(Hello())
-        with pytest.raises(TypeError, match="of 1000 that are allowed"):
+        with pytest.raises(TypeError, match="limit of 1000"):
             small.proxy(address).echo("x" * 1000)
         with pytest.raises(ConnectionLost):
             large.proxy(address).echo("x" * 1000)
@@ -420,19 +408,17 @@ def test_a_message_that_is_too_large_is_refused_at_the_sender() -> None:
 
 
 def test_connections_are_limited(server: Server) -> None:
-    """Beyond the limit a client is turned away; when one goes, the next is let in."""
-    strangers = [raw(server) for _ in range(20)]
+    strangers = [raw_connection(server) for _ in range(20)]
     address = server.serve(Hello())
     with Client() as client:
-        assert "cannot connect" in refused(client, address)
+        assert "Cannot connect" in refused(client, address)
         for stranger in strangers:
             stranger.close()
         until(lambda: not server._connections)
         assert client.proxy(address).echo(1) == 1
 
 
-def test_a_process_can_serve_before_it_has_a_network() -> None:
-    """The address that is given out is one under which this machine reaches itself."""
+def test_default_server_address_is_reachable_locally() -> None:
     address = Address.parse(serve(Hello()))
     with Client() as client:
         assert client.proxy(address).echo(1) == 1

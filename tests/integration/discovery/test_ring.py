@@ -1,4 +1,4 @@
-"""A tuple space shared over the network: found, used as if it were here, and nothing lost when somebody dies."""
+"""Rings: discovery, remote tuple space operations, and crash safety."""
 
 import json
 import os
@@ -43,7 +43,7 @@ HOST = "127.0.0.1"
 
 @pytest.fixture
 def server() -> Iterator[RingServer]:
-    with RingServer(port=free_port(), host=HOST, announce=False) as server:  # some tests start another one there
+    with RingServer(port=free_port(), host=HOST, announce=False) as server:  # some tests restart a ring on this port
         yield server
 
 
@@ -53,7 +53,7 @@ def ring(server: RingServer) -> Iterator[RemoteSpace]:
         yield RingFinger([HOST], server.port, client=client).lookup_ring_any()
 
 
-# Another process that finds the ring whose port is its first argument.
+# Script prefix that finds the ring on the port in argv[1].
 RING = f"""
 import sys, threading
 from discovery.rings import RingFinger
@@ -70,12 +70,11 @@ threading.Event().wait()
 
 
 def waiting(server: RingServer) -> int:
-    """How many requests wait at the space."""
+    """Return the number of waiting requests."""
     return len(server.space._state.takers) + len(server.space._state.readers)
 
 
 def test_write_read_take(ring: RemoteSpace) -> None:
-    """Sequences and mappings, oldest first, each taken once."""
     for tuple_ in [("a", 1), ["a", 2], {"name": "a", "n": 3}]:
         ring.write(tuple_)
     assert ring.read(("a", None)) == ("a", 1)
@@ -87,16 +86,14 @@ def test_write_read_take(ring: RemoteSpace) -> None:
 
 
 @pytest.mark.parametrize("template", [("x", None), ("x", int), ("x", range(5)), (re.compile("^x"), None), (str, 3)])
-def test_templates_mean_the_same_over_there(ring: RemoteSpace, template: Any) -> None:
-    """Wildcards, types, ranges and regular expressions travel."""
+def test_templates_match_remotely(ring: RemoteSpace, template: Any) -> None:
     ring.write(("x", "three"))
     ring.write(("x", 3))
     expected = [("x", 3)] if template[1] is not None else [("x", "three"), ("x", 3)]
     assert ring.read_all(template) == expected
 
 
-def test_what_cannot_travel_is_refused(ring: RemoteSpace) -> None:
-    """A pattern of one's own, a class of one's own, an object that is neither plain nor served: named, and not sent."""
+def test_unserializable_templates_and_tuples_are_rejected(ring: RemoteSpace) -> None:
 
     class Even:
         def matches(self, value: object) -> bool:
@@ -109,8 +106,7 @@ def test_what_cannot_travel_is_refused(ring: RemoteSpace) -> None:
         ring.write((object(),))
 
 
-def test_errors_are_those_of_a_local_space(ring: RemoteSpace) -> None:
-    """The same class of error for the same mistake."""
+def test_errors_match_those_of_a_local_space(ring: RemoteSpace) -> None:
     with pytest.raises(RequestExpired):
         ring.read(("nothing",), 0)
     with pytest.raises(RequestExpired):
@@ -125,8 +121,7 @@ def test_errors_are_those_of_a_local_space(ring: RemoteSpace) -> None:
         ring.notify("explode", (1,))  # type: ignore[arg-type]
 
 
-def test_batched_writes(ring: RemoteSpace) -> None:
-    """Many tuples in one message, in their order; all of them or none."""
+def test_write_all_is_ordered_and_atomic(ring: RemoteSpace) -> None:
     entries = ring.write_all([("n", number) for number in range(1000)])
     assert ring.read_all(("n", range(3))) == [("n", 0), ("n", 1), ("n", 2)]
     assert entries[1].cancel()
@@ -136,8 +131,7 @@ def test_batched_writes(ring: RemoteSpace) -> None:
     assert ring.read_all(("m", None)) == []
 
 
-def test_many_are_taken_in_one_message(ring: RemoteSpace, server: RingServer) -> None:
-    """Oldest first, as many as asked for, without waiting; held together until the block ends, back if it raises."""
+def test_take_all_and_taking_all(ring: RemoteSpace, server: RingServer) -> None:
     ring.write_all([*(("n", number) for number in range(5)), {"n": 5}])
     assert ring.take_all(("n", None), 2) == [("n", 0), ("n", 1)]
     with suppress(LookupError), ring.taking_all(("n", None)) as held:
@@ -154,13 +148,12 @@ def test_many_are_taken_in_one_message(ring: RemoteSpace, server: RingServer) ->
         ring.take_all(("n", None), -1)
 
 
-def test_what_does_not_fit_into_the_message_stays_for_the_next(server: RingServer) -> None:
-    """A `take_all` then returns fewer; nothing is lost, and what cannot be sent at all is named and stays."""
+def test_take_all_leaves_tuples_that_do_not_fit_in_the_message(server: RingServer) -> None:
     with RingServer(server.space, 0, host=HOST, max_message=20_000, announce=False) as small, Client() as client:
         ring = RingFinger([HOST], small.port, client=client).lookup_ring_any()
         written = [("text", str(number) * 500) for number in range(100)]
-        for each in written:
-            server.space.write(each)
+        for fields in written:
+            server.space.write(fields)
         taken: list[Any] = []
         while batch := ring.take_all(("text", None)):
             assert len(batch) < len(written)
@@ -173,8 +166,7 @@ def test_what_does_not_fit_into_the_message_stays_for_the_next(server: RingServe
         assert len(server.space.read_all(("text", None))) == 2
 
 
-def test_what_a_dead_taker_held_together_is_back(server: RingServer) -> None:
-    """A client that is killed before it has confirmed has taken nothing, and others get it in the old order."""
+def test_killed_client_puts_back_its_unconfirmed_batch(server: RingServer) -> None:
     server.space.write_all([("job", number) for number in range(5)])
     code = (
         RING + "with ring.taking_all(('job', None), 3) as jobs: print(len(jobs), flush=True); threading.Event().wait()"
@@ -187,8 +179,7 @@ def test_what_a_dead_taker_held_together_is_back(server: RingServer) -> None:
     assert server.space.take_all(("job", None)) == [("job", number) for number in range(5)]
 
 
-def test_a_blocking_take_is_served_by_a_write(ring: RemoteSpace, server: RingServer) -> None:
-    """Who waits is woken by a writer, remote or local."""
+def test_write_wakes_a_blocked_take(ring: RemoteSpace, server: RingServer) -> None:
     taken: list[Any] = []
     threads = [threading.Thread(target=lambda: taken.append(ring.take(("job", None)))) for _ in range(2)]
     for thread in threads:
@@ -202,8 +193,7 @@ def test_a_blocking_take_is_served_by_a_write(ring: RemoteSpace, server: RingSer
     assert len(server.space) == 0
 
 
-def test_a_waiting_request_can_be_cancelled(ring: RemoteSpace, server: RingServer) -> None:
-    """From another thread; the server forgets it."""
+def test_waiting_request_can_be_cancelled(ring: RemoteSpace, server: RingServer) -> None:
     request = ring.taking(("never",))
     until(lambda: waiting(server) == 1)
     threading.Timer(0.01, request.cancel).start()
@@ -212,8 +202,7 @@ def test_a_waiting_request_can_be_cancelled(ring: RemoteSpace, server: RingServe
     until(lambda: waiting(server) == 0)
 
 
-def test_a_tuple_stays_with_the_process_that_takes_it(ring: RemoteSpace) -> None:
-    """A child that is forked meanwhile, and ends, does not give it back to be taken twice."""
+def test_forked_child_cannot_put_back_the_parents_tuple(ring: RemoteSpace) -> None:
     ring.write(("job", 1))
     taking = ring.taking(("job", 1))
     with taking:
@@ -227,8 +216,7 @@ def test_a_tuple_stays_with_the_process_that_takes_it(ring: RemoteSpace) -> None
     assert ring.read_all(("job", 1)) == []
 
 
-def test_move_hands_the_tuple_on_before_it_is_gone(ring: RemoteSpace) -> None:
-    """While the port has it nobody else sees it; when the port fails it is back, oldest as before."""
+def test_move_removes_the_tuple_only_after_the_callback_succeeds(ring: RemoteSpace) -> None:
     ring.write(("job", 1))
     ring.write(("job", 2))
 
@@ -245,8 +233,7 @@ def test_move_hands_the_tuple_on_before_it_is_gone(ring: RemoteSpace) -> None:
     assert ring.read_all(("job", None)) == [("job", 2)]
 
 
-def test_entries(ring: RemoteSpace) -> None:
-    """The writer holds on to what it wrote: alive, renewed, cancelled, gone."""
+def test_entry_can_be_renewed_and_cancelled(ring: RemoteSpace) -> None:
     entry = ring.write(("x",), 1000)
     assert entry.alive
     assert entry.renew(2000)
@@ -259,8 +246,7 @@ def test_entries(ring: RemoteSpace) -> None:
     assert not entry.alive
 
 
-def test_notify(ring: RemoteSpace) -> None:
-    """Write, take, delete and one close arrive in order, across the network."""
+def test_notify_delivers_events_in_order(ring: RemoteSpace) -> None:
     events = ring.notify(None, ("x", None))
     ring.write(("x", 1))
     ring.take(("x", 1))
@@ -280,8 +266,7 @@ def test_notify(ring: RemoteSpace) -> None:
     assert not events.cancel()
 
 
-def test_a_listener_that_does_not_read_is_told_what_it_missed(ring: RemoteSpace, server: RingServer) -> None:
-    """Its events are bounded at the server, the newest are kept, and the count of the others arrives."""
+def test_slow_listener_gets_the_missed_count(ring: RemoteSpace, server: RingServer) -> None:
     events = ring.notify("write", ("x", None))
     ring.write_all([("x", number) for number in range(1500)])
     first = events.get(DEADLINE)
@@ -290,13 +275,11 @@ def test_a_listener_that_does_not_read_is_told_what_it_missed(ring: RemoteSpace,
     events.cancel()
 
 
-def test_listening_ends_by_itself(ring: RemoteSpace) -> None:
-    """After `expires` seconds there is one close."""
+def test_event_stream_expires(ring: RemoteSpace) -> None:
     assert [event.kind for event in ring.notify("write", ("x",), 0.01)] == ["close"]
 
 
-def test_events_stop_at_the_server_when_the_listener_dies(server: RingServer) -> None:
-    """A client that dies while it listens leaks nothing."""
+def test_killed_listener_is_removed_from_the_server(server: RingServer) -> None:
     code = RING + "events = ring.notify('write', ('x',)); print('listening', flush=True); events.get()"
     with python(code, str(server.port)) as listener:
         listener.line("listening")
@@ -305,8 +288,7 @@ def test_events_stop_at_the_server_when_the_listener_dies(server: RingServer) ->
         until(lambda: len(server.space._state.listeners) == 0)
 
 
-def test_renewers_are_asked_across_the_network(server: RingServer, ring: RemoteSpace) -> None:
-    """A renewer stays with its writer, may see the tuple, and ends the tuple when it says no."""
+def test_ring_calls_remote_renewers(server: RingServer, ring: RemoteSpace) -> None:
     seen: list[Any] = []
 
     class Limited:
@@ -318,20 +300,19 @@ def test_renewers_are_asked_across_the_network(server: RingServer, ring: RemoteS
     entry = ring.write(("x", 1), Limited())
     assert ring.read(("x", None)) == ("x", 1)
     read.set()
-    # Before that it may seem to be gone: an answer that comes late is believed all the same.
+    # The entry can look dead earlier, until a late renewal revives it.
     until(lambda: len(seen) >= 4 and not entry.alive)
     assert set(seen) == {("x", 1)}
     assert ring.write(("y",), SimpleRenewer(60)).alive
 
 
-def test_a_tuple_dies_with_the_renewer_of_its_writer(ring: RemoteSpace, server: RingServer) -> None:
-    """A writer that is killed cannot be asked, so what it wrote goes."""
+def test_tuple_expires_when_its_writer_is_killed(ring: RemoteSpace, server: RingServer) -> None:
     code = f"{RING}\nfrom discovery.tuples import SimpleRenewer\n"
     code += "ring.write(('x',), SimpleRenewer(0.2)); print('written')\n"
     code += "threading.Event().wait()"
     with python(code, str(server.port)) as writer:
         writer.line("written")
-        until(lambda: ring.read_all(("x",)) == [("x",)])  # an answer of its renewer may be late
+        until(lambda: ring.read_all(("x",)) == [("x",)])  # a late renewal hides the tuple briefly
         writer.kill()
         until(lambda: ring.read_all(("x",)) == [])
 
@@ -341,8 +322,7 @@ class Hello:
         return f"hello from {os.getpid()}"
 
 
-def test_a_service_is_written_read_and_called(ring: RemoteSpace, server: RingServer) -> None:
-    """The book's hello: the object goes by reference, and a program that reads it calls it in its own process."""
+def test_object_in_a_tuple_is_callable_from_another_process(ring: RemoteSpace, server: RingServer) -> None:
     hello = Hello()
     serve(hello)
     ring.write(("name", "Hello", hello, "says hello"))
@@ -350,8 +330,7 @@ def test_a_service_is_written_read_and_called(ring: RemoteSpace, server: RingSer
         assert client.result() == (0, f"hello from {os.getpid()}")
 
 
-def test_the_death_of_the_server_ends_every_wait() -> None:
-    """SIGKILL: a clear error for who waits to read, to take or for news, within a second."""
+def test_killed_server_fails_every_waiting_request() -> None:
     with python(RING_SERVER, "0") as process, Client() as client:
         ring = RingFinger([HOST], int(process.line()), client=client).lookup_ring_any()
         events = ring.notify("write", ("x",))
@@ -375,8 +354,7 @@ def test_the_death_of_the_server_ends_every_wait() -> None:
         assert time.monotonic() - start < SOON
 
 
-def test_closing_a_ring_lets_everybody_go(server: RingServer, ring: RemoteSpace) -> None:
-    """The threads that waited at the server end too, though the space lives on."""
+def test_closing_a_ring_cancels_requests_but_keeps_a_shared_space(server: RingServer, ring: RemoteSpace) -> None:
     space = TupleSpace()
     with RingServer(space, 0, host=HOST, announce=False) as other, Client() as client:
         request = RingFinger([HOST], other.port, client=client).lookup_ring_any().taking(("x",))
@@ -389,8 +367,7 @@ def test_closing_a_ring_lets_everybody_go(server: RingServer, ring: RemoteSpace)
         assert space.take(("x",), 0) == ("x",)
 
 
-def test_a_taker_that_dies_while_it_waits_loses_nothing(server: RingServer) -> None:
-    """Its request goes, and the next tuple is for somebody else."""
+def test_killed_waiting_taker_loses_no_tuple(server: RingServer) -> None:
     with python(RING + "print('waiting', flush=True); ring.take(('job',))", str(server.port)) as taker:
         until(lambda: waiting(server) == 1)
         taker.kill()
@@ -399,7 +376,7 @@ def test_a_taker_that_dies_while_it_waits_loses_nothing(server: RingServer) -> N
     assert server.space.take(("job",), 0) == ("job",)
 
 
-WRONG = [
+INVALID_CALLS = [
     ("write", ["text", None]),
     ("write", [("x",), "soon"]),
     ("write", [("x",)]),
@@ -422,19 +399,18 @@ WRONG = [
 ]
 
 
-@pytest.mark.parametrize(("method", "arguments"), WRONG)
-def test_wrong_calls_harm_nobody(ring: RemoteSpace, server: RingServer, method: str, arguments: list[Any]) -> None:
-    """An error for who sent them; the space is as it was."""
+@pytest.mark.parametrize(("method", "arguments"), INVALID_CALLS)
+def test_invalid_calls_leave_the_space_unchanged(
+    ring: RemoteSpace, server: RingServer, method: str, arguments: list[Any]
+) -> None:
     ring.write(("good",))
-    with pytest.raises(Exception):  # noqa: B017, PT011 - whatever fits; it comes from the other side
+    with pytest.raises(Exception):  # noqa: B017, PT011 - the type depends on the call
         ring._client.call(ring.address, method, arguments)
     assert ring.take(("good",), 0) == ("good",)
     assert (len(server.space), waiting(server), len(server.space._state.listeners)) == (0, 0, 0)
 
 
-class Endless(Stream):
-    """An answer of a hostile ring, which has no end."""
-
+class EndlessStream(Stream):
     def next_batch(self) -> list[Any]:
         return [1]
 
@@ -442,8 +418,8 @@ class Endless(Stream):
         pass
 
 
-class OddRing:
-    """Answers a read with what is no tuple."""
+class FakeRing:
+    """A ring that responds to every request with a fixed value."""
 
     def __init__(self, answer: Any) -> None:
         self.answer = answer
@@ -457,14 +433,13 @@ class OddRing:
     taking = taking_all = reading
 
 
-@pytest.mark.parametrize("answer", [Endless(), 5, "text", None, ["list"]])
-def test_what_is_no_tuple_is_none(answer: Any) -> None:
-    """Whatever a hostile ring answers: a read, a take and a take of many return tuples, or raise."""
+@pytest.mark.parametrize("answer", [EndlessStream(), 5, "text", None, ["list"]])
+def test_response_that_is_not_a_tuple_raises_bad_message(answer: Any) -> None:
     with Server(HOST) as server, Client() as client:
-        server.serve(OddRing(answer), "ring")
+        server.serve(FakeRing(answer), "ring")
         ring = RingFinger([f"{HOST}:{server.port}"], client=client).lookup_ring_any()
         for ask in (ring.read, ring.take, ring.take_all):
-            with pytest.raises(BadMessage, match="no tuple"):
+            with pytest.raises(BadMessage, match="Expected tuple"):
                 ask(("x",), 1)
 
 
@@ -475,7 +450,7 @@ def run(port, path, how):
     ring = RingFinger(["{HOST}"], int(port)).lookup_ring_any({DEADLINE})
     log = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
     def done(job): os.write(log, b"%d\\n" % job[1])
-    pause = threading.Event().wait  # or seven at once would be through with all before the test has looked
+    pause = threading.Event().wait  # or batches would drain the space before the kill
     while True:
         if how == "move":
             ring.move(done, ("job", None))
@@ -493,22 +468,18 @@ def run(port, path, how):
 """
 
 
-@pytest.mark.parametrize(("how", "size"), [("take", 1), ("move", 1), ("take_all", 7), ("taking_all", 7)])
-def test_takers_killed_at_any_moment(server: RingServer, tmp_path: Path, how: str, size: int) -> None:
-    """SIGKILL at random moments: each job is still there or was delivered to the process, and taken by nobody else.
-
-    What `take` had delivered when the process died is gone with it; what `move` was handing on is back. The same holds
-    for several at once.
-    """
-    each, kills = 500, 10
-    jobs = each * kills
+@pytest.mark.parametrize(("method", "size"), [("take", 1), ("move", 1), ("take_all", 7), ("taking_all", 7)])
+def test_killed_takers_never_duplicate_or_lose_jobs(server: RingServer, tmp_path: Path, method: str, size: int) -> None:
+    """A tuple that `take` already delivered dies with the process. One that `move` was still handling is put back."""
+    job_count, kills = 500, 10
+    jobs = job_count * kills
     log = tmp_path / "done"
     log.touch()
     events = server.space.notify("take", ("job", None), limit=jobs)
-    with crowd(TAKER, str(server.port), str(log), how) as takers:
+    with crowd(TAKER, str(server.port), str(log), method) as takers:
         for kill in range(kills):
-            # However many the one before it has taken, there are some for this one.
-            server.space.write_all([("job", kill * each + number) for number in range(each)])
+            # Refill, however many the previous taker consumed.
+            server.space.write_all([("job", kill * job_count + number) for number in range(job_count)])
             before, taker = log.stat().st_size, takers.start()
             until(lambda before=before: log.stat().st_size > before)  # type: ignore[misc]
             threading.Event().wait(0.001 * (kill * 7 % 13))
@@ -517,19 +488,19 @@ def test_takers_killed_at_any_moment(server: RingServer, tmp_path: Path, how: st
     done = [int(line) for line in log.read_text().split()]
     left = [number for _, number in server.space.read_all(("job", None))]
     delivered = [events.get(0).tuple[1] for _ in range(jobs - len(left))]
-    assert sorted(delivered + left) == list(range(jobs))  # each is in exactly one place
+    assert sorted(delivered + left) == list(range(jobs))  # every job is in exactly one place
     assert left == sorted(left)
-    if how.startswith("take"):
+    if method.startswith("take"):
         assert len(set(done)) == len(done)
         assert set(done) <= set(delivered)
-        assert len(delivered) - len(done) <= size * kills  # what each had in its hands
+        assert len(delivered) - len(done) <= size * kills  # in flight at each kill
     else:
         assert set(delivered) <= set(done)
-        assert len(done) - len(delivered) <= size * kills  # what each was handing on, which is done again
+        assert len(done) - len(delivered) <= size * kills  # in flight at each kill, and so processed twice
 
 
 class Relay:
-    """Stands between a client and a server, and cuts the line after so many bytes in one direction."""
+    """A TCP proxy that cuts the connection after a set number of bytes in one direction."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -538,7 +509,7 @@ class Relay:
         self.left = {"up": 0, "down": 0}
 
     def carry(self) -> threading.Thread:
-        """Serve one connection; ends when it has."""
+        """Relay one connection on a new thread."""
         thread = threading.Thread(target=self._carry)
         thread.start()
         return thread
@@ -547,11 +518,11 @@ class Relay:
         with self._listener.accept()[0] as client, socket.create_connection((HOST, self._port)) as server:
             while ready := select.select([client, server], [], [], DEADLINE)[0]:
                 for source in ready:
-                    way, target = ("up", server) if source is client else ("down", client)
-                    data = source.recv(65536)[: self.left[way]]
+                    direction, target = ("up", server) if source is client else ("down", client)
+                    data = source.recv(65536)[: self.left[direction]]
                     target.sendall(data)
-                    self.left[way] -= len(data)
-                    if not data or not self.left[way]:
+                    self.left[direction] -= len(data)
+                    if not data or not self.left[direction]:
                         return
 
     def close(self) -> None:
@@ -559,16 +530,18 @@ class Relay:
 
 
 @pytest.mark.parametrize("many", [False, True], ids=["one", "many"])
-@pytest.mark.parametrize("way", ["up", "down"])
-def test_a_line_that_is_cut_anywhere(server: RingServer, way: str, many: bool) -> None:
-    """After any number of bytes: taken and known to be, or certainly not, or both are told that nobody knows."""
+@pytest.mark.parametrize("direction", ["up", "down"])
+def test_take_reports_its_outcome_wherever_the_connection_is_cut(
+    server: RingServer, direction: str, many: bool
+) -> None:
+    """The outcome is "taken", "not taken" or "uncertain", and must agree with the state of the space."""
     relay = Relay(server.port)
     outcomes = []
     for count in range(1, 400, 7):
         jobs = [("job", count + number) for number in range(3 if many else 1)]
         server.space.write_all(jobs)
         expected: Any = jobs if many else jobs[0]
-        relay.left = {"up": 10**9, "down": 10**9} | {way: count}
+        relay.left = {"up": 10**9, "down": 10**9} | {direction: count}
         thread = relay.carry()
         with Client() as client:
             ring = RemoteSpace(client, Address("ring", HOST, relay.port))
@@ -603,8 +576,7 @@ def run(port):
 """
 
 
-def test_ten_processes_count_without_losing_any(server: RingServer, ring: RemoteSpace) -> None:
-    """Take, add one, write back, forty times in each of ten processes: exactly four hundred."""
+def test_ten_processes_share_a_counter_without_lost_updates(server: RingServer, ring: RemoteSpace) -> None:
     ring.write(("counter", 0))
     with crowd(COUNTER, str(server.port)) as processes:
         for _ in range(10):
@@ -615,7 +587,7 @@ def test_ten_processes_count_without_losing_any(server: RingServer, ring: Remote
     assert ring.take(("counter", None)) == ("counter", 400)
 
 
-MANY = (
+HUNDRED_TAKERS = (
     RING.replace("int(sys.argv[1])", "int(sys.argv[1]), client=Client(connect_timeout=60)")
     + """
 taken = []
@@ -628,25 +600,23 @@ print(sorted(taken))
 
 
 def idle() -> bool:
-    """Whether this process does next to nothing for a while."""
+    """Return whether this process uses almost no CPU for 0.2 s."""
     busy = time.process_time()
     threading.Event().wait(0.2)
     return time.process_time() - busy < 0.02
 
 
-def test_two_hundred_takers_at_once(server: RingServer, ring: RemoteSpace) -> None:
-    """All wait at the same time without the server doing anything meanwhile, and each gets one tuple."""
-    with python(MANY, str(server.port)) as one, python(MANY, str(server.port)) as other:
+def test_two_hundred_takers_wait_without_polling(server: RingServer, ring: RemoteSpace) -> None:
+    with python(HUNDRED_TAKERS, str(server.port)) as one, python(HUNDRED_TAKERS, str(server.port)) as other:
         until(lambda: waiting(server) == 200)
-        until(idle, "a fifth of a second of rest")  # nobody polls
+        until(idle, "the server to be idle")
         ring.write_all([("job", number) for number in range(200)])
         outputs = [process.result() for process in (one, other)]
     assert [code for code, _ in outputs] == [0, 0]
     assert sorted(number for _, output in outputs for number in json.loads(output)) == list(range(200))
 
 
-def test_finding(server: RingServer) -> None:
-    """Each ring once, however often it is found; the first one is the primary."""
+def test_finger_yields_each_ring_once(server: RingServer) -> None:
     with RingServer(port=0, host=HOST, announce=False) as second, Client() as client:
         finger = RingFinger([HOST, "localhost", f"{HOST}:{second.port}"], server.port, client=client)
         assert finger.primary is None
@@ -656,20 +626,18 @@ def test_finding(server: RingServer) -> None:
         assert RingFinger.primary([HOST], second.port).identity == second.identity
 
 
-def test_finding_by_announcement() -> None:
-    """Over mDNS: rings on this port only, at once, whether they or the finder came first; gone when they are."""
+def test_finger_finds_rings_on_its_port_over_mdns() -> None:
     with RingServer(port=0, host=HOST) as server, RingServer(port=0, host=HOST), Client() as client:
         finger = RingFinger(["<broadcast>"], server.port, client=client, interfaces=[HOST])
         start = time.monotonic()
         assert finger.lookup_ring_any(DEADLINE).identity == server.identity
         assert time.monotonic() - start < SOON
         assert until(lambda: [ring.identity for ring in finger]) == [server.identity]
-    with pytest.raises(RingNotFound, match=f"no ring at port {server.port} of the local network within 0.3 s"):
+    with pytest.raises(RingNotFound, match=f"port {server.port} of the local network"):
         finger.lookup_ring_any(0.3)
 
 
-def test_a_ring_that_comes_later_is_found() -> None:
-    """Who is already looking finds a ring as soon as it is there."""
+def test_finger_finds_a_ring_that_starts_during_the_search() -> None:
     port = free_port()
     later = RingServer(port=port, host=HOST)
     begin = threading.Timer(0.3, later.start)
@@ -677,23 +645,21 @@ def test_a_ring_that_comes_later_is_found() -> None:
     with Client() as client:
         finger = RingFinger(["<broadcast>"], port, client=client, interfaces=[HOST])
         assert finger.lookup_ring_any(DEADLINE).identity == later.identity
-    begin.join(DEADLINE)  # it may be found before it has begun
+    begin.join(DEADLINE)  # the ring can be found before start() returns
     later.close()
 
 
-def test_not_finding() -> None:
-    """The error says where it looked and what it heard."""
-    with pytest.raises(RingNotFound, match=r"no ring at 127\.0\.0\.1:1, localhost:2 within 60 s.*refused"):
-        RingFinger([HOST, "localhost:2"], 1).lookup_ring_any(60)  # it ends when both have refused
-    with pytest.raises(RingNotFound, match="no host at all"):
+def test_ring_not_found_lists_hosts_and_errors() -> None:
+    with pytest.raises(RingNotFound, match=r"127\.0\.0\.1:1, localhost:2.*refused"):
+        RingFinger([HOST, "localhost:2"], 1).lookup_ring_any(60)  # returns as soon as both refuse
+    with pytest.raises(RingNotFound, match="empty host list"):
         RingFinger([]).lookup_ring_any(1)
     assert list(RingFinger([HOST], 1)) == []
 
 
 @pytest.mark.parametrize("host", ["", "a b", "h:", "h:x", "h:0", "h:65536", "[::1", "::1]", "[]:7", "h]:7", "[::1]7"])
-def test_a_place_that_cannot_be_one_is_refused(host: str) -> None:
-    """At once and by name, instead of being looked for."""
-    with pytest.raises(BadAddress, match="names no ring: write HOST or HOST:PORT"):
+def test_malformed_ring_address_is_rejected(host: str) -> None:
+    with pytest.raises(BadAddress, match="HOST:PORT"):
         RingFinger([HOST, host])
 
 
@@ -707,13 +673,11 @@ def test_a_place_that_cannot_be_one_is_refused(host: str) -> None:
         ("[fe80::1%lo]:2", ("fe80::1%lo", 2)),
     ],
 )
-def test_a_place_has_a_port_or_not(host: str, place: tuple[str, int]) -> None:
-    """An IPv6 address in brackets may have one."""
+def test_ring_address_port_is_optional(host: str, place: tuple[str, int]) -> None:
     assert RingFinger([host], 7)._address(host)[1:] == place
 
 
-def test_a_ring_that_hangs_is_not_waited_for() -> None:
-    """Something listens and never answers: not found, in the time that was given."""
+def test_unresponsive_ring_times_out() -> None:
     with socket.create_server((HOST, 0)) as silent, pytest.raises(RingNotFound):
         RingFinger([HOST], silent.getsockname()[1]).lookup_ring_any(0.1)
 
@@ -723,7 +687,7 @@ import sys, threading
 from discovery.rings import Registration
 from discovery.rings import RingFinger
 class Logger:
-    def info(self, text): sys.stdout.write(f"logged {{text}}\\n")  # whole, whatever other threads print
+    def info(self, text): sys.stdout.write(f"logged {{text}}\\n")  # one write, so threads cannot interleave
 finger = RingFinger(["{HOST}"], int(sys.argv[1]))
 with Registration(Logger(), description="logs", finger=finger, period=0.5, retry=0.05) as registration:
     while True:
@@ -733,8 +697,7 @@ with Registration(Logger(), description="logs", finger=finger, period=0.5, retry
 """
 
 
-def test_a_service_is_registered_again_when_the_ring_comes_back() -> None:
-    """The ring is killed and another is started in its place: the service is in it, without anybody's doing."""
+def test_service_registers_again_after_the_ring_restarts() -> None:
     with python(RING_SERVER, str(free_port())) as ring_server:
         port = ring_server.line()
         with python(SERVICE, port) as service:
@@ -753,8 +716,7 @@ def test_a_service_is_registered_again_when_the_ring_comes_back() -> None:
                 assert registered[:2] + registered[3:] == ("name", "Logger", "logs")
 
 
-def test_a_service_that_cannot_be_reached_disappears(server: RingServer, ring: RemoteSpace) -> None:
-    """Stopped, it does not answer the ring and is gone after a short time; when it goes on it is back; killed, gone."""
+def test_paused_service_is_dropped_and_returns_on_resume(server: RingServer, ring: RemoteSpace) -> None:
     anything = ("name", "Logger", None, None)
     with python(SERVICE, str(server.port)) as service:
         assert ring.read(anything, DEADLINE)
@@ -768,8 +730,7 @@ def test_a_service_that_cannot_be_reached_disappears(server: RingServer, ring: R
         until(lambda: ring.read_all(anything) == [])
 
 
-def test_a_registration_ends(server: RingServer) -> None:
-    """Closing takes the service out; a service that somebody has taken is his."""
+def test_closing_a_registration_removes_the_service(server: RingServer) -> None:
     finger = RingFinger([HOST], server.port)
     with Registration(Hello(), "Greeter", finger=finger) as greeter:
         assert greeter.wait(DEADLINE)
@@ -778,49 +739,42 @@ def test_a_registration_ends(server: RingServer) -> None:
     assert "Greeter" in repr(greeter)
 
 
-def test_a_registration_that_is_closed_at_any_moment_ends(server: RingServer) -> None:
-    """Also when it has just seen that the ring stays, and is about to wait for its loss."""
+def test_registration_can_be_closed_between_steps(server: RingServer) -> None:
     greeter = Registration(Hello(), "Greeter", finger=RingFinger([HOST], server.port))
-    stay, stop = greeter._stay, greeter._stopped
-    greeter._stay = lambda *ring: stay(*ring) if stop.is_set() else stop.wait(DEADLINE)  # type: ignore[method-assign]
+    stay, stop = greeter._follow, greeter._stopped
+    greeter._follow = lambda *ring: stay(*ring) if stop.is_set() else stop.wait(DEADLINE)  # type: ignore[method-assign]
     with greeter:
         assert greeter.wait(DEADLINE)
     assert len(server.space) == 0
 
 
-def test_a_registration_says_once_that_the_ring_is_lost_and_once_that_it_is_back(
-    server: RingServer, caplog: pytest.LogCaptureFixture
-) -> None:
-    """However often it is looked for meanwhile."""
+def test_registration_logs_ring_loss_and_recovery_once(server: RingServer, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "discovery")
     finger, tried = RingFinger([HOST], server.port), []
 
-    def told(text: str) -> int:
+    def count_logged(text: str) -> int:
         return sum(text in record.getMessage() for record in caplog.records)
 
-    def look(timeout: float = 5, *, stop: Stop | None = None) -> RemoteSpace:
+    def lookup(timeout: float = 5, *, stop: Stop | None = None) -> RemoteSpace:
         tried.append(timeout)
-        return RingFinger.lookup_ring_any(finger, DEADLINE, stop=stop)  # it ends when the port refuses
+        return RingFinger.lookup_ring_any(finger, DEADLINE, stop=stop)  # returns as soon as the port refuses
 
-    finger.lookup_ring_any = look  # type: ignore[method-assign]
+    finger.lookup_ring_any = lookup  # type: ignore[method-assign]
     with Registration(Hello(), "Greeter", finger=finger, retry=0.05) as greeter:
         assert greeter.wait(DEADLINE)
         server.close()
         until(lambda: len(tried) >= 6)
         with RingServer(port=server.port, host=HOST, announce=False):
             assert greeter.wait(DEADLINE)
-            assert (told("Greeter is in no ring"), told("Greeter is registered")) == (1, 2)
+            assert (count_logged("Greeter is not registered"), count_logged("Greeter is registered")) == (1, 2)
 
 
-def test_closing_a_registration_is_prompt_while_the_ring_is_away(
-    server: RingServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It does not wait for the next attempt, which is far away."""
+def test_closing_a_registration_interrupts_its_backoff(server: RingServer, monkeypatch: pytest.MonkeyPatch) -> None:
     lost = threading.Event()
     monkeypatch.setattr(registration, "retry_forever", partial(registration.retry_forever, first=3600.0))
     greeter = Registration(Hello(), "Greeter", finger=RingFinger([HOST], server.port), retry=3600.0)
-    failed = greeter._failed
-    greeter._failed = lambda error, attempt: (failed(error, attempt), lost.set())  # type: ignore[assignment, method-assign]
+    failed = greeter._log_failure
+    greeter._log_failure = lambda error, attempt: (failed(error, attempt), lost.set())  # type: ignore[assignment, method-assign]
     greeter.start().wait(DEADLINE)
     server.close()
     assert lost.wait(DEADLINE)
@@ -830,8 +784,7 @@ def test_closing_a_registration_is_prompt_while_the_ring_is_away(
     assert not closing.is_alive()
 
 
-def test_a_search_ends_when_it_is_stopped() -> None:
-    """Before it begins or while it waits: at once, and not after the long time that it was given."""
+def test_stop_aborts_a_search() -> None:
     stop = Stop()
     with socket.create_server((HOST, 0)) as silent, ThreadPoolExecutor(1) as pool:
         finger = RingFinger([HOST], silent.getsockname()[1])
@@ -845,8 +798,7 @@ def test_a_search_ends_when_it_is_stopped() -> None:
     assert not stop._calls
 
 
-def test_what_a_writer_kept_means_nothing_to_the_next_ring(server: RingServer, ring: RemoteSpace) -> None:
-    """Another ring on the same port: an entry of the first neither renews nor cancels what somebody wrote there."""
+def test_stale_entry_cannot_affect_a_restarted_ring(server: RingServer, ring: RemoteSpace) -> None:
     entries = [ring.write(("x", number)) for number in range(5)]
     server.close()
     with RingServer(port=server.port, host=HOST, announce=False) as again:

@@ -1,11 +1,11 @@
-"""Who an access list admits."""
+"""Access lists and TLS settings."""
 
 import pytest
 
 from discovery.errors import BadAccessRule
 from discovery.remote.security import TLS, Access
 
-A, B, X = "10.0.0.1", "10.0.0.2", "192.168.1.7"
+A, B, X = "192.0.2.1", "192.0.2.2", "203.0.113.7"
 
 
 @pytest.mark.parametrize(
@@ -18,15 +18,14 @@ A, B, X = "10.0.0.1", "10.0.0.2", "192.168.1.7"
         (f"deny {X}", [A, "::1"], [X]),
         (f"allow {A}", [A], [B, X]),
         (f"allow {A} deny {A}", [], [A, B]),
-        ("deny 10.0.0.0/8 allow 10.0.0.0/30", [A, B], ["10.9.9.9", X]),
+        ("deny 192.0.2.0/24 allow 192.0.2.0/30", [A, B], ["192.0.2.99", X]),
         ("deny all", [], [A, "::1"]),
         ("deny all allow fe80::/10", ["fe80::1%eth0"], [A, "::1"]),
         (f"deny all allow {A}", [f"::ffff:{A}"], [f"::ffff:{X}"]),
-        ("allow all allow 10.0.0.0/8 deny 10.0.0.1/32", [B, X], [A]),
+        ("allow all allow 192.0.2.0/24 deny 192.0.2.1/32", [B, X], [A]),
     ],
 )
-def test_the_most_specific_rule_decides(rules: str, admitted: list[str], refused: list[str]) -> None:
-    """A deny is never overridden by an allow for more than it names, in whatever order they stand."""
+def test_most_specific_rule_wins_in_any_order(rules: str, admitted: list[str], refused: list[str]) -> None:
     words = rules.split()
     backwards = [f"{verb} {where}" for verb, where in zip(words[::2], words[1::2], strict=True)][::-1]
     for access in (Access(rules), Access(*backwards)):
@@ -38,19 +37,17 @@ def test_the_most_specific_rule_decides(rules: str, admitted: list[str], refused
     [
         ("permit all", "permit"),
         ("allow", "allow"),
-        ("allow example.org", "example.org"),
-        ("deny 10.0.0.1/8", "10.0.0.1/8"),
-        ("deny 10.0.0.*", r"10\.0\.0\.\*"),
+        ("allow example.com", "example.com"),
+        ("deny 192.0.2.1/24", "192.0.2.1/24"),
+        ("deny 192.0.2.*", r"192\.0\.2\.\*"),
     ],
 )
-def test_bad_rules_are_named(rules: str, named: str) -> None:
-    """A list with a mistake in it is refused, rather than read as something else."""
+def test_malformed_rule_is_rejected(rules: str, named: str) -> None:
     with pytest.raises(BadAccessRule, match=named):
         Access(rules)
 
 
-def test_tls_says_what_it_lacks() -> None:
-    """Settings that cannot work are refused when they are used, by name."""
+def test_invalid_tls_settings_are_rejected() -> None:
     with pytest.raises(ValueError, match="certificate"):
         TLS().for_server()
     with pytest.raises(ValueError, match="authority"):

@@ -1,4 +1,4 @@
-"""The text form of an address: exactly what is written can be read, and nothing else is, at once."""
+"""Parsing and formatting of remote addresses."""
 
 import pytest
 from hypothesis import given
@@ -15,8 +15,7 @@ ADDRESSES = st.builds(Address, st.text(PRINTABLE, min_size=1, max_size=150), HOS
 
 
 @given(ADDRESSES)
-def test_what_is_written_can_be_read(address: Address) -> None:
-    """An address survives the way through its text."""
+def test_address_round_trips(address: Address) -> None:
     assert Address.parse(str(address)) == address
 
 
@@ -25,8 +24,7 @@ def test_what_is_written_can_be_read(address: Address) -> None:
     | st.text(st.sampled_from("[]:/@%019 aé٣"), max_size=30).map(lambda rest: SCHEME + rest)
     | st.tuples(ADDRESSES.map(str), st.integers(0, 320), st.text(max_size=3)).map(lambda t: t[0][: t[1]] + t[2])
 )
-def test_what_is_read_is_what_would_be_written(text: str) -> None:
-    """There is one text for each address: what else is accepted would not be equal to itself when it comes back."""
+def test_only_the_canonical_form_parses(text: str) -> None:
     try:
         address = Address.parse(text)
     except BadAddress:
@@ -37,13 +35,12 @@ def test_what_is_read_is_what_would_be_written(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "address"),
     [
-        ("remote://10.0.0.5:7647/ring", Address("ring", "10.0.0.5", 7647)),
+        ("remote://192.0.2.5:7647/ring", Address("ring", "192.0.2.5", 7647)),
         ("remote://[::1]:7001/x", Address("x", "::1", 7001)),
         ("remote://host.example:1/HW:notes/2@home", Address("HW:notes/2@home", "host.example", 1)),
     ],
 )
-def test_the_form(text: str, address: Address) -> None:
-    """As the documentation shows it."""
+def test_documented_examples(text: str, address: Address) -> None:
     assert (Address.parse(text), str(address)) == (address, text)
 
 
@@ -56,23 +53,20 @@ def test_the_form(text: str, address: Address) -> None:
         *("h:1/\u2028", "h:1/\x00", "h:1:1/x", "h:" + "1" * 250 + "/x"),
     ],
 )  # fmt: skip
-def test_what_is_no_address(rest: str) -> None:
-    """The error shows the text and the form."""
+def test_malformed_address_error_shows_the_value_and_the_format(rest: str) -> None:
     with pytest.raises(BadAddress, match="remote://HOST:PORT/ID") as caught:
         Address.parse(SCHEME + rest)
     assert repr(SCHEME + rest)[1:60] in str(caught.value)
 
 
 @pytest.mark.parametrize("text", ["", "PYRO:x@h:1", "REMOTE://h:1/x", "http://h:1/x", " remote://h:1/x", None, b"x"])
-def test_another_form(text: object) -> None:
-    """Nothing but the one scheme, in a text."""
+def test_other_schemes_and_types_are_rejected(text: object) -> None:
     with pytest.raises(BadAddress):
         Address.parse(text)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("character", "@:/[]%a0 é")
-def test_what_is_too_long_is_refused_at_once(character: str) -> None:
-    """Three hundred characters are enough, and many more cost no more: the message shows their beginning."""
+def test_overlong_address_is_rejected_with_a_short_message(character: str) -> None:
     for size in (MAX_ADDRESS + 1 - len(SCHEME), 40_000, 10_000_000):
         with pytest.raises(BadAddress) as caught:
             Address.parse(SCHEME + character * size)

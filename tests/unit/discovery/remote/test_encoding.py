@@ -1,4 +1,4 @@
-"""What travels arrives as it was sent; what cannot is refused; what a stranger sends is at worst a `BadMessage`."""
+"""Serialization: round trips, unsupported values and malformed input."""
 
 import collections
 import contextlib
@@ -62,7 +62,7 @@ class Order(pydantic.BaseModel):
 
 @by_value
 class Crate:
-    """Like a class of attrs."""
+    """Imitates an attrs class."""
 
     __attrs_attrs__ = (types.SimpleNamespace(name="_size", alias="size", init=True),)
 
@@ -85,12 +85,12 @@ class Stranger:
     name: str
 
 
-def nothing(value: object) -> None:
+def no_reference(value: object) -> None:
     return None
 
 
-def travel(value: Any) -> Any:
-    codec = Codec(nothing, lambda address: ("proxy", address))
+def round_trip(value: Any) -> Any:
+    codec = Codec(no_reference, lambda address: ("proxy", address))
     return codec.loads(codec.dumps(value))
 
 
@@ -125,7 +125,7 @@ PLAIN = st.recursive(
 
 
 def shape(value: Any) -> Any:
-    """The types within a value, which equality alone overlooks: 1 == True == 1.0."""
+    """Return the nested types of a value. Equality ignores them: 1 == True == 1.0."""
     if isinstance(value, dict):
         return dict, [(shape(k), shape(v)) for k, v in value.items()]
     if isinstance(value, list | tuple):
@@ -134,16 +134,14 @@ def shape(value: Any) -> Any:
 
 
 @given(PLAIN)
-def test_plain_data_arrives_as_it_was_sent(value: Any) -> None:
-    """Values and types survive the way, however they are nested."""
-    arrived = travel(value)
+def test_plain_data_round_trips_with_its_types(value: Any) -> None:
+    arrived = round_trip(value)
     assert arrived == value
     assert shape(arrived) == shape(value)
 
 
 @given(PLAIN)
-def test_values_are_written_alike_by_a_python_whose_encoder_cannot_be_prepared(value: Any) -> None:
-    """What `json` has inside is used where it is there, and changes no byte."""
+def test_fallback_encoder_produces_identical_bytes(value: Any) -> None:
     packed = encoding._pack(value, lambda _: None, 0)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(json.encoder, "c_make_encoder", None)
@@ -151,8 +149,7 @@ def test_values_are_written_alike_by_a_python_whose_encoder_cannot_be_prepared(v
 
 
 @pytest.mark.parametrize("data", [b"1 ", b" 1", b"[] []", b"1,", b"", b"[]]"])
-def test_a_message_is_one_value_and_nothing_else(data: bytes) -> None:
-    """Not even a space before or after it, which no sender of ours writes."""
+def test_message_must_be_exactly_one_value(data: bytes) -> None:
     with pytest.raises(BadMessage):
         Codec(lambda _: None, str).loads(data)
 
@@ -172,8 +169,8 @@ def test_a_message_is_one_value_and_nothing_else(data: bytes) -> None:
         type(None),
         datetime.datetime,
         datetime.datetime(2026, 1, 2, tzinfo=datetime.timezone(datetime.timedelta(hours=2)), fold=1),
-        ipaddress.ip_interface("10.0.0.1/24"),
-        ipaddress.ip_network("10.0.0.0/24"),
+        ipaddress.ip_interface("192.0.2.1/24"),
+        ipaddress.ip_network("192.0.2.0/24"),
         ipaddress.IPv6Interface,
         pathlib.Path("/srv/caf\udce9"),
         psycopg.types.range.Range(1, None),
@@ -190,18 +187,16 @@ def test_a_message_is_one_value_and_nothing_else(data: bytes) -> None:
     ],
     ids=repr,
 )
-def test_one_of_each_kind(value: Any) -> None:
-    """Each kind of value that may be written or used as a template travels."""
-    arrived = travel(value)
+def test_supported_type_round_trips(value: Any) -> None:
+    arrived = round_trip(value)
     assert arrived == value
     assert type(arrived) is type(value)
 
 
-def test_nan_arrives() -> None:
-    """NaN is equal to nothing, and arrives all the same."""
-    assert math.isnan(travel(math.nan))
-    assert travel(decimal.Decimal("NaN")).is_nan()
-    assert travel(uuid.UUID(int=1)) == uuid.UUID(int=1)
+def test_nan_round_trips() -> None:
+    assert math.isnan(round_trip(math.nan))
+    assert round_trip(decimal.Decimal("NaN")).is_nan()
+    assert round_trip(uuid.UUID(int=1)) == uuid.UUID(int=1)
 
 
 class Weekday(enum.IntEnum):
@@ -224,120 +219,108 @@ class Weekday(enum.IntEnum):
         (re.compile("a" * 1001), "1000 characters"),
         ([10**4300], "14285 bits"),
         (decimal.Decimal("1" * 4301), "too many digits"),
-        (decimal.Decimal("sNaN"), "NaN that raises"),
+        (decimal.Decimal("sNaN"), "signaling NaN"),
         (datetime.datetime(2026, 1, 1, tzinfo=type("Z", (datetime.tzinfo,), {})()), "fixed offsets"),
     ],
 )
-def test_what_cannot_travel_is_refused_at_the_sender(value: Any, named: str) -> None:
-    """The error names the part of the value that cannot be sent."""
+def test_unsupported_value_is_rejected_with_a_hint(value: Any, named: str) -> None:
     with pytest.raises(CannotTravel, match=named):
-        Codec(nothing, str).dumps(value)
+        Codec(no_reference, str).dumps(value)
 
 
-def test_a_value_within_itself_is_refused() -> None:
-    """A cycle is an error at the sender, not a recursion without end."""
+def test_circular_value_is_rejected() -> None:
     endless: list[Any] = []
     endless.append(endless)
-    with pytest.raises(CannotTravel, match="in itself"):
-        Codec(nothing, str).dumps(endless)
+    with pytest.raises(CannotTravel, match="circular"):
+        Codec(no_reference, str).dumps(endless)
 
 
-def test_rows_of_sqlalchemy_arrive_equal() -> None:
-    """As the plain data to which they are equal. One of sqlite3 is equal to none, and the error says what to send."""
+def test_database_rows_arrive_as_plain_data() -> None:
     engine = sqlalchemy.create_engine("sqlite://")
     with engine.connect() as connection:
         row = connection.execute(sqlalchemy.text("SELECT 1 AS id, 'x' AS name")).one()
     engine.dispose()
-    assert travel([row]) == [row] == [(1, "x")]
-    assert travel(row._mapping) == row._mapping == {"id": 1, "name": "x"}
+    assert round_trip([row]) == [row] == [(1, "x")]
+    assert round_trip(row._mapping) == row._mapping == {"id": 1, "name": "x"}
     with contextlib.closing(sqlite3.connect(":memory:")) as db:
         other = sqlite3.Row(db.execute("SELECT 1 AS id"), (1,))
     with pytest.raises(CannotTravel, match=r"send dict\(…\) of it"):
-        travel(other)
+        round_trip(other)
 
 
-def test_a_time_zone_that_is_unknown_or_has_other_rules_here(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The moment arrives all the same."""
+def test_instant_survives_an_unknown_or_different_time_zone(monkeypatch: pytest.MonkeyPatch) -> None:
     noon = datetime.datetime(2026, 7, 1, 12, tzinfo=BERLIN)
-    codec = Codec(nothing, str)
+    codec = Codec(no_reference, str)
     other_rules = codec.dumps(noon).replace(b"+02:00", b"+03:00")
     assert str(codec.loads(other_rules)) == "2026-07-01 11:00:00+02:00"
     monkeypatch.setattr(foreign, "_zones", set)
-    assert travel(noon) == noon
-    assert travel(noon).tzinfo == datetime.timezone(datetime.timedelta(hours=2))
+    assert round_trip(noon) == noon
+    assert round_trip(noon).tzinfo == datetime.timezone(datetime.timedelta(hours=2))
 
 
-def test_a_range_of_a_driver_that_is_not_imported_travels_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As every process of an earlier version passes it on, too."""
-    sent = Codec(nothing, str).dumps(psycopg.types.range.Range(1, 5))
+def test_range_of_an_unimported_driver_can_be_forwarded(monkeypatch: pytest.MonkeyPatch) -> None:
+    sent = Codec(no_reference, str).dumps(psycopg.types.range.Range(1, 5))
     monkeypatch.delitem(sys.modules, "psycopg.types.range")
-    arrived = Codec(nothing, str).loads(sent)
+    arrived = Codec(no_reference, str).loads(sent)
     assert arrived == Unknown("psycopg.types.range.Range", {"lower": 1, "upper": 5, "bounds": "[)", "empty": False})
-    assert Codec(nothing, str).dumps(arrived) == sent
-    with pytest.raises(UnknownClass, match=r"there is no 'isempty': import psycopg\.types\.range"):
+    assert Codec(no_reference, str).dumps(arrived) == sent
+    with pytest.raises(UnknownClass, match=r"'isempty'.*import psycopg\.types\.range"):
         arrived.isempty  # noqa: B018
 
 
-def test_a_class_that_is_unknown_here_says_so_and_travels_on() -> None:
-    """An unknown dataclass arrives as its name and fields, and is itself again where its class is known."""
+def test_unregistered_class_arrives_as_unknown_and_can_be_forwarded() -> None:
     assert pickle.loads(pickle.dumps(Unknown("a.B", {"x": 1}))) == Unknown("a.B", {"x": 1})
-    arrived = travel(Stranger("bob"))
+    arrived = round_trip(Stranger("bob"))
     assert arrived == Unknown(f"{__name__}.Stranger", {"name": "bob"})
-    assert arrived == travel(arrived)
+    assert arrived == round_trip(arrived)
     assert not hasattr(arrived, "matches")
-    with pytest.raises(UnknownClass, match=r"Stranger is not known here, so there is no 'save'"):
+    with pytest.raises(UnknownClass, match=r"'save'.*Stranger"):
         arrived.save()
     known = Unknown(f"{__name__}.Point", {"x": 1, "y": 2})
-    assert travel(known) == Point(1, 2)
+    assert round_trip(known) == Point(1, 2)
 
 
 @pytest.mark.parametrize("pattern", [re.compile("a.c", re.IGNORECASE), re.compile(b"a")])
-def test_a_pattern_arrives_as_one_that_is_matched_under_a_limit(pattern: re.Pattern[Any]) -> None:
-    """It says what it is, is equal to the same again, travels on, and can be compiled as it was."""
-    arrived = travel(pattern)
-    assert arrived == ForeignPattern(pattern.pattern, pattern.flags) == travel(arrived)
-    assert len({arrived, travel(arrived)}) == 1
+def test_regex_arrives_as_a_foreign_pattern(pattern: re.Pattern[Any]) -> None:
+    arrived = round_trip(pattern)
+    assert arrived == ForeignPattern(pattern.pattern, pattern.flags) == round_trip(arrived)
+    assert len({arrived, round_trip(arrived)}) == 1
     assert arrived.compile() == pattern
 
 
-def test_many_members_of_an_unknown_class_are_no_attack() -> None:
-    """A large set of unknown things arrives, where one of members that were chosen to share a hash is refused."""
-    strangers = {Stranger(str(number)) for number in range(1000)}
-    assert len(travel(strangers)) == 1000
-    assert travel(travel(strangers)) == travel(strangers)
+def test_large_set_of_unknowns_is_not_a_hash_collision() -> None:
+    unregistered = {Stranger(str(number)) for number in range(1000)}
+    assert len(round_trip(unregistered)) == 1000
+    assert round_trip(round_trip(unregistered)) == round_trip(unregistered)
 
 
-def test_what_is_equal_to_plain_data_arrives_as_such() -> None:
-    """Numbers of numpy, ids of asyncpg, and fixed offsets of other libraries: each has a class of its own."""
+def test_library_scalars_arrive_as_plain_data() -> None:
     theirs: Any = type("UUID", (uuid.UUID,), {"__module__": "asyncpg.pgproto.pgproto"})
     number: Any = type("int64", (), {"__module__": "numpy", "item": lambda _: 3})
     missing: Any = type("NaTType", (), {"__module__": "pandas.api.typing"})
-    assert travel([theirs(int=1), number(), missing()]) == [uuid.UUID(int=1), 3, None]
+    assert round_trip([theirs(int=1), number(), missing()]) == [uuid.UUID(int=1), 3, None]
     hour = datetime.timedelta(hours=1)
     offset = type("tzoffset", (datetime.tzinfo,), {"utcoffset": lambda *_: hour, "dst": lambda *_: None})()
     for moment in (datetime.datetime(2026, 7, 1, tzinfo=offset), datetime.time(1, tzinfo=offset)):
-        assert travel(moment) == moment
+        assert round_trip(moment) == moment
     zone: Any = type(
         "Berlin", (datetime.tzinfo,), {"utcoffset": BERLIN.utcoffset, "zone": "Europe/Berlin"}
-    )()  # as pytz
-    assert travel(datetime.datetime(2026, 7, 1, tzinfo=zone)).tzinfo is BERLIN
+    )()  # like pytz
+    assert round_trip(datetime.datetime(2026, 7, 1, tzinfo=zone)).tzinfo is BERLIN
 
 
-def test_only_dataclasses_go_by_value() -> None:
-    """Naming another class is an error at once, not at the first message."""
+def test_by_value_rejects_unsupported_classes() -> None:
     with pytest.raises(TypeError, match="dataclasses"):
         by_value(object)
 
 
-def test_a_model_of_pydantic_checks_what_arrives() -> None:
-    """So its fields are what they are declared to be, whoever has sent them."""
-    sent = Codec(nothing, str).dumps(Order(no=7, items=[]))
+def test_pydantic_model_checks_received_types() -> None:
+    sent = Codec(no_reference, str).dumps(Order(no=7, items=[]))
     with pytest.raises(BadMessage, match="valid integer"):
-        Codec(nothing, str).loads(sent.replace(b"7", b'"x"'))
+        Codec(no_reference, str).loads(sent.replace(b"7", b'"x"'))
 
 
-def test_references_go_through_the_two_functions() -> None:
-    """What has an address is sent as that address, and what arrives as one is resolved."""
+def test_references_use_refer_and_resolve() -> None:
     thing = object()
     codec = Codec(lambda value: "remote://h:1/x" if value is thing else None, lambda address: ("proxy", address))
     assert codec.loads(codec.dumps([thing, 1])) == [("proxy", "remote://h:1/x"), 1]
@@ -353,37 +336,33 @@ def test_references_go_through_the_two_functions() -> None:
     ],
     ids=repr,
 )
-def test_errors_of_python_arrive_as_themselves(error: Exception) -> None:
-    """The same class with the same arguments."""
-    arrived = travel(error)
+def test_builtin_exception_round_trips(error: Exception) -> None:
+    arrived = round_trip(error)
     assert type(arrived) is type(error)
     assert arrived.args == error.args
     assert str(arrived) == str(error)
 
 
-def test_errors_arrive_by_class_whatever_they_hold() -> None:
-    """So `except` finds them. What cannot be sent is shown, or left out."""
-    assert "<object object" in travel(KeyError(object())).args[0]
-    arrived = travel(Refused(13, "no", object()))
+def test_exception_keeps_its_class_despite_unserializable_contents() -> None:
+    assert "<object object" in round_trip(KeyError(object())).args[0]
+    arrived = round_trip(Refused(13, "no", object()))
     assert (type(arrived), str(arrived), arrived.errno) == (Refused, "[Errno 13] no", 13)
     assert vars(arrived) == {"tried": [Pair(1)]}
-    assert type(travel(ExceptionGroup("two", [arrived, KeyError(1)])).exceptions[0]) is Refused
+    assert type(round_trip(ExceptionGroup("two", [arrived, KeyError(1)])).exceptions[0]) is Refused
 
 
-def test_errors_of_ours_arrive_with_what_they_know() -> None:
-    """Attributes of our own errors come along."""
-    arrived = travel(ConnectionLost("gone", maybe_executed=True, value=(1, 2)))
+def test_discovery_errors_keep_their_attributes() -> None:
+    arrived = round_trip(ConnectionLost("gone", maybe_executed=True, value=(1, 2)))
     assert (type(arrived), str(arrived), arrived.maybe_executed, arrived.value) == (
         ConnectionLost,
         "gone",
         True,
         (1, 2),
     )
-    assert travel(RemoteError("a.B", "text")).type_name == "a.B"
+    assert round_trip(RemoteError("a.B", "text")).type_name == "a.B"
 
 
-def test_other_errors_arrive_by_name_with_their_traceback() -> None:
-    """An error of an unknown class is a `RemoteError` that tells what it was and where it was raised."""
+def test_unregistered_exception_arrives_as_remote_error() -> None:
 
     class OddError(Exception):
         pass
@@ -391,17 +370,17 @@ def test_other_errors_arrive_by_name_with_their_traceback() -> None:
     try:
         raise OddError("quite", object())
     except OddError as exc:
-        arrived = travel(exc)
+        arrived = round_trip(exc)
     assert type(arrived) is RemoteError
     assert arrived.type_name.endswith("OddError")
     assert "quite" in str(arrived)
     assert "raise OddError" in arrived.remote_traceback
-    again = pickle.loads(pickle.dumps(arrived))  # as a pool of processes passes it on
+    again = pickle.loads(pickle.dumps(arrived))  # as a process pool would
     assert (type(again), str(again), vars(again)) == (RemoteError, str(arrived), vars(arrived))
 
 
 SAME_HASH = b",".join(b'{"i":"%x"}' % (number * (2**61 - 1)) for number in range(101))
-BOMBS = [
+MALICIOUS_INPUTS = [
     b"",
     b"\xff\xfe",
     b"null garbage",
@@ -436,11 +415,10 @@ BOMBS = [
 ]
 
 
-@pytest.mark.parametrize("data", BOMBS, ids=lambda data: repr(data[:16]))
-def test_bombs_are_bad_messages(data: bytes) -> None:
-    """Deep nesting, wrong types and unknown tags: one clear error, and never another."""
+@pytest.mark.parametrize("data", MALICIOUS_INPUTS, ids=lambda data: repr(data[:16]))
+def test_malicious_input_raises_bad_message(data: bytes) -> None:
     with pytest.raises(BadMessage):
-        Codec(nothing, int).loads(data)
+        Codec(no_reference, int).loads(data)
 
 
 @given(
@@ -450,16 +428,14 @@ def test_bombs_are_bad_messages(data: bytes) -> None:
         lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from([*encoding._UNPACK, "r"]), inner, max_size=1),
     ).map(lambda value: json.dumps(value).encode())
 )
-def test_whatever_arrives_is_a_value_or_a_bad_message(data: bytes) -> None:
-    """Bytes at random, and every tag around anything: a value or one kind of error."""
+def test_arbitrary_input_decodes_or_raises_bad_message(data: bytes) -> None:
     try:
-        Codec(nothing, str).loads(data)
+        Codec(no_reference, str).loads(data)
     except DiscoveryError as exc:
         assert type(exc) is BadMessage  # noqa: PT017
 
 
-def test_a_class_may_be_given_a_name() -> None:
-    """It travels under that name, so that a program and those who import it mean the same class."""
+def test_by_value_accepts_a_wire_name() -> None:
 
     @by_value(name="shop.Crate")
     @dataclasses.dataclass
@@ -472,8 +448,7 @@ def test_a_class_may_be_given_a_name() -> None:
     assert codec.loads(sent) == Crate(3)
 
 
-def test_a_name_means_one_class() -> None:
-    """Another class with the same name is refused; the same class, defined again, takes its place."""
+def test_wire_name_belongs_to_one_class() -> None:
 
     def define() -> type:
         @by_value(name="shop.Box")
@@ -484,16 +459,13 @@ def test_a_name_means_one_class() -> None:
         return Box
 
     assert define() is not define()
-    with pytest.raises(ValueError, match=r"has the name 'shop\.Box' already"):
+    with pytest.raises(ValueError, match=r"'shop\.Box'"):
         by_value(name="shop.Box")(Point)
 
 
-def test_a_class_of_a_program_says_what_happened() -> None:
-    """Its name is that of no module, and the error says what to do on both sides."""
+def test_class_from_main_suggests_a_wire_name() -> None:
     arrived = Unknown("__main__.Item", {"x": 1})
-    with pytest.raises(
-        UnknownClass, match=r"decorate it with by_value, .*@by_value\(name=.*run as a program by the sender"
-    ):
+    with pytest.raises(UnknownClass, match=r"@by_value\(name=.*script"):
         arrived.total()
-    error = travel(type("Refused", (Exception,), {"__module__": "__main__"})("no"))
-    assert "To catch it as Refused, give that a name on both sides" in error.__notes__[0]
+    error = round_trip(type("Refused", (Exception,), {"__module__": "__main__"})("no"))
+    assert re.search(r"Refused.*@by_value\(name=", error.__notes__[0])

@@ -1,4 +1,4 @@
-"""The remote protocol without a socket: allowed messages arrive in pieces of any size, anything else is one error."""
+"""The RPC state machine, without sockets."""
 
 import random
 import re
@@ -31,9 +31,9 @@ CONFIRMED  server  RESULT → IDLE, ERROR → IDLE
 STREAMING  client  NEXT → FETCHING
 FETCHING   server  RESULT → IDLE, ERROR → IDLE, BATCH → STREAMING
 """
-"""For each state of a conversation, who may send what, and the state that follows."""
+"""State, the side that may send, and message → next state."""
 LIMIT = 1000
-EVERY_PLACE = [(state, role) for state in TRANSITIONS for role in Role]
+STATES_AND_ROLES = [(state, role) for state in TRANSITIONS for role in Role]
 
 
 def frame(kind: int, body: bytes = b"", size: int | None = None) -> bytes:
@@ -41,20 +41,19 @@ def frame(kind: int, body: bytes = b"", size: int | None = None) -> bytes:
 
 
 def pair(state: ConversationState = ConversationState.OPENING) -> tuple[Protocol, Protocol]:
-    """Both sides, in a state; indexed by role."""
+    """Return both sides in `state`, indexed by role."""
     sides = Protocol(Role.CLIENT, LIMIT), Protocol(Role.SERVER, LIMIT)
     for side in sides:
         side.state = state
     return sides
 
 
-def pieces(data: bytes, cuts: list[int]) -> list[bytes]:
-    """The data, cut at these places."""
+def split_at(data: bytes, cuts: list[int]) -> list[bytes]:
     return [data[a:b] for a, b in pairwise([0, *sorted(cut % (len(data) + 1) for cut in cuts), len(data)]) if a < b]
 
 
-def test_a_conversation_is_the_one_of_released_processes() -> None:
-    """They speak version 1 of the protocol. So another conversation needs another version."""
+def test_transitions_match_protocol_version_1() -> None:
+    """Released processes speak version 1, so changing the table requires a new version."""
     rows = re.findall(r"^([A-Z]+) +(client|server) +(.*)$", VERSION_1, re.MULTILINE)
     expected = {state: (who, dict(re.findall(r"([A-Z]+) → ([A-Z]+)", moves))) for state, who, moves in rows}
     assert VERSION == 1
@@ -64,20 +63,18 @@ def test_a_conversation_is_the_one_of_released_processes() -> None:
     }
 
 
-def test_every_kind_and_every_state_is_used() -> None:
-    """The table has nothing that cannot be reached or sent."""
+def test_every_kind_and_state_is_reachable() -> None:
     moves = [move for _, allowed in TRANSITIONS.values() for move in allowed.items()]
     assert {kind for kind, _ in moves} == set(Kind)
     assert {ConversationState.OPENING, ConversationState.BROKEN} | {state for _, state in moves} == set(
         ConversationState
     )
-    for kind in Kind:  # so that a kind says who sends it
+    for kind in Kind:  # each kind has exactly one sender
         assert len({turn for turn, allowed in TRANSITIONS.values() if kind in allowed}) == 1
 
 
-@pytest.mark.parametrize(("state", "role"), EVERY_PLACE, ids=lambda value: value.name)
-def test_what_may_be_sent_and_received(state: ConversationState, role: Role) -> None:
-    """In each state each side may send what the table says; else it is our error to send it and theirs to have sent."""
+@pytest.mark.parametrize(("state", "role"), STATES_AND_ROLES, ids=lambda value: value.name)
+def test_only_listed_transitions_are_allowed(state: ConversationState, role: Role) -> None:
     turn, allowed = TRANSITIONS[state]
     for kind in Kind:
         if turn is role and kind in allowed:
@@ -86,7 +83,7 @@ def test_what_may_be_sent_and_received(state: ConversationState, role: Role) -> 
             assert us.state is them.state is allowed[kind]
         else:
             us, them = pair(state)[role], pair(state)[1 - role]
-            with pytest.raises(RuntimeError, match=f"may not send {kind.name} when {state.name}"):
+            with pytest.raises(RuntimeError, match=f"{kind.name}.*{state.name}"):
                 us.send(kind)
             assert us.state is state
             with pytest.raises(BadMessage):
@@ -94,11 +91,10 @@ def test_what_may_be_sent_and_received(state: ConversationState, role: Role) -> 
             assert them.state is ConversationState.BROKEN
 
 
-def test_what_is_broken_stays_broken() -> None:
-    """After bytes that are not allowed nothing can be received or sent, and nothing is kept."""
+def test_broken_state_is_final() -> None:
     server = pair()[Role.SERVER]
     server.send(Kind.GREETING)
-    with pytest.raises(BadMessage, match="begins with b'GET / HT'"):
+    with pytest.raises(BadMessage, match="b'GET / HT'"):
         server.receive(b"GET / HTTP/1.1\r\n\r\n")
     with pytest.raises(BadMessage):
         server.receive(frame(Kind.CALL))
@@ -108,45 +104,40 @@ def test_what_is_broken_stays_broken() -> None:
 
 
 @pytest.mark.parametrize("data", [b"G", b"\x16\x03\x01", MAGIC[:1] + b"x", b"\0"])
-def test_a_wrong_beginning_is_refused_without_waiting_for_the_rest(data: bytes) -> None:
-    """The first byte of HTTP or TLS is enough."""
-    with pytest.raises(BadMessage, match="not one of our messages"):
+def test_wrong_magic_is_rejected_from_the_first_bytes(data: bytes) -> None:
+    with pytest.raises(BadMessage, match="Unrecognized protocol"):
         pair(ConversationState.IDLE)[Role.SERVER].receive(data)
 
 
 @pytest.mark.parametrize("size", [LIMIT + 1, 2**31, 2**32 - 1])
-def test_a_length_is_refused_before_any_of_the_body(size: int) -> None:
-    """The header alone is enough, at whatever byte it ends."""
+def test_oversized_message_is_rejected_from_its_header(size: int) -> None:
     server = pair(ConversationState.IDLE)[Role.SERVER]
     header = frame(Kind.CALL, size=size)
     for byte in header[:-1]:
         assert server.receive(bytes([byte])) is None
-    with pytest.raises(BadMessage, match=f"{size} bytes, of 1000 that are allowed"):
+    with pytest.raises(BadMessage, match=f"{size} bytes.*1000"):
         server.receive(header[-1:])
-    with pytest.raises(CannotTravel, match="1001 bytes, of 1000"):
+    with pytest.raises(CannotTravel, match=r"1001 bytes.*1000"):
         pair(ConversationState.IDLE)[Role.CLIENT].send(Kind.CALL, b"x" * (LIMIT + 1))
 
 
-def test_a_message_that_was_too_long_to_send_changes_nothing() -> None:
-    """Nothing has been sent, so the client may send something else."""
+def test_oversized_send_leaves_the_state_unchanged() -> None:
     client = pair(ConversationState.IDLE)[Role.CLIENT]
     with pytest.raises(CannotTravel):
         client.send(Kind.CALL, b"x" * (LIMIT + 1))
     assert client.send(Kind.CALL, b"x" * LIMIT)
 
 
-def test_one_message_after_the_other() -> None:
-    """Each has its own length, and a byte more than one of them is out of turn."""
+def test_consecutive_messages_and_trailing_bytes() -> None:
     client, server = pair(ConversationState.IDLE)
     for size in (5, 900, 0):
         assert server.receive(client.send(Kind.CALL, bytes(size))) == Message(Kind.CALL, bytes(size))
         assert client.receive(server.send(Kind.RESULT, b"x")) == Message(Kind.RESULT, b"x")
-    with pytest.raises(BadMessage, match="3 bytes more than one message"):
+    with pytest.raises(BadMessage, match="3 extra bytes"):
         server.receive(client.send(Kind.CALL, b"body") + b"abc")
 
 
-def test_nothing_is_kept_of_what_is_refused() -> None:
-    """Half a message is forgotten as soon as the rest of it is wrong."""
+def test_rejected_message_clears_the_buffer() -> None:
     server = pair(ConversationState.IDLE)[Role.SERVER]
     assert server.receive(frame(Kind.CALL, b"x" * 500)[:400]) is None
     assert server.partial
@@ -156,23 +147,22 @@ def test_nothing_is_kept_of_what_is_refused() -> None:
 
 
 @given(st.data())
-def test_a_conversation_in_any_pieces(data: st.DataObject) -> None:
-    """Whatever the table allows arrives as it was sent, wherever it is cut, and both sides agree on the state."""
+def test_messages_survive_any_fragmentation(data: st.DataObject) -> None:
     sides = pair()
     for _ in range(data.draw(st.integers(1, 12))):
         state = sides[0].state
         turn, allowed = TRANSITIONS[state]
         kind, body = data.draw(st.sampled_from(list(allowed))), data.draw(st.binary(max_size=40))
         sent = sides[turn].send(kind, body)
-        *most, last = [sides[1 - turn].receive(piece) for piece in pieces(sent, data.draw(st.lists(st.integers(0))))]
+        *most, last = [sides[1 - turn].receive(piece) for piece in split_at(sent, data.draw(st.lists(st.integers(0))))]
         arrived = [message for message in [*most, last] if message is not None]
         assert [(message.kind, bytes(message.body)) for message in arrived] == [(kind, body)]
         assert sides[0].state is sides[1].state is allowed[kind]
         assert not sides[1 - turn].partial
 
 
-def test_a_message_in_very_many_pieces() -> None:
-    """Ten megabytes, a hundred bytes at a time: were the work quadratic, this would take a minute."""
+def test_fragmented_parsing_is_linear() -> None:
+    """Quadratic parsing would take a minute here."""
     size, piece = 10_000_000, 100
     server = Protocol(Role.SERVER, size)
     server.state = ConversationState.IDLE
@@ -185,18 +175,17 @@ def test_a_message_in_very_many_pieces() -> None:
     assert len(message.body) == size
 
 
-@pytest.mark.parametrize(("state", "role"), EVERY_PLACE, ids=lambda value: value.name)
-def test_mutations(state: ConversationState, role: Role) -> None:
-    """Frames with bytes changed, added or left out, in every state of both sides: a message or a `BadMessage`."""
-    dice = random.Random(state * 2 + role)
+@pytest.mark.parametrize(("state", "role"), STATES_AND_ROLES, ids=lambda value: value.name)
+def test_mutated_frame_parses_or_raises_bad_message(state: ConversationState, role: Role) -> None:
+    rng = random.Random(state * 2 + role)
     for _ in range(700):
         side = pair(state)[role]
-        data = bytearray(frame(dice.choice(list(Kind)), dice.randbytes(dice.choice([0, 3, 900]))))
-        for _ in range(dice.randrange(4)):
-            at = dice.randrange(len(data))
-            data[at : at + dice.randrange(3)] = dice.randbytes(dice.randrange(3)) or data[at : at + 2]
+        data = bytearray(frame(rng.choice(list(Kind)), rng.randbytes(rng.choice([0, 3, 900]))))
+        for _ in range(rng.randrange(4)):
+            at = rng.randrange(len(data))
+            data[at : at + rng.randrange(3)] = rng.randbytes(rng.randrange(3)) or data[at : at + 2]
         try:
-            for piece in pieces(bytes(data), [dice.randrange(2**16) for _ in range(dice.randrange(4))]):
+            for piece in split_at(bytes(data), [rng.randrange(2**16) for _ in range(rng.randrange(4))]):
                 message = side.receive(piece)
                 assert message is None or message.kind in TRANSITIONS[state][1]
         except BadMessage:
@@ -204,12 +193,12 @@ def test_mutations(state: ConversationState, role: Role) -> None:
 
 
 class Conversation(RuleBasedStateMachine):
-    """A client and a server of ours, and somebody between them who adds bytes of his own."""
+    """A client, a server, and an attacker who injects bytes between them."""
 
     def __init__(self) -> None:
         super().__init__()
         self.sides = pair()
-        self.under_way = [bytearray(), bytearray()]  # to each of the sides
+        self.in_flight = [bytearray(), bytearray()]  # indexed by recipient
 
     @rule(kind=st.sampled_from(Kind), role=st.sampled_from(Role), body=st.binary(max_size=LIMIT + 20))
     def send(self, kind: Kind, role: Role, body: bytes) -> None:
@@ -217,7 +206,7 @@ class Conversation(RuleBasedStateMachine):
         turn, allowed = TRANSITIONS.get(side.state, (None, {}))
         may = turn is role and kind in allowed
         try:
-            self.under_way[1 - role] += side.send(kind, body)
+            self.in_flight[1 - role] += side.send(kind, body)
             assert may
             assert len(body) <= LIMIT
         except CannotTravel:
@@ -227,15 +216,15 @@ class Conversation(RuleBasedStateMachine):
             assert not may
 
     @rule(role=st.sampled_from(Role), data=st.binary(max_size=20) | st.sampled_from(Kind).map(frame))
-    def meddle(self, role: Role, data: bytes) -> None:
-        self.under_way[role] += data
+    def inject(self, role: Role, data: bytes) -> None:
+        self.in_flight[role] += data
 
-    @precondition(lambda self: any(self.under_way))
+    @precondition(lambda self: any(self.in_flight))
     @rule(role=st.sampled_from(Role), size=st.integers(1, 2 * LIMIT))
     def arrive(self, role: Role, size: int) -> None:
         side, before = self.sides[role], self.sides[role].state
-        data = bytes(self.under_way[role][:size])
-        del self.under_way[role][:size]
+        data = bytes(self.in_flight[role][:size])
+        del self.in_flight[role][:size]
         if not data:
             return
         try:
@@ -247,7 +236,7 @@ class Conversation(RuleBasedStateMachine):
         assert TRANSITIONS[before][0] is not role
 
     @invariant()
-    def little_is_kept(self) -> None:
+    def buffer_is_bounded(self) -> None:
         for side in self.sides:
             assert len(side._partial) < HEADER.size + LIMIT
             assert side.wanted > 0

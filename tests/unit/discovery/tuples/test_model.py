@@ -1,4 +1,4 @@
-"""A tuple space, and its pure state alone, against a model that is slow and obvious: lists, searched from the front."""
+"""Model-based tests: `TupleSpace` and `SpaceState` against a naive list-based implementation."""
 
 from dataclasses import dataclass, field
 from itertools import count
@@ -18,11 +18,11 @@ from discovery.tuples.template import Template, freeze, thaw
 from tests.support.clock import HandClock
 
 NAMES = ("a",)
-VALUES = (1, True, [1])  # few, so that much matches
+VALUES = (1, True, [1])  # few values, so matches are frequent
 
 
 def matches(template: Any, fields: Any) -> bool:
-    """The meaning of a template, for the patterns that are tried here."""
+    """Reference matching, for the patterns used here."""
     if type(template) is not type(fields) or len(template) != len(fields):
         return False
     if isinstance(fields, dict):
@@ -39,58 +39,62 @@ def fits(wanted: Any, value: Any) -> bool:
 
 
 @dataclass
-class Thing:
-    """A tuple, a request or a stream in the model, beside its real counterpart."""
+class ModelObject:
+    """A tuple, request or stream in the model, paired with its real counterpart."""
 
     real: Any
     fields: Any
     due: float
-    stamp: int  # of things due at the same time, the one whose deadline was set first is dealt with first
+    stamp: int  # breaks ties between equal deadlines: first set, first due
     kind: str
     state: str
-    got: "Thing | None" = None
-    batch: "list[Thing]" = field(default_factory=list)
+    got: "ModelObject | None" = None
+    batch: "list[ModelObject]" = field(default_factory=list)
     events: list[tuple[str, Any]] = field(default_factory=list)
 
 
 class Model:
-    """The same semantics, naively."""
+    """The reference implementation."""
 
     def __init__(self) -> None:
         self.now = 0.0
         self.stamps = count()
-        self.tuples: list[Thing] = []
-        self.requests: list[Thing] = []
-        self.streams: list[Thing] = []
+        self.tuples: list[ModelObject] = []
+        self.requests: list[ModelObject] = []
+        self.streams: list[ModelObject] = []
 
-    def add(self, things: list[Thing], real: Any, fields: Any, seconds: float | None, kind: str, state: str) -> Thing:
+    def add(
+        self, objects: list[ModelObject], real: Any, fields: Any, seconds: float | None, kind: str, state: str
+    ) -> ModelObject:
         due = inf if seconds is None else self.now + seconds
-        things.append(Thing(real, fields, due, next(self.stamps), kind, state))
-        return things[-1]
+        objects.append(ModelObject(real, fields, due, next(self.stamps), kind, state))
+        return objects[-1]
 
     def settle(self) -> None:
-        """Whatever is due happens, in the order in which it was due."""
-        live = [thing for thing in self.tuples + self.requests + self.streams if thing.state in ("there", "waiting")]
-        for thing in sorted((t for t in live if t.due <= self.now), key=lambda t: (t.due, t.stamp)):
-            self.end(thing)
+        """Expire everything that is due, in deadline order."""
+        live = [
+            modeled for modeled in self.tuples + self.requests + self.streams if modeled.state in ("there", "waiting")
+        ]
+        for modeled in sorted((t for t in live if t.due <= self.now), key=lambda t: (t.due, t.stamp)):
+            self.end(modeled)
 
-    def end(self, thing: Thing) -> None:
-        thing.state = "gone"
-        if thing in self.tuples:
-            self.tell("delete", thing.fields)
-        elif thing in self.streams:
-            thing.events.append(("close", None))
+    def end(self, modeled: ModelObject) -> None:
+        modeled.state = "gone"
+        if modeled in self.tuples:
+            self.emit("delete", modeled.fields)
+        elif modeled in self.streams:
+            modeled.events.append(("close", None))
 
-    def tell(self, kind: str, fields: Any) -> None:
+    def emit(self, kind: str, fields: Any) -> None:
         for stream in self.streams:
             if stream.state == "there" and stream.kind in (kind, "all") and matches(stream.fields, fields):
                 stream.events.append((kind, fields))
 
-    def visible(self, template: Any) -> list[Thing]:
+    def visible(self, template: Any) -> list[ModelObject]:
         return [t for t in self.tuples if t.state == "there" and t.due > self.now and matches(template, t.fields)]
 
     def serve(self) -> None:
-        """Readers first, then takers, each in the order in which they came."""
+        """Serve readers and then takers, each in arrival order."""
         for kind in ("read", "take"):
             for request in self.requests:
                 if request.state == "waiting" and request.kind == kind and (found := self.visible(request.fields)):
@@ -101,7 +105,7 @@ class Model:
 
 
 class BareSpace:
-    """A `SpaceState` behind the methods of a `TupleSpace` that are tried here, with nothing in between."""
+    """A minimal adapter that gives `SpaceState` the interface of `TupleSpace`."""
 
     def __init__(self, now: Any) -> None:
         self._now = now
@@ -109,7 +113,7 @@ class BareSpace:
 
     @property
     def state(self) -> "SpaceState[BareRequest, BareStream]":
-        """The state as it is now, after its events have gone to their streams."""
+        """The settled state, with its events delivered."""
         self._state.settle(self._now())
         for stream, event in self._state.events:
             stream.events.append(event)
@@ -123,7 +127,7 @@ class BareSpace:
 
     def request(self, template: Any, seconds: float | None, takes: bool) -> "BareRequest":
         request = BareRequest(self, Template(template), takes)
-        self.state.ask(request, forever(seconds), self._now())
+        self.state.submit(request, forever(seconds), self._now())
         return request
 
     def reading(self, template: Any, seconds: float | None) -> "BareRequest":
@@ -155,7 +159,7 @@ class BareSpace:
         return stream
 
     def sweep(self) -> None:
-        assert not self.state.to_ask
+        assert not self.state.due_renewals
 
     def __len__(self) -> int:
         return len(self.state.items)
@@ -234,7 +238,7 @@ def values(*more: Any) -> st.SearchStrategy[Any]:
 
 
 def shapes(*more: Any) -> st.SearchStrategy[Any]:
-    """Tuples, and with None and types among the values, templates."""
+    """Generate tuples, or templates if `more` adds None and types."""
     names = st.sampled_from(NAMES + more[:1])
     return st.one_of(
         st.tuples(names, values(*more)),
@@ -248,14 +252,14 @@ seconds = st.sampled_from([None, 0, 1, 2, 3])
 
 
 class SpaceMachine(RuleBasedStateMachine):
-    """Everything that can be done to a space, done to both."""
+    """Applies every operation to both the space and the model."""
 
     kind: Any = staticmethod(lambda clock: TupleSpace(clock, background=False))
 
-    tuples: Bundle[Thing] = Bundle("tuples")
-    requests: Bundle[Thing] = Bundle("requests")
-    batches: Bundle[Thing] = Bundle("batches")
-    streams: Bundle[Thing] = Bundle("streams")
+    tuples: Bundle[ModelObject] = Bundle("tuples")
+    requests: Bundle[ModelObject] = Bundle("requests")
+    batches: Bundle[ModelObject] = Bundle("batches")
+    streams: Bundle[ModelObject] = Bundle("streams")
 
     def __init__(self) -> None:
         super().__init__()
@@ -264,15 +268,15 @@ class SpaceMachine(RuleBasedStateMachine):
         self.model = Model()
 
     @rule(target=tuples, fields=written, expires=seconds)
-    def write(self, fields: Any, expires: float | None) -> Thing:
+    def write(self, fields: Any, expires: float | None) -> ModelObject:
         entry = self.space.write(fields, expires)
-        thing = self.model.add(self.model.tuples, entry, fields, expires, "tuple", "there")
-        self.model.tell("write", fields)
+        modeled = self.model.add(self.model.tuples, entry, fields, expires, "tuple", "there")
+        self.model.emit("write", fields)
         self.model.serve()
-        return thing
+        return modeled
 
     @rule(template=templates, takes=st.booleans())
-    def now_or_never(self, template: Any, takes: bool) -> None:
+    def request_without_waiting(self, template: Any, takes: bool) -> None:
         found = self.model.visible(template)
         try:
             got = self.space.take(template, 0) if takes else self.space.read(template, 0)
@@ -282,86 +286,86 @@ class SpaceMachine(RuleBasedStateMachine):
         assert got == found[0].fields
         if takes:
             found[0].state = "gone"
-            self.model.tell("take", got)
+            self.model.emit("take", got)
 
     @rule(target=requests, template=templates, timeout=seconds, takes=st.booleans())
-    def ask(self, template: Any, timeout: float | None, takes: bool) -> Thing:
+    def submit(self, template: Any, timeout: float | None, takes: bool) -> ModelObject:
         request = self.space.taking(template, timeout) if takes else self.space.reading(template, timeout)
         kind = "take" if takes else "read"
-        thing = self.model.add(self.model.requests, request, template, timeout, kind, "waiting")
+        modeled = self.model.add(self.model.requests, request, template, timeout, kind, "waiting")
         self.model.serve()
-        return thing
+        return modeled
 
-    @rule(thing=requests)
-    def cancel_request(self, thing: Thing) -> None:
-        assert thing.real.cancel() is (thing.state in ("waiting", "held"))
-        if thing.state == "held" and thing.got is not None:
-            thing.got.state, thing.got.stamp = "there", next(self.model.stamps)
-        if thing.state in ("waiting", "held"):
-            thing.state = "gone"
+    @rule(modeled=requests)
+    def cancel_request(self, modeled: ModelObject) -> None:
+        assert modeled.real.cancel() is (modeled.state in ("waiting", "held"))
+        if modeled.state == "held" and modeled.got is not None:
+            modeled.got.state, modeled.got.stamp = "there", next(self.model.stamps)
+        if modeled.state in ("waiting", "held"):
+            modeled.state = "gone"
         self.model.serve()
 
-    @rule(thing=requests)
-    def confirm(self, thing: Thing) -> None:
-        if thing.state == "held" and thing.got is not None:
-            thing.real.confirm()
-            thing.state, thing.got.state = "done", "gone"
-            self.model.tell("take", thing.got.fields)
+    @rule(modeled=requests)
+    def confirm(self, modeled: ModelObject) -> None:
+        if modeled.state == "held" and modeled.got is not None:
+            modeled.real.confirm()
+            modeled.state, modeled.got.state = "done", "gone"
+            self.model.emit("take", modeled.got.fields)
 
     @rule(target=batches, template=templates, limit=st.sampled_from([None, 0, 1, 2]))
-    def hold_all(self, template: Any, limit: int | None) -> Thing:
+    def hold_all(self, template: Any, limit: int | None) -> ModelObject:
         real = self.space.taking_all(template, limit)
-        thing = self.model.add([], real, template, None, "batch", "held")
-        thing.batch = self.model.visible(template)[:limit]
-        for each in thing.batch:
-            each.state = "held"
-        assert real.result() == [each.fields for each in thing.batch]
-        return thing
+        modeled = self.model.add([], real, template, None, "batch", "held")
+        modeled.batch = self.model.visible(template)[:limit]
+        for member in modeled.batch:
+            member.state = "held"
+        assert real.result() == [member.fields for member in modeled.batch]
+        return modeled
 
-    @rule(thing=batches)
-    def cancel_batch(self, thing: Thing) -> None:
-        assert thing.real.cancel() is (thing.state == "held")
-        for each in thing.batch if thing.state == "held" else ():
-            each.state, each.stamp = "there", next(self.model.stamps)
-        if thing.state == "held":
-            thing.state = "gone"
+    @rule(modeled=batches)
+    def cancel_batch(self, modeled: ModelObject) -> None:
+        assert modeled.real.cancel() is (modeled.state == "held")
+        for member in modeled.batch if modeled.state == "held" else ():
+            member.state, member.stamp = "there", next(self.model.stamps)
+        if modeled.state == "held":
+            modeled.state = "gone"
         self.model.serve()
 
-    @rule(thing=batches)
-    def confirm_batch(self, thing: Thing) -> None:
-        if thing.state == "held":
-            thing.real.confirm()
-            thing.state = "done"
-            for each in thing.batch:
-                each.state = "gone"
-                self.model.tell("take", each.fields)
+    @rule(modeled=batches)
+    def confirm_batch(self, modeled: ModelObject) -> None:
+        if modeled.state == "held":
+            modeled.real.confirm()
+            modeled.state = "done"
+            for member in modeled.batch:
+                member.state = "gone"
+                self.model.emit("take", member.fields)
 
-    @rule(thing=tuples, expires=seconds)
-    def renew(self, thing: Thing, expires: float | None) -> None:
-        alive = thing.state != "gone" and thing.due > self.model.now
-        assert thing.real.renew(expires) is alive
+    @rule(modeled=tuples, expires=seconds)
+    def renew(self, modeled: ModelObject, expires: float | None) -> None:
+        alive = modeled.state != "gone" and modeled.due > self.model.now
+        assert modeled.real.renew(expires) is alive
         if alive:
-            thing.due = inf if expires is None else self.model.now + expires
-            thing.stamp = next(self.model.stamps)
+            modeled.due = inf if expires is None else self.model.now + expires
+            modeled.stamp = next(self.model.stamps)
 
-    @rule(thing=tuples)
-    def cancel_tuple(self, thing: Thing) -> None:
-        assert thing.real.cancel() is (thing.state == "there")
-        if thing.state == "held":
-            thing.due = self.model.now
-        elif thing.state == "there":
-            self.model.end(thing)
+    @rule(modeled=tuples)
+    def cancel_tuple(self, modeled: ModelObject) -> None:
+        assert modeled.real.cancel() is (modeled.state == "there")
+        if modeled.state == "held":
+            modeled.due = self.model.now
+        elif modeled.state == "there":
+            self.model.end(modeled)
 
     @rule(target=streams, kind=st.sampled_from(["write", "take", "delete", "all"]), template=templates, expires=seconds)
-    def listen(self, kind: Any, template: Any, expires: float | None) -> Thing:
+    def listen(self, kind: Any, template: Any, expires: float | None) -> ModelObject:
         stream = self.space.notify(None if kind == "all" else kind, template, expires)
         return self.model.add(self.model.streams, stream, template, expires, kind, "there")
 
-    @rule(thing=streams)
-    def cancel_stream(self, thing: Thing) -> None:
-        assert thing.real.cancel() is (thing.state == "there")
-        if thing.state == "there":
-            self.model.end(thing)
+    @rule(modeled=streams)
+    def cancel_stream(self, modeled: ModelObject) -> None:
+        assert modeled.real.cancel() is (modeled.state == "there")
+        if modeled.state == "there":
+            self.model.end(modeled)
 
     @rule(seconds=st.sampled_from([0.5, 1, 2]))
     def advance(self, seconds: float) -> None:
@@ -373,22 +377,22 @@ class SpaceMachine(RuleBasedStateMachine):
         self.space.sweep()
         self.model.settle()
         for template in ((None, None), {"name": None, "value": None}):
-            assert self.space.read_all(template) == [thing.fields for thing in self.model.visible(template)]
-        assert len(self.space) == sum(thing.state != "gone" for thing in self.model.tuples)
-        for thing in self.model.tuples:
-            assert thing.real.alive is (thing.state != "gone" and thing.due > self.model.now)
-        for thing in self.model.requests:
-            assert thing.real.state == ("failed" if thing.state == "gone" else thing.state)
-            assert thing.got is None or thing.real.answer == thing.got.fields
-        for thing in self.model.streams:
-            while thing.events:
-                assert thing.real.get(timeout=0)[:2] == thing.events.pop(0)
+            assert self.space.read_all(template) == [modeled.fields for modeled in self.model.visible(template)]
+        assert len(self.space) == sum(modeled.state != "gone" for modeled in self.model.tuples)
+        for modeled in self.model.tuples:
+            assert modeled.real.alive is (modeled.state != "gone" and modeled.due > self.model.now)
+        for modeled in self.model.requests:
+            assert modeled.real.state == ("failed" if modeled.state == "gone" else modeled.state)
+            assert modeled.got is None or modeled.real.answer == modeled.got.fields
+        for modeled in self.model.streams:
+            while modeled.events:
+                assert modeled.real.get(timeout=0)[:2] == modeled.events.pop(0)
             with pytest.raises((RequestExpired, RequestCanceled)):
-                thing.real.get(timeout=0)
+                modeled.real.get(timeout=0)
 
 
 class StateMachine(SpaceMachine):
-    """The same, done to the pure state."""
+    """The same operations, on the pure state."""
 
     kind = BareSpace
 

@@ -1,4 +1,4 @@
-"""What matches what."""
+"""Template matching."""
 
 import re
 from collections import OrderedDict, namedtuple
@@ -15,7 +15,7 @@ Point = namedtuple("Point", "x y")
 
 @dataclass
 class AtLeast:
-    """A pattern of one's own."""
+    """A custom matcher."""
 
     least: int
 
@@ -23,13 +23,13 @@ class AtLeast:
         return isinstance(value, int) and value >= self.least
 
 
-class Unhelpful:
+class RaisingMatcher:
     def matches(self, value: object) -> bool:
         raise RuntimeError("out of order")
 
 
-class Faraway:
-    """Minds being asked for `matches`, as a proxy would that goes over the network for it."""
+class ProxyLike:
+    """Fails if `matches` is looked up on the instance, which a remote proxy would appear to have."""
 
     def __getattr__(self, name: str) -> object:
         assert name != "matches"
@@ -91,24 +91,21 @@ class Faraway:
         (re.compile("1"), 1, False),
         (AtLeast(5), 5, True),
         (AtLeast(5), 4, False),
-        (Faraway(), 1, False),
+        (ProxyLike(), 1, False),
         (AtLeast, AtLeast(1), True),
     ],
 )
-def test_a_field_matches_as_the_table_says(pattern: object, value: object, expected: bool) -> None:
-    """Literals match what equals them, bools only bools; everything else matches what it describes."""
+def test_field_matching(pattern: object, value: object, expected: bool) -> None:
     assert Template((pattern,)).matches((value,)) is expected
 
 
 def test_sizes_must_match() -> None:
-    """A template with a field more or less than the tuple does not match it."""
     assert Template(()).matches(())
     assert not Template((None,)).matches(())
     assert not Template((None,)).matches((1, 2))
 
 
 def test_mappings_must_have_the_same_keys() -> None:
-    """A mapping template matches exactly the mappings with its keys, in any order, and no sequence."""
     template = Template(OrderedDict(name="hello", port=int))
     assert template.matches({"port": 1, "name": "hello"})
     assert not template.matches({"name": "hello"})
@@ -119,25 +116,21 @@ def test_mappings_must_have_the_same_keys() -> None:
 
 
 def test_lists_and_named_tuples_are_sequences() -> None:
-    """A list, a tuple and a named tuple of the same fields are the same template."""
     assert all(Template(pattern).matches(Point(1, 2)) for pattern in ([1, None], (1, None), Point(1, None)))
 
 
 @pytest.mark.parametrize("bad", ["text", b"bytes", 5, None, {1: 2}, {"a", "b"}, object()])
-def test_what_is_no_template_is_refused_by_name(bad: object) -> None:
-    """Anything but a sequence or a mapping with string keys raises, and the message shows it."""
+def test_invalid_template_is_rejected(bad: object) -> None:
     with pytest.raises(BadTemplate, match=re.escape(repr(bad))):
         Template(bad)  # type: ignore[arg-type]
 
 
-def test_a_pattern_that_raises_is_named() -> None:
-    """An error inside a pattern of one's own comes as BadTemplate that says which field, which pattern and what."""
-    with pytest.raises(BadTemplate, match=r"field 1 .*Unhelpful.*out of order"):
-        Template((None, Unhelpful())).matches((1, 2))
+def test_raising_pattern_becomes_bad_template() -> None:
+    with pytest.raises(BadTemplate, match=r"Field 1 .*RaisingMatcher.*out of order"):
+        Template((None, RaisingMatcher())).matches((1, 2))
 
 
-def test_a_template_is_a_copy() -> None:
-    """Changing the list that a template was made from changes nothing."""
+def test_template_copies_its_fields() -> None:
     fields = ["a", None]
     template = Template(fields)
     fields[0] = "b"
