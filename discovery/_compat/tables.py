@@ -89,6 +89,17 @@ RENAMED = {
         "Template": "discovery.tuples.Template",
     },
     "discovery.registration": {"Service": "discovery.rings.ServiceTuple"},
+    "discovery.remote.answers": {"Later": "discovery.remote.deferred.Deferred"},
+    "discovery.remote.awaiting": {
+        "Loops": "discovery.remote.async_results.AsyncRunner",
+        "RUNNING": "discovery.remote.async_results.ASYNC_RESULT_TYPES",
+    },
+    "discovery.remote.client": {"PATIENCE": "discovery.remote.client.RESPONSE_GRACE_SECONDS"},
+    "discovery.remote.conversation": {
+        "Conversation": "discovery.remote.handler.ConnectionHandler",
+        "HANDSHAKE": "discovery.remote.handler.HANDSHAKE_TIMEOUT_SECONDS",
+    },
+    "discovery.remote.wire": {"STALL": "discovery.remote.framing.STALL_TIMEOUT_SECONDS"},
     "discovery.template": {"Fields": "discovery.tuples.template.Fields"},
     "discovery.waiting": {"Event": "discovery.tuples.TupleEvent", "Kind": "discovery.tuples.TupleEventKind"},
 }

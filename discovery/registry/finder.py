@@ -27,7 +27,7 @@ from discovery.registry.offer import Offer, remote_address
 from discovery.registry.transport import Transport
 from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
-from discovery.remote.client import PATIENCE, Call, Client
+from discovery.remote.client import RESPONSE_GRACE_SECONDS, Call, Client
 from discovery.remote.proxy import Proxy
 from election.clock import uptime
 from election.durations import Duration
@@ -263,8 +263,10 @@ class Finder:
     def _ask(self, known: Offer, ttl: float, timeout: float | None) -> Borrowed:
         lender, asked = remote_address(known.lender), uptime()
         assert lender is not None
-        patience = None if timeout is None else timeout + PATIENCE
-        stream = self.client.stream(lender, "borrow", [known.service.service, ttl, timeout], within=PATIENCE)
+        patience = None if timeout is None else timeout + RESPONSE_GRACE_SECONDS
+        stream = self.client.stream(
+            lender, "borrow", [known.service.service, ttl, timeout], within=RESPONSE_GRACE_SECONDS
+        )
         self._waiting[stream] = lender[1:], stream.close
         try:
             given = stream.next_batch(patience)
@@ -289,7 +291,9 @@ class Finder:
         self.view.correct(replace(known, on_loan=True, revision=revision))
 
         def give_back() -> None:
-            back = self.client.call(lender, "give_back", [known.service.service, address], within=PATIENCE)
+            back = self.client.call(
+                lender, "give_back", [known.service.service, address], within=RESPONSE_GRACE_SECONDS
+            )
             if back > revision:  # otherwise somebody else has borrowed it already, or it is offered no longer
                 self.view.correct(replace(known, on_loan=False, revision=back))
 

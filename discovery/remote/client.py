@@ -6,8 +6,9 @@ evict each other's CPU caches, which doubles the cost of every function call.
 
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
+from discovery._compat import RENAMED
 from discovery.errors import BadMessage, CallTimeout, CannotTravel, ConnectionLost, RequestCanceled
 from discovery.remote import objects
 from discovery.remote.address import Address
@@ -19,10 +20,11 @@ from discovery.remote.protocol import MAX_MESSAGE, Kind
 from discovery.remote.proxy import Proxy, address_of
 from discovery.remote.security import TLS
 from election.durations import Duration, total_seconds
+from election.runtime.lazy_imports import lazy_getattr
 
-__all__ = ["PATIENCE", "Call", "Client", "Lender", "RemoteStream"]
+__all__ = ["RESPONSE_GRACE_SECONDS", "Call", "Client", "Lender", "RemoteStream"]
 
-PATIENCE = 15.0
+RESPONSE_GRACE_SECONDS = 15.0
 """Extra seconds a client waits for a response, beyond the timeout it sent to the server."""
 
 
@@ -355,3 +357,9 @@ class RemoteStream:
 
 def _as_exception(result: Any) -> Exception:
     return result if isinstance(result, Exception) else BadMessage("Received an error response without an exception")
+
+
+if TYPE_CHECKING:
+    PATIENCE = RESPONSE_GRACE_SECONDS
+else:
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

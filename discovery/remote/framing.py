@@ -85,7 +85,7 @@ class MessageSocket:
         """Wait for one message. After a `TimeoutError` it is safe to call again, and no data is lost.
 
         Args:
-            timeout: seconds to wait for the first byte (None: no limit). Later reads wait `STALL_TIMEOUT_SECONDS` seconds each.
+            timeout: seconds to wait for the first byte (None: no limit). After that, the stall timeout applies.
             whole: seconds to wait for the entire message.
         """
         protocol = self.protocol

@@ -7,7 +7,7 @@ from typing import Any
 
 from discovery.errors import BadMessage, BadTemplate, CannotTravel, ConnectionLost, RequestCanceled, RequestExpired
 from discovery.remote.address import Address
-from discovery.remote.client import PATIENCE, Call, Client, RemoteStream
+from discovery.remote.client import RESPONSE_GRACE_SECONDS, Call, Client, RemoteStream
 from discovery.remote.objects import by_reference
 from discovery.rings.endpoint import plain
 from discovery.safe_regex import ForeignPattern
@@ -157,7 +157,7 @@ class RemoteSpace:
 
     def _request(self, method: str, template: Fields, timeout: Duration | None) -> "RemoteRequest":
         timeout = total_seconds(timeout)
-        within = None if timeout is None or type(timeout) not in (int, float) else timeout + PATIENCE
+        within = None if timeout is None or type(timeout) not in (int, float) else timeout + RESPONSE_GRACE_SECONDS
         return RemoteRequest(
             Call(self._client, self.address, method, [_remote_template(template), timeout], within=within)
         )
@@ -324,7 +324,7 @@ class _LentRenewer:
     def renew(self, stored: Stored) -> float:
         seconds, next_renewer = call_renewer(self._renewer, stored)
         if next_renewer is not None:
-            self._client.lend(self, keep=2 * seconds + PATIENCE)
+            self._client.lend(self, keep=2 * seconds + RESPONSE_GRACE_SECONDS)
         return seconds
 
 

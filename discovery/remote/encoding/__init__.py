@@ -181,8 +181,8 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
             state = state_of(value, lambda item: _pack(item, refer, depth + 1), lambda cls: class_name(cls) in known)
         return _pack_record(class_name(type(value)), fields, state)
     raise CannotTravel(
-        f"{describe(value)} cannot be sent: only plain data and dataclasses are passed by value{_conversion_hint(value)}. "
-        "To pass it by reference, serve it or decorate its class with by_reference"
+        f"{describe(value)} cannot be sent: only plain data and dataclasses are passed by value"
+        f"{_conversion_hint(value)}. To pass it by reference, serve it or decorate its class with by_reference"
     )
 
 
