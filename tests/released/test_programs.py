@@ -45,7 +45,9 @@ TODAY = {
         "PYRO:": "remote://",
         # Three errors say more.
         **MORE,
-        "no ring on port N of localhost, 127.0.0.1, localhost:M": "no ring at localhost:N, 127.0.0.1:N, localhost:M",
+        "no ring on port N of localhost, 127.0.0.1, localhost:M": (
+            "Found no ring at localhost:N, 127.0.0.1:N, localhost:M"
+        ),
         "\"the call fails: __main__.User is not known here, so there is no 'greeting': decorate it with by_value\"": (
             '__import__("unittest.mock").mock.ANY'
         ),
@@ -65,6 +67,9 @@ TODAY = {
     },
     "f83f0f4": {
         **MORE,
+        "__main__.User is not known here, so there is no 'greeting': decorate it": (
+            "Cannot read 'greeting': __main__.User"
+        ),
         # There are more commands.
         "in cli.COMMANDS}": 'in cli.COMMANDS if f"politics {name}" in (ROOT / "docs/cli.md").read_text()}',
     },

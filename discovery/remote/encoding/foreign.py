@@ -35,10 +35,7 @@ FOREIGN: dict[tuple[str, str], Callable[[Any], Fields]] = {
     **{("ipaddress", value_type.__name__): lambda value: {"address": str(value)} for value_type in IP},
     ("psycopg.types.range", "Range"): _range_fields,
     ("psycopg.types.multirange", "Multirange"): lambda value: {"items": list(value)},
-    **{
-        ("psycopg2._range", f"{value_type}Range"): _range_fields
-        for value_type in ("Numeric", "Date", "DateTime", "DateTimeTZ")
-    },
+    **{("psycopg2._range", f"{name}Range"): _range_fields for name in ("Numeric", "Date", "DateTime", "DateTimeTZ")},
     ("sqlalchemy.dialects.postgresql.ranges", "Range"): _range_fields,
     ("pg8000.types", "Range"): lambda value: dict(vars(value)),
     ("asyncpg.types", "Range"): lambda value: (

@@ -511,7 +511,7 @@ def test_strangers_are_ignored_and_counted(app: str) -> None:
         until(lambda: two.refused >= 102)
         until(lambda: len(innocent.services((app, None, None, None))) == 3)
         assert [service.service for service in two.services((app, None, None, None))] == ["Greeter"]
-        with pytest.raises(ConnectionLost, match="cannot connect"):
+        with pytest.raises(ConnectionLost, match="Cannot connect"):
             innocent.lookup(f"distributed://{app}/Liar").greet()
 
 

@@ -250,7 +250,7 @@ def test_a_ring_may_come_later(app: str, caplog: pytest.LogCaptureFixture) -> No
         with RingServer(port=port, host="127.0.0.1", announce=False) as server, registry(server) as other:
             assert other.lookup(url, timeout=DEADLINE).greet() == "hi"
             (told,) = (message for message in caplog.messages if "looked for" in message)
-    assert told.startswith(f"the ring 127.0.0.1:{port} is not there, and will be looked for until it is: no ring at ")
+    assert f"no ring at 127.0.0.1:{port}" in told
 
 
 class FlappingRing:

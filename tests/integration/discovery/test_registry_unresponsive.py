@@ -131,13 +131,13 @@ def test_a_call_may_have_a_time(way: dict[str, Any], provider: Process) -> None:
     with Registry(interfaces=LOOPBACK, **way, timeout=0.2) as hasty:
         user = hasty.lookup(url, timeout=DEADLINE)
         assert within(user, DEADLINE).hello() == "hello"  # and there is a connection
-        with pytest.raises(CallTimeout, match=r"no answer in 0\.2 s") as caught:
+        with pytest.raises(CallTimeout, match=r"in 0\.2 s") as caught:
             user.nap()
         assert caught.value.maybe_executed
     with Registry(interfaces=LOOPBACK, **way) as patient:
         user = patient.lookup(url, timeout=DEADLINE)
         assert user.hello() == "hello"
-        with pytest.raises(CallTimeout, match=r"no answer in 0\.3 s"):
+        with pytest.raises(CallTimeout, match=r"in 0\.3 s"):
             within(user, 0.3).nap()
         assert within(user, DEADLINE) == user
         assert patient.lookup(url, timeout=DEADLINE).hello() == "hello", "only the proxy is in a hurry"

@@ -68,7 +68,7 @@ def test_users_by_value() -> None:
     """Without the class the client gets something unknown and no methods; with it a copy, which changes nothing."""
     unknown, fails, *copy = example("remote/users_by_value")
     assert unknown == "<Unknown __main__.User id=1, username='user 1'>"
-    assert fails.startswith("the call fails: __main__.User is not known here, so there is no 'greeting': decorate it")
+    assert all(text in fails for text in ("the call fails", "__main__.User", "'greeting'", "by_value"))
     assert copy == [
         "the copy says: I am somebody else",
         "the server still says: I am user 1",

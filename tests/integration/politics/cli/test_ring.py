@@ -99,7 +99,7 @@ def test_a_stranger_cannot_command_the_terminal() -> None:
     [
         (["--list", "--host", HOST, "--port", "1"], 1, f"no ring at {HOST}:1 within"),
         (["--port", "99999"], 2, "99999"),
-        *((["--list", "--host", bad], 2, f"{bad!r} names no ring") for bad in ("h:port", "h:99999", "[::1", "a b", "")),
+        *((["--list", "--host", bad], 2, f"ring address {bad!r}") for bad in ("h:port", "h:99999", "[::1", "a b", "")),
         (["--host", f"{HOST}:7"], 1, f"port 7647 of {HOST}:7 cannot be used"),
         (["--port", "0", "--access", "permit all"], 2, "permit"),
         (["--host", "a", "--host", "b"], 2, "one interface"),
