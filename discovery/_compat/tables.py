@@ -99,6 +99,19 @@ RENAMED = {
         "Conversation": "discovery.remote.handler.ConnectionHandler",
         "HANDSHAKE": "discovery.remote.handler.HANDSHAKE_TIMEOUT_SECONDS",
     },
+    "discovery.remote.encoding.budget": {
+        "lists": "discovery.remote.encoding.budget.count_containers",
+        "spread": "discovery.remote.encoding.budget.check_collisions",
+    },
+    "discovery.remote.encoding.foreign": {
+        "apart": "discovery.remote.encoding.foreign.deconstruct",
+        "together": "discovery.remote.encoding.foreign.reconstruct",
+    },
+    "discovery.remote.encoding.records": {"made_of": "discovery.remote.encoding.records.construct"},
+    "discovery.remote.encoding.values": {
+        "inside": "discovery.remote.encoding.values.children",
+        "known": "discovery.remote.encoding.values.registered_classes",
+    },
     "discovery.remote.wire": {"STALL": "discovery.remote.framing.STALL_TIMEOUT_SECONDS"},
     "discovery.template": {"Fields": "discovery.tuples.template.Fields"},
     "discovery.waiting": {"Event": "discovery.tuples.TupleEvent", "Kind": "discovery.tuples.TupleEventKind"},

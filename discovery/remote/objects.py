@@ -193,7 +193,7 @@ class ObjectTable:
 
 
 def by_reference(cls: type[T]) -> type[T]:
-    """Class decorator: pass instances, including those of subclasses, by reference.
+    """Class decorator: pass instances of this class and its subclasses by reference.
 
     Sending an instance lends it. See `Server.lend`.
     """

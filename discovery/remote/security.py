@@ -18,7 +18,7 @@ class Access:
     Rule order is irrelevant. The most specific matching rule wins, and `deny` wins a tie. An address that matches no
     rule is admitted only if the list has no `allow` rule.
 
-    Unlike in DRb's ACL, `allow all deny X` therefore blocks X. Host names are not supported, because whoever controls
+    Unlike in DRb's ACL, `allow all deny X` therefore blocks X. Host names are not supported, because anyone controlling
     the DNS responses could gain access.
 
     Raises:

@@ -95,7 +95,7 @@ class TupleIndex(Generic[T]):
         return sum(len(table.all) for table in self._tables.values())
 
     def add(self, item: T) -> None:
-        """Add an item. Its `number` must be higher than those of all items before it."""
+        """Add an item. Its `number` must exceed every earlier number."""
         item_shape = shape(item.stored)
         table = self._tables.get(item_shape)
         if table is None:

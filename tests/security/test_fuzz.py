@@ -85,10 +85,12 @@ FRAMES = st.builds(
     st.binary(max_size=40),
     st.sampled_from(Kind) | st.integers(0, 255),
 )
-TEXTS = st.lists(st.binary(max_size=60), max_size=8).map(lambda each: b"".join(bytes([len(t)]) + t for t in each))
+TXT_RECORDS = st.lists(st.binary(max_size=60), max_size=8).map(
+    lambda strings: b"".join(bytes([len(t)]) + t for t in strings)
+)
 
 
-@given(data=st.binary(max_size=400) | JSON | ALPHABET | FRAMES | TEXTS)
+@given(data=st.binary(max_size=400) | JSON | ALPHABET | FRAMES | TXT_RECORDS)
 def test_parsers_raise_only_their_documented_errors(data: bytes) -> None:
     for parse, errors in PARSERS.items():
         started = time.thread_time()
@@ -166,9 +168,9 @@ MESSAGES = {
     "text": long("x", '"', '"'),
     "escapes": long("\\u00e9\\n", '"', '"'),
     "quotes": long('\\"', '["'),
-    "brackets in a text": long("[", '"', '"'),
+    "brackets in a string": long("[", '"', '"'),
     "bytes": long("AAAA", '{"b":"', '"}'),
-    "bytes that are none": long("A===", '{"b":"', '"}'),
+    "invalid base64": long("A===", '{"b":"', '"}'),
     "a uuid": long("urn:uuid:", '{"uuid":"', '"}'),
     "a day": long("2026-", '{"date":"', '"}'),
     "a decimal": long("1", '{"decimal":"', '"}'),

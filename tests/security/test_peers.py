@@ -86,7 +86,9 @@ def test_forged_resignations_do_not_flood_the_store(worker: TokenWorker, own_mem
     standby = TokenWorker(group=worker.group, store=store_url(own_memcached), lease_ttl=1.0)
     standby.start(lambda term: None)
     try:
-        until(lambda: all(any(peer.store for peer in each.peers()) for each in (worker, standby)), "both to connect")
+        until(
+            lambda: all(any(peer.store for peer in member.peers()) for member in (worker, standby)), "both to connect"
+        )
         name, before, started = new_name(ANNOUNCEMENT_KIND), own_memcached.stats(), time.monotonic()
         flood([forged(worker, 1, revision, name) for revision in range(PACKETS_PER_SECOND)])
         after = own_memcached.stats()

@@ -199,7 +199,7 @@ def test_connection_flood_leaves_descriptors_for_the_application() -> None:
         proxy = client.proxy(address)
         assert proxy.open() == 40
         sockets = [crowd.enter_context(socket.create_connection(Address.parse(address)[1:])) for _ in range(400)]
-        until(lambda: sum(is_closed(each) for each in sockets) >= 400 - 256)
+        until(lambda: sum(is_closed(sock) for sock in sockets) >= 400 - 256)
         assert proxy.open() == 40
         assert "refused 127.0.0.1" in process.line("too few file descriptors")
 

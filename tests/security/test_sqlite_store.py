@@ -97,8 +97,8 @@ def test_doctor_reports_loose_permissions(
     path.chmod(file_mode)
     path.parent.chmod(directory_mode)
     found = list(findings.check_sqlite_file(probe.measure_sqlite(register, 0.0), 0.0))
-    assert any(each.level == level and expected in each.text for each in found), found
-    assert {each.level for each in found} <= {"fine", level}
+    assert any(finding.level == level and expected in finding.text for finding in found), found
+    assert {finding.level for finding in found} <= {"fine", level}
 
 
 @pytest.mark.parametrize(

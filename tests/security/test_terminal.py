@@ -37,8 +37,8 @@ def store(tmp_path: Path) -> str:
 def led_by(host: str, store: str, group: str) -> None:
     """Write a long-lived lease that is held by `host`."""
     with contextlib.closing(open_register(store)) as register:
-        stranger = Record(7, "f" * 32, 1, 60_000, State.HELD, host=host, pid=4711, at_ms=wall_ms())
-        assert register.swap(group, stranger.encode(), None)
+        attacker = Record(7, "f" * 32, 1, 60_000, State.HELD, host=host, pid=4711, at_ms=wall_ms())
+        assert register.swap(group, attacker.encode(), None)
 
 
 @contextlib.contextmanager
@@ -119,11 +119,11 @@ def test_only_the_shared_consoles_produce_styled_text() -> None:
 
 
 def test_peer_with_an_invalid_group_is_ignored(store: str) -> None:
-    strangers = [Peer(group, secrets.token_hex(8), "web", 1) for group in (" ", "x" * 81, "ü" * 41, "\u202ea", "")]
-    assert [parse(stranger.properties()) for stranger in strangers] == [None] * 5
+    attackers = [Peer(group, secrets.token_hex(8), "web", 1) for group in (" ", "x" * 81, "ü" * 41, "\u202ea", "")]
+    assert [parse(attacker.properties()) for attacker in attackers] == [None] * 5
     with Beacon(["127.0.0.1"]) as beacon:
-        for stranger in strangers:
-            beacon.announce(ANNOUNCEMENT_KIND, stranger.properties())
+        for attacker in attackers:
+            beacon.announce(ANNOUNCEMENT_KIND, attacker.properties())
         assert politics("status", "--store", store).status == 0
 
 

@@ -27,9 +27,17 @@ from numbers import Integral, Real
 from typing import Any, TypeVar
 
 from discovery.errors import BadMessage, CannotTravel
-from discovery.remote.encoding.budget import MAX_DEPTH, MAX_DIGITS, MAX_INT, MAX_LISTS, lists, spread, too_deep
+from discovery.remote.encoding.budget import (
+    MAX_DEPTH,
+    MAX_DIGITS,
+    MAX_INT,
+    MAX_LISTS,
+    check_collisions,
+    count_containers,
+    too_deep,
+)
 from discovery.remote.encoding.errors import pack_error, unpack_error
-from discovery.remote.encoding.foreign import IP, ROWS, apart, together
+from discovery.remote.encoding.foreign import IP, ROWS, deconstruct, reconstruct
 from discovery.remote.encoding.records import fields_of
 from discovery.remote.encoding.state import rebuild, state_of
 from discovery.remote.encoding.values import (
@@ -38,8 +46,8 @@ from discovery.remote.encoding.values import (
     class_name,
     describe,
     goes_by_value,
-    known,
     parts,
+    registered_classes,
     text_of,
 )
 from discovery.safe_regex import MAX_PATTERN, ForeignPattern
@@ -108,7 +116,7 @@ class Codec:
             CannotTravel: part of the value cannot be serialized.
         """
         data = _encode(_pack(value, self._refer, 0)).encode("ascii")
-        if data.count(b"[") > MAX_LISTS and lists(data) > MAX_LISTS:
+        if data.count(b"[") > MAX_LISTS and count_containers(data) > MAX_LISTS:
             raise CannotTravel(f"The value contains more than {MAX_LISTS} lists, tuples, sets and other containers")
         return data
 
@@ -120,7 +128,7 @@ class Codec:
         """
         try:
             count = data.count(b"[")
-            if count > MAX_LISTS and lists(data) > MAX_LISTS:
+            if count > MAX_LISTS and count_containers(data) > MAX_LISTS:
                 raise BadMessage(f"The message contains more than {MAX_LISTS} lists, tuples, sets and other containers")
             text = data.decode("ascii")
             value, end = self._decode(text)
@@ -152,7 +160,7 @@ def _pack(value: Any, refer: Refer, depth: int) -> Any:
         return [item if type(item) in _JSON_SCALARS else _pack(item, refer, depth) for item in value]
     if value_type is dict:
         return {"d": [_pack(item, refer, depth) for pair in value.items() for item in pair]}
-    if found := apart(value):
+    if found := deconstruct(value):
         return {"o": _pack([*found], refer, depth)}
     if value_type is Unknown:
         state = {name: _pack(item, refer, depth + 2) for name, item in value._state.items()}
@@ -178,7 +186,9 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
     if goes_by_value(value):
         fields, state = _pack(fields_of(value), refer, depth), {}
         if not isinstance(value, enum.Enum):
-            state = state_of(value, lambda item: _pack(item, refer, depth + 1), lambda cls: class_name(cls) in known)
+            state = state_of(
+                value, lambda item: _pack(item, refer, depth + 1), lambda cls: class_name(cls) in registered_classes
+            )
         return _pack_record(class_name(type(value)), fields, state)
     raise CannotTravel(
         f"{describe(value)} cannot be sent: only plain data and dataclasses are passed by value"
@@ -201,7 +211,7 @@ def _pack_record(name: str, fields: dict[str, list[Any]], state: dict[str, Any])
 def _unpack_dict(body: list[Any]) -> dict[Any, Any]:
     if len(body) > 2 and type(body[0]) is str and type(body[1]) is dict and body[0] == body[2]:
         body[0] = _STATE
-    return dict(zip(spread(body[::2]), body[1::2], strict=True)) if body else {}
+    return dict(zip(check_collisions(body[::2]), body[1::2], strict=True)) if body else {}
 
 
 def _conversion_hint(value: Any) -> str:
@@ -236,9 +246,9 @@ def _unpack_object(body: list[Any]) -> Any:
     state = fields.pop(_STATE, {})
     if type(state) is not dict or any(type(key) is not str for key in state):
         raise BadMessage("The state of an instance must be a dict with str keys")
-    if name in known:
-        return rebuild(known[name], fields, state)
-    value = together(name, fields)
+    if name in registered_classes:
+        return rebuild(registered_classes[name], fields, state)
+    value = reconstruct(name, fields)
     return Unknown(name, fields, _state=state) if value is None else value
 
 
@@ -335,8 +345,8 @@ _UNPACK: dict[str, tuple[type, Callable[[Any], Any]]] = {
     "i": (str, _unpack_int),
     "b": (str, _bytes),
     "a": (str, lambda body: bytearray(_bytes(body))),
-    "s": (list, lambda body: set(spread(body))),
-    "f": (list, lambda body: frozenset(spread(body))),
+    "s": (list, lambda body: set(check_collisions(body))),
+    "f": (list, lambda body: frozenset(check_collisions(body))),
     "c": (list, lambda body: complex(*parts(body, float, float))),
     "n": (list, lambda body: range(*parts(body, int, int, int))),
     "p": (list, _unpack_pattern),

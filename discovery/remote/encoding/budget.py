@@ -9,12 +9,14 @@ import re
 from collections import Counter
 from collections.abc import Collection
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from discovery._compat import RENAMED
 from discovery.errors import BadMessage
-from discovery.remote.encoding.values import inside
+from discovery.remote.encoding.values import children
+from election.runtime.lazy_imports import lazy_getattr
 
-__all__ = ["MAX_DEPTH", "MAX_DIGITS", "MAX_INT", "MAX_LISTS", "lists", "spread", "too_deep"]
+__all__ = ["MAX_DEPTH", "MAX_DIGITS", "MAX_INT", "MAX_LISTS", "check_collisions", "count_containers", "too_deep"]
 
 MAX_DEPTH = 100
 """Maximum nesting depth: more than real data needs, and less than the stack allows."""
@@ -37,7 +39,7 @@ _SMALL_INT = 2**53
 _STRINGS = re.compile(rb'"(?:[^"\\]++|\\.)*+"?')
 
 
-def lists(data: bytes | bytearray) -> int:
+def count_containers(data: bytes | bytearray) -> int:
     """Count the containers in an encoded message. `data.count(b"[")` is a faster upper bound, so check that first."""
     return _STRINGS.sub(b"", data).count(b"[")
 
@@ -46,14 +48,14 @@ def too_deep(value: Any) -> bool:
     """Return whether a value is nested more than `MAX_DEPTH` deep."""
     level = [value]
     for _ in range(MAX_DEPTH + 2):
-        child = [item if type(item) in _LISTS else inside(item) for item in level if type(item) not in _SCALARS]
+        child = [item if type(item) in _LISTS else children(item) for item in level if type(item) not in _SCALARS]
         level = list(chain.from_iterable(child))
         if not level:
             return False
     return True
 
 
-def spread(members: list[Any]) -> list[Any]:
+def check_collisions(members: list[Any]) -> list[Any]:
     """Return `members`, or raise `BadMessage` if hash collisions would make building a set of them too slow.
 
     Colliding integers are easy to find, and half a million fit in one message. Building that set would hold the GIL
@@ -84,13 +86,13 @@ def _collision_cost(members: Collection[Any], hashes: list[int]) -> tuple[int, i
 def _cost(value: Any) -> tuple[int, int, int]:
     """Return a value's size, the cost of comparing it once, and its nesting levels of colliding sets.
 
-    This takes linear time, because `spread` has already rejected sets with more than `MAX_COLLISION_LEVELS` levels.
+    This takes linear time, because `check_collisions` has already rejected more deeply nested sets.
     """
     if isinstance(value, int | decimal.Decimal):
         digits = len(str(value)) if isinstance(value, decimal.Decimal) else value.bit_length() * 3 // 10
         return 1 + digits // 16, 1 + (digits // 16) ** 2 // 10, 0  # comparing with a Decimal converts the int
     size, cost, levels = 1, 1, 0
-    for child in inside(value):
+    for child in children(value):
         child_type = type(child)
         if child_type in _SCALARS and (child_type is not int or -_SMALL_INT < child < _SMALL_INT):
             size, cost = size + 1, cost + 1
@@ -101,3 +103,10 @@ def _cost(value: Any) -> tuple[int, int, int]:
         _, comparisons, child_levels = _collision_cost(value, [hash(member) for member in value])
         cost, levels = cost + comparisons, max(levels, child_levels)
     return size, cost, levels
+
+
+if TYPE_CHECKING:
+    lists = count_containers
+    spread = check_collisions
+else:
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

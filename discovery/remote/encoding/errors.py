@@ -13,7 +13,7 @@ from typing import Any
 from discovery import errors
 from discovery.errors import CannotTravel, RemoteError
 from discovery.remote.encoding.state import attributes_of, set_attribute
-from discovery.remote.encoding.values import class_name, known, text_of
+from discovery.remote.encoding.values import class_name, registered_classes, text_of
 
 __all__ = ["pack_error", "unpack_error"]
 
@@ -45,7 +45,7 @@ def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:
 
 def _has_custom_attributes(name: str) -> bool:
     """Return whether applications may add attributes to this class: their own errors, and Python's."""
-    return name in known or name.startswith("builtins.")
+    return name in registered_classes or name.startswith("builtins.")
 
 
 def _pack_or_repr(value: Any, pack: Callable[[Any], Any]) -> Any:
@@ -79,7 +79,7 @@ def unpack_error(body: list[Any]) -> Exception:
     if (
         type(error) is RemoteError
         and module == "__main__"
-        and qualname in {item.__qualname__ for item in known.values()}
+        and qualname in {item.__qualname__ for item in registered_classes.values()}
     ):
         error.add_note(f'To catch it as {qualname}, give the class a name on both sides: @by_value(name="...")')
     return error
@@ -87,7 +87,7 @@ def unpack_error(body: list[Any]) -> Exception:
 
 def _rebuild(name: str, payload: Any) -> Exception | None:
     """Rebuild an exception, or return None if its class is unknown or rejects the arguments."""
-    error_class = _ERRORS.get(name) or known.get(name)
+    error_class = _ERRORS.get(name) or registered_classes.get(name)
     if error_class is None or not issubclass(error_class, Exception) or payload is None:
         return None
     args, attributes = payload

@@ -13,10 +13,13 @@ from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from types import NoneType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo, available_timezones
 
-__all__ = ["FOREIGN", "IP", "ROWS", "apart", "together"]
+from discovery._compat import RENAMED
+from election.runtime.lazy_imports import lazy_getattr
+
+__all__ = ["FOREIGN", "IP", "ROWS", "deconstruct", "reconstruct"]
 
 Fields = dict[str, Any]
 
@@ -75,7 +78,7 @@ ROWS: dict[tuple[str, str], Callable[[Any], Any]] = {
 """(module, class name) -> function that converts a value to plain data. Missing values become None."""
 
 
-def apart(value: Any) -> tuple[str, Fields] | None:
+def deconstruct(value: Any) -> tuple[str, Fields] | None:
     """Return `(class name, fields)` for a supported library type, or else None."""
     value_type = type(value)
     if value_type is datetime.datetime and (zone := _zone_of(value.tzinfo)):
@@ -94,8 +97,8 @@ def _zone_of(tzinfo: datetime.tzinfo | None) -> str | None:
     return tzinfo.key if type(tzinfo) is ZoneInfo else getattr(tzinfo, "zone", None)
 
 
-def together(name: str, fields: Fields) -> Any:
-    """Invert `apart`. Return None if the class is unsupported or its module is not imported."""
+def reconstruct(name: str, fields: Fields) -> Any:
+    """Invert `deconstruct`. Return None if the class is unsupported or its module is not imported."""
     if name == "datetime.datetime":
         return _zoned_datetime(**fields)
     if name == "pathlib.Path":
@@ -132,3 +135,10 @@ def _zoned_datetime(at: datetime.datetime, zone: str) -> datetime.datetime:
 def _zones() -> set[str]:
     """Return the known time zones. Checking this set keeps untrusted names from causing file lookups."""
     return available_timezones()
+
+
+if TYPE_CHECKING:
+    apart = deconstruct
+    together = reconstruct
+else:
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

@@ -3,9 +3,12 @@
 import dataclasses
 import enum
 import functools
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-__all__ = ["arguments_of", "fields_of", "has_fields", "is_named_tuple", "made_of"]
+from discovery._compat import RENAMED
+from election.runtime.lazy_imports import lazy_getattr
+
+__all__ = ["arguments_of", "construct", "fields_of", "has_fields", "is_named_tuple"]
 
 
 def has_fields(cls: type) -> bool:
@@ -31,18 +34,18 @@ def arguments_of(cls: Any) -> dict[str, str]:
 
 
 def fields_of(value: Any) -> dict[str, Any]:
-    """Return the constructor arguments from which `made_of` builds an equal instance."""
+    """Return the constructor arguments from which `construct` builds an equal instance."""
     value_type: type = type(value)
     if isinstance(value, enum.Enum):
         return {"value": value.value}
     if hasattr(value_type, "model_construct"):
-        return {name: held for name, held in vars(value).items() if name in arguments_of(value_type)} | (
+        return {name: item for name, item in vars(value).items() if name in arguments_of(value_type)} | (
             value.model_extra or {}
         )
     return {argument: getattr(value, name) for argument, name in arguments_of(value_type).items()}
 
 
-def made_of(cls: type, fields: dict[str, Any]) -> Any:
+def construct(cls: type, fields: dict[str, Any]) -> Any:
     """Construct an instance from its fields. pydantic models validate them."""
     if hasattr(cls, "model_construct"):
         aliases = {name: field.validation_alias for name, field in cls.model_fields.items()}  # type: ignore[attr-defined]
@@ -53,3 +56,9 @@ def made_of(cls: type, fields: dict[str, Any]) -> Any:
 def _first_alias(alias: Any) -> str | None:
     """Return the first string in a pydantic validation alias, if any."""
     return next((item for item in getattr(alias, "choices", [alias]) if isinstance(item, str)), None)
+
+
+if TYPE_CHECKING:
+    made_of = construct
+else:
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

@@ -16,7 +16,7 @@ from typing import Any
 
 from discovery.errors import CannotTravel
 from discovery.remote.encoding import models
-from discovery.remote.encoding.records import arguments_of, fields_of, has_fields, is_named_tuple, made_of
+from discovery.remote.encoding.records import arguments_of, construct, fields_of, has_fields, is_named_tuple
 
 __all__ = ["attributes_of", "rebuild", "set_attribute", "state_of"]
 
@@ -122,13 +122,13 @@ def rebuild(
             may have restored a type that serialization lost.
     """
     if not has_fields(cls) and not is_named_tuple(cls):
-        return made_of(cls, fields)
+        return construct(cls, fields)
     state = dict(state)
     fields_set, validated = state.pop(FIELDS_SET, None), state.pop(VALIDATED, False)
     if validated and models.can_skip_validators(cls, fields, state):
         instance = models.without_validators(cls, fields, _isolated(fields))
     else:
-        instance = made_of(cls, _isolated(fields))
+        instance = construct(cls, _isolated(fields))
     if is_named_tuple(cls):
         instance = tuple.__new__(cls, [fields.get(name, attribute) for name, attribute in instance._asdict().items()])
     else:
@@ -182,7 +182,7 @@ def _isolated(value: Any, copy_records: bool = True) -> Any:
 def _constructed_attributes(value: Any) -> dict[str, Any]:
     """Return the attributes that the receiver's constructor would create; none if it rejects the arguments."""
     try:
-        return attributes_of(made_of(type(value), _isolated(fields_of(value))))
+        return attributes_of(construct(type(value), _isolated(fields_of(value))))
     except Exception:  # noqa: BLE001 - the caller reports the attribute that cannot be sent
         return {}
 

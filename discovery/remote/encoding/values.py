@@ -3,27 +3,29 @@
 import dataclasses
 import enum
 from collections.abc import Callable, Collection
-from typing import Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
+from discovery._compat import RENAMED
 from discovery.errors import BadMessage, UnknownClass
-from discovery.remote.encoding.foreign import FOREIGN, apart
+from discovery.remote.encoding.foreign import FOREIGN, deconstruct
 from discovery.remote.encoding.records import fields_of, has_fields, is_named_tuple
+from election.runtime.lazy_imports import lazy_getattr
 
 __all__ = [
     "Unknown",
     "by_value",
+    "children",
     "class_name",
     "describe",
     "goes_by_value",
-    "inside",
-    "known",
     "parts",
+    "registered_classes",
     "text_of",
 ]
 
 T = TypeVar("T")
 _CONTAINERS = (list, tuple, set, frozenset)
-known: dict[str, type] = {}
+registered_classes: dict[str, type] = {}
 """Classes registered with `by_value`, by wire name."""
 _custom_names: dict[type, str] = {}
 """Names set with `by_value(name=...)`."""
@@ -98,11 +100,11 @@ def _register(cls: type[T], name: str) -> type[T]:
     if not has_fields(cls) and not issubclass(cls, enum.Enum | Exception) and not is_named_tuple(cls):
         raise TypeError(f"by_value does not support {cls!r}. Supported: dataclasses, enums, named tuples and errors")
     if name:
-        other = known.get(name, cls)
+        other = registered_classes.get(name, cls)
         if (other.__module__, other.__qualname__) != (cls.__module__, cls.__qualname__):
             raise ValueError(f"{other!r} already has the name {name!r}. Choose another name for {cls!r}")
         _custom_names[cls] = name
-    known[class_name(cls)] = cls
+    registered_classes[class_name(cls)] = cls
     return cls
 
 
@@ -114,7 +116,7 @@ def class_name(cls: type) -> str:
 def goes_by_value(value: Any) -> bool:
     """Return whether a value is a record with fields, or its class is registered with `by_value`."""
     value_type = type(value)
-    return has_fields(value_type) or known.get(class_name(value_type)) is value_type
+    return has_fields(value_type) or registered_classes.get(class_name(value_type)) is value_type
 
 
 def describe(value: Any) -> str:
@@ -137,7 +139,7 @@ def parts(body: list[Any], *kinds: type) -> list[Any]:
     return body
 
 
-def inside(value: Any) -> Collection[Any]:
+def children(value: Any) -> Collection[Any]:
     """Return the direct children of a decoded value."""
     value_type = type(value)
     if value_type in _CONTAINERS:
@@ -148,10 +150,17 @@ def inside(value: Any) -> Collection[Any]:
         return [value.fields, value._state]
     if isinstance(value, Exception):
         return [value.args, *vars(value).values()]
-    if known.get(class_name(value_type)) is value_type:
+    if registered_classes.get(class_name(value_type)) is value_type:
         if dataclasses.is_dataclass(value_type):
             return [getattr(value, item.name, None) for item in dataclasses.fields(value_type)]
         return fields_of(value).values()
-    if found := apart(value):
+    if found := deconstruct(value):
         return found[1].values()
     return ()
+
+
+if TYPE_CHECKING:
+    inside = children
+    known = registered_classes
+else:
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])

@@ -59,7 +59,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     new = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"]
     for authority in ("ours", "theirs"):
         openssl(directory, *new, "-subj", f"/CN={authority}", "-keyout", f"{authority}.key", "-out", f"{authority}.pem")
-    for name, authority in (("server", "ours"), ("client", "ours"), ("stranger", "theirs")):
+    for name, authority in (("server", "ours"), ("client", "ours"), ("untrusted", "theirs")):
         files = [
             "-keyout",
             f"{name}.key",
@@ -109,7 +109,7 @@ def test_mutual_tls_authenticates_the_client(certificates: Path) -> None:
         address = server.serve(Hello())
         with Client(tls=tls(certificates, "client", "ours")) as known:
             assert known.proxy(address).echo(1) == 1
-        for name in (None, "stranger"):
+        for name in (None, "untrusted"):
             with Client(tls=tls(certificates, name, "ours")) as unknown:
                 message = refused(unknown, address)
                 assert "ALERT" in message
@@ -241,7 +241,7 @@ GARBAGE = {
     "an unexpected confirm": (header(kind=Kind.CONFIRM), "CONFIRM"),
     "an unexpected next": (header(kind=Kind.NEXT), "NEXT"),
     "a result": (header(kind=Kind.RESULT), "RESULT"),
-    "two calls at once": (header() * 2, "8 extra bytes"),
+    "two pipelined calls": (header() * 2, "8 extra bytes"),
 }
 
 
@@ -253,11 +253,11 @@ def test_malformed_frame_closes_only_that_connection(
     with Client() as client:
         proxy = client.proxy(server.serve(Hello()))
         assert proxy.echo(1) == 1
-        with raw_connection(server).sock as stranger:
+        with raw_connection(server).sock as attacker:
             try:
-                stranger.sendall(garbage)
-                stranger.shutdown(socket.SHUT_WR)
-                assert stranger.recv(100) == b""
+                attacker.sendall(garbage)
+                attacker.shutdown(socket.SHUT_WR)
+                assert attacker.recv(100) == b""
             except TimeoutError:
                 raise
             except OSError:
@@ -408,12 +408,12 @@ def test_message_size_limit_is_enforced_on_both_sides() -> None:
 
 
 def test_connections_are_limited(server: Server) -> None:
-    strangers = [raw_connection(server) for _ in range(20)]
+    attackers = [raw_connection(server) for _ in range(20)]
     address = server.serve(Hello())
     with Client() as client:
         assert "Cannot connect" in refused(client, address)
-        for stranger in strangers:
-            stranger.close()
+        for attacker in attackers:
+            attacker.close()
         until(lambda: not server._connections)
         assert client.proxy(address).echo(1) == 1
 

@@ -81,7 +81,7 @@ class Refused(OSError):
 
 
 @dataclasses.dataclass(frozen=True)
-class Stranger:
+class Unregistered:
     name: str
 
 
@@ -270,11 +270,11 @@ def test_range_of_an_unimported_driver_can_be_forwarded(monkeypatch: pytest.Monk
 
 def test_unregistered_class_arrives_as_unknown_and_can_be_forwarded() -> None:
     assert pickle.loads(pickle.dumps(Unknown("a.B", {"x": 1}))) == Unknown("a.B", {"x": 1})
-    arrived = round_trip(Stranger("bob"))
-    assert arrived == Unknown(f"{__name__}.Stranger", {"name": "bob"})
+    arrived = round_trip(Unregistered("bob"))
+    assert arrived == Unknown(f"{__name__}.Unregistered", {"name": "bob"})
     assert arrived == round_trip(arrived)
     assert not hasattr(arrived, "matches")
-    with pytest.raises(UnknownClass, match=r"'save'.*Stranger"):
+    with pytest.raises(UnknownClass, match=r"'save'.*Unregistered"):
         arrived.save()
     known = Unknown(f"{__name__}.Point", {"x": 1, "y": 2})
     assert round_trip(known) == Point(1, 2)
@@ -289,7 +289,7 @@ def test_regex_arrives_as_a_foreign_pattern(pattern: re.Pattern[Any]) -> None:
 
 
 def test_large_set_of_unknowns_is_not_a_hash_collision() -> None:
-    unregistered = {Stranger(str(number)) for number in range(1000)}
+    unregistered = {Unregistered(str(number)) for number in range(1000)}
     assert len(round_trip(unregistered)) == 1000
     assert round_trip(round_trip(unregistered)) == round_trip(unregistered)
 

@@ -137,7 +137,7 @@ def test_sender_is_told_about_state_that_would_be_lost(change):
 def test_state_survives_a_process_that_does_not_know_the_class(monkeypatch):
     sent = CODEC.dumps(invoice := Invoice(3, [Line(1)]))
     with monkeypatch.context() as patch:
-        patch.delitem(values.known, f"{__name__}.Invoice")
+        patch.delitem(values.registered_classes, f"{__name__}.Invoice")
         unknown = CODEC.loads(sent)
     assert list(unknown.fields) == ["total", "lines"]
     assert round_trip(unknown) == invoice
