@@ -5,27 +5,44 @@ Each function only answers a question. A caller that ignores an attribute becaus
 
 import inspect
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from datetime import timedelta
 from types import CodeType
 
 SCHEDULE_OPTIONS = ("timezone", "catch_up", "deadline", "jitter")
 """Settings that have no meaning without a schedule."""
 
+_IGNORED_BECAUSE = {
+    "schedule": "it is not a cron expression in a string, so the worker runs every iteration_length seconds",
+    "on_error": "it is neither 'done' nor 'retry'",
+    **dict.fromkeys(SCHEDULE_OPTIONS, "it only applies to a worker with a schedule"),
+}
+"""The settings that `TokenWorker` did not have in 0.1.0, each with the reason that its warning gives."""
 
-def is_application_attribute(worker: object, name: str, *, predates_schedules: bool) -> bool:
-    """Return whether the attribute `name` belongs to the application, although a setting has the same name.
+
+def shadowed_settings(worker: object, defaults: type, given: Container[str]) -> Iterator[tuple[str, str]]:
+    """Yield each setting whose name the application uses for its own attribute, with the reason for ignoring it.
 
     Args:
-        worker: a worker whose attribute `name` differs from the default and was not passed as a keyword argument.
-        name: the name of the setting.
-        predates_schedules: the base class was released before `schedule`, its options and `on_error` existed.
+        worker: the worker.
+        defaults: the class that holds the default values.
+        given: the settings that were passed as keyword arguments. These are never ignored.
     """
+    for name, reason in _IGNORED_BECAUSE.items():
+        value, default = getattr(worker, name), getattr(defaults, name)
+        # The application's value may be an array, for which `==` does not return a bool.
+        is_default = value is default or (isinstance(value, str | float | int) and value == default)
+        if not is_default and name not in given and is_application_attribute(worker, name):
+            yield name, reason
+
+
+def is_application_attribute(worker: object, name: str) -> bool:
+    """Return whether the non-default attribute `name` belongs to the application rather than being the setting."""
     value = getattr(worker, name)
     if name == "time_limit":
         is_duration = isinstance(value, int | float | timedelta) and not isinstance(value, bool)
         return not is_duration or _uses_attribute(type(worker), name)
-    if not predates_schedules:
+    if not _predates_schedules(worker):
         return False
     if name in SCHEDULE_OPTIONS:
         return not isinstance(getattr(worker, "schedule", None), str)
@@ -34,7 +51,7 @@ def is_application_attribute(worker: object, name: str, *, predates_schedules: b
     return not isinstance(value, str)
 
 
-def may_be_application_name(worker: object, setting: str, value: object, *, predates_schedules: bool) -> bool:
+def may_be_application_name(worker: object, setting: str, value: object) -> bool:
     """Return whether an attribute that is spelled almost like `setting` may belong to the application.
 
     A value that looks like a store or a schedule never does: ignoring it could elect two leaders, or run the job at
@@ -42,7 +59,7 @@ def may_be_application_name(worker: object, setting: str, value: object, *, pred
     """
     if setting == "time_limit":
         return True
-    if not predates_schedules or isinstance(getattr(worker, "schedule", None), str):
+    if not _predates_schedules(worker) or isinstance(getattr(worker, "schedule", None), str):
         return False
     if setting == "schedule":
         return not (isinstance(value, str) and _contains_cron(value))
@@ -55,21 +72,26 @@ def may_be_application_name(worker: object, setting: str, value: object, *, pred
     return not hosts or not all(isinstance(host, str) and re.search(r"[.:]\d", host) for host in hosts)
 
 
+def _predates_schedules(worker: object) -> bool:
+    """Return whether the worker is a `TokenWorker`, the only class released before schedules and `on_error`."""
+    return any(cls.__name__ == "TokenWorker" and _is_library_class(cls) for cls in type(worker).__mro__)
+
+
 def _contains_cron(value: object) -> bool:
     if isinstance(value, list | tuple | set | frozenset):
-        return any(isinstance(each, str) and _contains_cron(each) for each in value)
+        return any(isinstance(item, str) and _contains_cron(item) for item in value)
     text = value.decode(errors="replace") if isinstance(value, bytes) else value
     return isinstance(text, str) and (text.startswith("@") or len(text.split()) >= 5)
 
 
-def _uses_attribute(kind: type, name: str) -> bool:
+def _uses_attribute(cls: type, name: str) -> bool:
     """Return whether a method that the application defined reads or assigns an attribute called `name`."""
-    members = [each for part in kind.__mro__ if not _is_library_class(part) for each in vars(part).values()]
+    members = [member for base in cls.__mro__ if not _is_library_class(base) for member in vars(base).values()]
     return any(name in code.co_names for member in members for code in _codes(member))
 
 
-def _is_library_class(kind: type) -> bool:
-    return kind.__module__.startswith("politics.")
+def _is_library_class(cls: type) -> bool:
+    return cls.__module__.startswith("politics.")
 
 
 def _codes(function: object) -> Iterator[CodeType]:
@@ -83,15 +105,15 @@ def _codes(function: object) -> Iterator[CodeType]:
             codes += filter(inspect.iscode, code.co_consts)
 
 
-def calls_super(kind: type, method: str) -> bool:
-    """Return whether `kind` overrides `method`, needs no arguments for it, and calls the inherited method from it."""
-    function = inspect.unwrap(getattr(kind, method))
+def calls_super(cls: type, method: str) -> bool:
+    """Return whether `cls` overrides `method`, needs no arguments for it, and calls the inherited method from it."""
+    function = inspect.unwrap(getattr(cls, method))
     if not inspect.isfunction(function):
         return False
     code = function.__code__
     required = code.co_argcount - len(function.__defaults__ or ())
     if required > 1 or code.co_kwonlyargcount > len(function.__kwdefaults__ or ()):
         return False
-    if not any(method in each.co_names for each in (code, *filter(inspect.iscode, code.co_consts))):
+    if not any(method in inner.co_names for inner in (code, *filter(inspect.iscode, code.co_consts))):
         return False
-    return "__class__" in code.co_freevars or any(each.__name__ in code.co_names for each in kind.__mro__[1:-1])
+    return "__class__" in code.co_freevars or any(base.__name__ in code.co_names for base in cls.__mro__[1:-1])

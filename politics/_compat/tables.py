@@ -98,3 +98,6 @@ RENAMED = {
     "politics.worker": {"Scheduler": "politics.Scheduler"},
 }
 """Module, by its released path -> old name -> current dotted name."""
+
+PICKLED_AS = {"_effective_time_limit": "_most_seconds"}
+"""Attribute of a worker -> its key in pickles, which every release must be able to load."""

@@ -1,21 +1,21 @@
-"""`Run`: what runs in the background, and how it ends.
+"""`Run`: one execution of a worker, from start to stop, with its threads and leases.
 
-The interpreter does not wait for our threads. When it exits, it first asks what still runs to stop, so that each lease
-is handed over. Work that has not returned within its `grace` ends in the middle, with the process.
+All threads are daemon threads. At interpreter exit, every run is stopped gracefully so that its leases are released. A
+job that outlasts its grace period dies with the process.
 
-These are the threads that a debugger shows:
+The threads that a debugger shows:
 
-- The caller of `process` waits for a signal, or for the end. Signal handlers only put a number into a queue.
-- `politics-GROUP` campaigns, and calls the work and all hooks of a `TokenWorker`. Where there are many leases, it looks
-  at all of them, and the work under each has a thread `politics-LEASE`.
-- `politics-loop` has the event loop of all async work of the process.
-- `politics-GROUP-buckets` works on the buckets of a `StaticQueueWorker`, and `politics-GROUP-buckets-session` keeps the
-  session with the leader.
-- `politics-NAME-source` reads the source of a `feed`. Each loop over `items` has two threads `politics-NAME-items`: one
-  keeps the session, the other looks for the feeder.
-- `politics-GROUP-overseer` warns of work that takes too long, and ends its time limit. See `overtime.py`.
-- `election-renewer`, one for each store, renews all leases, however long the work takes.
-- `politics-peers`, one for each process, tells the other members of this one. `beacon` hears them.
+- The caller of `process` waits for a signal. Signal handlers only enqueue the signal number.
+- `politics-GROUP` campaigns, and calls a `TokenWorker`'s job and hooks. With many leases it polls them all, and each
+  job runs on a thread `politics-LEASE`.
+- `politics-loop` runs the event loop for all async jobs in the process.
+- `politics-GROUP-buckets` processes a `StaticQueueWorker`'s buckets, and `politics-GROUP-buckets-session` keeps its
+  session with the leader alive.
+- `politics-NAME-source` reads a feed's source. Each `items` loop has two `politics-NAME-items` threads, which keep the
+  session alive and find the feeder.
+- `politics-GROUP-overseer` warns about slow jobs and enforces time limits. See `time_limits.py`.
+- `election-renewer`, one per store, renews all leases independently of the jobs.
+- `politics-peers`, one per process, announces its workers. `beacon` receives announcements.
 """
 
 import atexit
@@ -30,7 +30,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol, Self
 
-from election import LeaseTerm
+from election import LeaseTerm, Register
 from election.clock import Clock, SystemClock
 from election.errors import ElectionError
 from election.runtime.forks import fork_detector, warn_if_uwsgi_will_fork
@@ -40,24 +40,16 @@ from election.runtime.overrides import new_thread
 from politics.runtime.child_processes import child_pids, kill_at_exit
 from politics.runtime.stack import is_called_by_script
 from politics.runtime.time_limits import Stoppable, WatchdogThread
-from politics.runtime.user_code import (
-    add_error_hint,
-    close_stale_django_connections,
-    is_success_exit,
-    main_thread_ended,
-)
+from politics.runtime.user_code import add_error_hint, is_success_exit, main_thread_ended, user_code
 
 log = logging.getLogger("politics")
 
 EXIT_TIMED_OUT = 124
-"""The exit status of a process whose work did not return in time, so that it ended with the process.
-
-`timeout` and `politics lock` use the same. A status of 0 would say that all is well.
-"""
+"""The exit status when a job did not return in time. `timeout` and `politics lock` use the same one."""
 
 
 class EventLoop(Protocol):
-    """What a run asks of its event loop."""
+    """What a run needs from the shared event loop."""
 
     thread: threading.Thread
 
@@ -67,65 +59,71 @@ class EventLoop(Protocol):
 
 
 class Run:
-    """What a worker does in the background, from its start to its end. A worker that starts again gets a new `Run`.
+    """Base class for a worker's background activity. A worker creates a new run each time it starts.
 
-    All runs are stopped, given up and fail in the same way, which is written here. A subclass says in `_main` what the
-    run's own thread does. It may add threads. What any of them raises ends the run, and `process` raises it again.
-
-    A forked child has none of these threads, so there the run is not `alive`.
+    A subclass implements `_main`, and may add threads. An exception on any of them stops the run, and `process`
+    re-raises it. A forked child has none of the threads, so the run is not `alive` there.
 
     Args:
-        group: its name in the log.
-        grace: seconds that the work may take to return once it is asked to stop.
-        clock: for its waits.
+        group: the run's name in logs.
+        grace: seconds that the job may take to return after it is asked to stop.
+        clock: the clock to wait on.
     """
 
     kind = "worker"
-    """What the log calls this run."""
-    work = "the work"
-    """What the log calls the work."""
+    """What logs call this run."""
+    work = "the job"
+    """What logs call its job."""
     rehearsed = False
-    """Whether a test with `politics.testing` decides when its threads run."""
+    """Whether `politics.testing` may control this run's threads."""
     manages_children = False
     """Whether `give_up` terminates the run's child processes itself."""
 
     def __init__(self, group: str, grace: float, clock: Clock) -> None:
         self.group, self.grace = group, grace
         self.failure: BaseException | None = None
-        """The error that ended the run, such as the `SystemExit` of the work; None if there was none."""
+        """The exception that stopped the run, such as the job's `SystemExit`."""
         self.foreground = False
-        """Whether `process` waits for this run, since the process has nothing else to do. Set it before `begin`."""
+        """Whether `process` blocks on this run, so that the process exits with it. Set it before `begin`."""
         self.hangs = False
-        """Whether its own thread is in work that was given up, so that nobody waits for it any more."""
-        self._early_exit_deadline = -math.inf
-        """Until when the end of the program counts as a mistake."""
-        self._clock, self._forked = clock, fork_detector()
-        self._finished: Callable[[], object] = lambda: None
-        self._stop, self._stop_reason, self._wake = threading.Event(), "", threading.Event()
+        """Whether the run's thread is stuck in an abandoned job, so that waiting for it is pointless."""
         self.loop: EventLoop | None = None
-        """The event loop of the process, if this run has async work."""
+        """The shared event loop, if this run has async jobs."""
+        self._early_exit_deadline = -math.inf
+        """If the interpreter exits before this time, the script probably forgot to wait."""
+        self._clock, self._forked = clock, fork_detector()
+        self._finish_callbacks = list[Callable[[], object]]()
+        self._printed = False
+        self._stop, self._stop_reason, self._wake = threading.Event(), "", threading.Event()
         self._held = set[LeaseTerm]()
         self._threads = set[threading.Thread]()
-        self._watchdog = WatchdogThread(clock, lambda work: self._add_thread(work, f"politics-{group}-overseer"))
+        self._watchdog = WatchdogThread(clock, lambda target: self._add_thread(target, f"politics-{group}-overseer"))
         self.thread = self._new_thread(self._run, f"politics-{group}")
 
-    def _new_thread(self, work: Callable[[], None], name: str) -> threading.Thread:
+    def _new_thread(self, target: Callable[[], None], name: str) -> threading.Thread:
         if self.rehearsed:
-            return new_thread(work, name)
-        return threading.Thread(target=work, name=name, daemon=True)
+            return new_thread(target, name)
+        return threading.Thread(target=target, name=name, daemon=True)
+
+    def call_when_finished(self, callback: Callable[[], object]) -> None:
+        """Register a callback for the end of the run. Callbacks run once, in the order of registration."""
+        self._finish_callbacks.append(callback)
+
+    def closing(self, register: Register, *, unless: object) -> Self:
+        """Close `register` at the end of the run, unless it is the store that the application passed in."""
+        if register is not unless:  # the application's own register may have other users
+            self.call_when_finished(register.close)
+        return self
 
     def begin(self, finished: Callable[[], object] = lambda: None) -> Self:
-        """Start the run's own thread, which calls `finished` at the end. Return the run.
-
-        If it still runs when the interpreter exits, it is ended then as by `stop_runs`.
-        """
-        self._finished = finished
+        """Start the run's thread and return the run. `finished` is called at the end."""
+        self.call_when_finished(finished)
         enable_loggers()
-        _end_at_exit()
+        _register_exit_handler()
         warn_if_uwsgi_will_fork()
-        _begun[self] = None
-        if self.foreground:  # then the program waits, and does not end by mistake
-            for run in _all_begun():
+        _started[self] = None
+        if self.foreground:  # the script does wait, so no run needs the early-exit warning
+            for run in started_runs():
                 run._early_exit_deadline = -math.inf
         elif is_called_by_script():
             self._early_exit_deadline = self._clock.now() + 1
@@ -147,78 +145,71 @@ class Run:
 
     @property
     def alive(self) -> bool:
-        """Whether the run's own thread lives. Work that was given up may outlive it."""
+        """Whether the run's thread is alive. An abandoned job may outlive it."""
         return self.thread.is_alive() and not self._forked()
-
-    def is_inside(self) -> bool:
-        """Return whether this is called on a thread of the run: by the work, or by a hook."""
-        me = threading.current_thread()
-        return me in (self.thread, self.loop and self.loop.thread) or me in self._threads
-
-    def ask_to_stop(self, reason: str) -> None:
-        """Set `lost` for all work that runs, and end when it has returned. Of several reasons the first one counts."""
-        self._stop_reason = self._stop_reason or reason
-        self._stop.set()
-        self._wake.set()
-        for lead in tuple(self._held):
-            lead.ask_to_stop(reason)
-
-    def give_up(self) -> bool:
-        """Hand over all leases although the work still runs; return False if there are none."""
-        held = tuple(self._held)
-        for lead in held:
-            self._give_up(lead)
-        return bool(held)
 
     @property
     def unfinished(self) -> bool:
         """Whether a job is still running, including one whose lease was released."""
         return not self._forked() and (bool(self._watchdog.threads()) or (self.alive and self._has_running_work()))
 
+    def is_inside(self) -> bool:
+        """Return whether the caller is on one of the run's threads, i.e. in a job or a hook."""
+        current = threading.current_thread()
+        return current in (self.thread, self.loop and self.loop.thread) or current in self._threads
+
+    def ask_to_stop(self, reason: str) -> None:
+        """Set `lost` on every term, and finish once the jobs have returned. The first reason is kept."""
+        self._stop_reason = self._stop_reason or reason
+        self._stop.set()
+        self._wake.set()
+        for lease in tuple(self._held):
+            lease.ask_to_stop(reason)
+
+    def give_up(self) -> bool:
+        """Release all leases although their jobs are still running. Return False if there were none."""
+        held = tuple(self._held)
+        for lease in held:
+            self._give_up(lease)
+        return bool(held)
+
     def job_children(self) -> set[int]:
         """Return the child processes that the threads of this run have started."""
         threads = [self.thread, *tuple(self._threads), *([self.loop.thread] if self.loop else [])]
         return _children_of_threads(thread.native_id for thread in threads if thread.is_alive())
 
-    def _kill_children(self, lead: Stoppable) -> None:
-        """Kill the children of the job under `lead` before its lease is released, if the process then exits."""
+    def warn_at_exit(self) -> None:
+        """Warn if the script seems to have ended with `start()`, in which case the job never runs."""
+        crashed = hasattr(sys, "last_value")
+        if self.alive and self._clock.now() < self._early_exit_deadline and not crashed:
+            log.warning("%s: the script exited right after start(); call process() or run() instead", self.group)
+
+    def _kill_children(self, lease: Stoppable) -> None:
+        """Kill the children of the job under `lease` before it is released, if the process is going to exit."""
         if self.foreground:
-            kill_at_exit(self.group, _children_of_threads(self._watchdog.threads(lead)))
+            kill_at_exit(self.group, _children_of_threads(self._watchdog.threads(lease)))
 
-    def _give_up(self, lead: LeaseTerm) -> None:
-        where = self._watchdog.where(lead)
-        log.warning("%s: %s did not stop in time: its lease is given up%s", lead.name, self.work, where)
-        self._resign(lead)
+    def _give_up(self, lease: LeaseTerm) -> None:
+        where = self._watchdog.where(lease)
+        log.warning("%s: %s did not stop in time; releasing its lease%s", lease.name, self.work, where)
+        self._resign(lease)
 
-    def _resign(self, lead: LeaseTerm) -> None:
-        lead.resign()
+    def _resign(self, lease: LeaseTerm) -> None:
+        lease.resign()
 
-    def _abandon(self, lead: LeaseTerm) -> None:
-        """Hand over the lease of work that runs on although its time limit is over, and wait for that work no more."""
-        self._kill_children(lead)
-        self._resign(lead)
-        self._held.discard(lead)
+    def _abandon(self, lease: LeaseTerm) -> None:
+        """Release the lease of a job that ignored its time limit, and stop waiting for that job."""
+        self._kill_children(lease)
+        self._resign(lease)
+        self._held.discard(lease)
 
     def _end_process(self) -> None:
-        """End the run, and have `process` end the process: its service manager starts it anew, without that work."""
-        text = "%s: the process ends with status %d, and with it the work that still runs"
-        log.error(text, self.group, EXIT_TIMED_OUT)
+        """Make `process` exit, which is the only way to kill a stuck job. The service manager then restarts us."""
+        log.error("%s: exiting with status %d to kill the job that is still running", self.group, EXIT_TIMED_OUT)
         self.failure = self.failure or SystemExit(EXIT_TIMED_OUT)
         self.ask_to_stop(f"the {self.kind} ends")
 
-    # What follows is called on the run's own thread.
-
-    def _main(self) -> None:
-        """Do what the run is for, until `_stop` is set."""
-        raise NotImplementedError
-
-    def _has_running_work(self) -> bool:
-        """Return whether work still runs that the end of the run has to wait for."""
-        return bool(self._held)
-
-    def _end(self) -> None:
-        """Let go of what the run has used; its work has returned."""
-        log.info("%s: stopped", self.group)
+    # Called on the run's thread.
 
     def _run(self) -> None:
         self._guard(self._main)
@@ -230,32 +221,43 @@ class Run:
         self._end()
         self._finish()
 
-    def _finish(self) -> None:
-        """Call `finished`, once."""
-        finished, self._finished = self._finished, lambda: None
-        finished()
+    def _main(self) -> None:
+        """Run until `_stop` is set."""
+        raise NotImplementedError
+
+    def _has_running_work(self) -> bool:
+        return bool(self._held)
 
     def _wait_for_work(self) -> None:
-        """Wait until the work has returned; after a failure for `grace` seconds at most, since a caller may wait."""
-        until = self._clock.now() + self.grace
+        """Wait for the jobs to return. After a failure, wait at most `grace`, because `process` must re-raise it."""
+        deadline = self._clock.now() + self.grace
         while self._has_running_work():
-            remaining = until - self._clock.now() if self.failure else math.inf
+            remaining = deadline - self._clock.now() if self.failure else math.inf
             if remaining <= 0:
-                for lead in tuple(self._held):
-                    self._kill_children(lead)
+                for lease in tuple(self._held):
+                    self._kill_children(lease)
                 self.give_up()
                 return
             self._clock.wait(self._wake, remaining)
             self._wake.clear()
 
-    # What follows is called on any thread of the run.
+    def _end(self) -> None:
+        """Release the run's resources after its jobs have returned."""
+        log.info("%s: stopped", self.group)
 
-    def _add_thread(self, work: Callable[[], object], name: str) -> threading.Thread:
-        """Do this on one more thread, and return that. What it raises ends the run."""
+    def _finish(self) -> None:
+        callbacks, self._finish_callbacks = self._finish_callbacks, []
+        for callback in callbacks:
+            callback()
+
+    # Called on any of the run's threads.
+
+    def _add_thread(self, target: Callable[[], object], name: str) -> threading.Thread:
+        """Start another thread. An exception on it stops the run."""
 
         def run() -> None:
             try:
-                self._guard(work)
+                self._guard(target)
             finally:
                 self._threads.discard(thread)
                 self._wake.set()
@@ -264,22 +266,20 @@ class Run:
         self._threads.add(thread)
         try:
             thread.start()
-        except RuntimeError:  # the machine has no thread left, and nobody is to wait for this one
+        except RuntimeError:  # out of threads; do not wait for one that never started
             self._threads.discard(thread)
             raise
         return thread
 
-    def _guard(self, work: Callable[[], object]) -> None:
-        _here.run = self
-        try:
-            work()
-        except BaseException as exc:  # noqa: BLE001 - the work called sys.exit, say
-            self._fail(exc)
-        finally:
-            close_stale_django_connections(last=True)
+    def _guard(self, target: Callable[[], object]) -> None:
+        _thread_state.run = self
+        with user_code(last=True):
+            try:
+                target()
+            except BaseException as exc:  # noqa: BLE001 - e.g. the job called sys.exit
+                self._fail(exc)
 
     def _fail(self, exc: BaseException) -> None:
-        """End the run because of this error."""
         exc = main_thread_ended(exc) or exc
         add_error_hint(exc)
         self.failure = self.failure or exc
@@ -287,82 +287,60 @@ class Run:
         self._log_failure(exc)
 
     def _log_failure(self, exc: BaseException) -> None:
-        ours = isinstance(exc, ElectionError)  # which says all in one sentence
+        expected = isinstance(exc, ElectionError)  # its message is enough, without a traceback
         level = logging.INFO if isinstance(exc, SystemExit) and is_success_exit(exc) else logging.CRITICAL
-        trace = None if ours or isinstance(exc, SystemExit) else exc
-        log.log(level, "%s: the %s ends: %s", self.group, self.kind, exc if ours else repr(exc), exc_info=trace)
+        trace = None if expected or isinstance(exc, SystemExit) else exc
+        log.log(level, "%s: stopping the %s: %s", self.group, self.kind, exc if expected else repr(exc), exc_info=trace)
 
     @contextlib.contextmanager
-    def _holding(self, lead: LeaseTerm) -> Iterator[None]:
-        """Hold a lease during the block, and hand it over at the end. What the block raises has to end the run."""
-        self._held.add(lead)
+    def _holding(self, lease: LeaseTerm) -> Iterator[None]:
+        """Hold a lease during the block and release it afterwards. An exception in the block must stop the run."""
+        self._held.add(lease)
         if self._stop.is_set():
-            lead.ask_to_stop(self._stop_reason)
+            lease.ask_to_stop(self._stop_reason)
         try:
             yield
         except BaseException as exc:
-            self.failure = self.failure or exc  # now: without this lease the run may end before `_fail` is called
+            self.failure = self.failure or exc  # once the lease is gone, the run may finish before `_fail` is called
             raise
         finally:
             try:
-                self._resign(lead)
-            finally:  # if a store of the program's own raises, the run would otherwise wait for this lease for ever
-                self._held.discard(lead)
-
-    def warn_at_exit(self) -> None:
-        """Say so if the program seems to end by mistake: a script whose last line is `start()` does no work."""
-        if (
-            self.alive and self._clock.now() < self._early_exit_deadline and not hasattr(sys, "last_value")
-        ):  # which has ended it
-            text = "%s: the program ends just after start(), and this worker with it: call process() or run() instead"
-            log.warning(text, self.group)
+                self._resign(lease)
+            finally:  # even if a custom store raises, or the run would wait for this lease forever
+                self._held.discard(lease)
 
     def _print_if_no_logging(self, text: str) -> None:
-        """Print one line on standard error, if nobody has configured a log."""
-        if not log.hasHandlers() and sys.stderr:
-            with contextlib.suppress(OSError, ValueError):  # nobody reads it any more, or the program has closed it
+        """Print a foreground run's first status line to stderr, so that a script without logging is not silent."""
+        first, self._printed = not self._printed, True
+        if first and self.foreground and not log.hasHandlers() and sys.stderr:
+            with contextlib.suppress(OSError, ValueError):  # stderr is closed, or a broken pipe
                 print(f"{self.group}: {text}. For more, call logging.basicConfig(level=logging.INFO)", file=sys.stderr)
 
 
-_begun: weakref.WeakKeyDictionary[Run, None] = weakref.WeakKeyDictionary()
-_here = threading.local()
+_started: weakref.WeakKeyDictionary[Run, None] = weakref.WeakKeyDictionary()
+_thread_state = threading.local()
 
 
-def _children_of_threads(threads: Iterable[int | None]) -> set[int]:
-    """Under gevent a job runs on the main thread, whose children may be the application's, so those are left out."""
-    return {pid for thread in threads if thread and thread != os.getpid() for pid in child_pids(thread=thread)}
-
-
-def _all_begun() -> list[Run]:
-    return [run for key in _begun.keyrefs() if (run := key())]  # other threads begin runs, which would end an iteration
+def started_runs() -> list[Run]:
+    """Return the runs that have started and that `stop_runs` has not yet waited for."""
+    return [run for ref in _started.keyrefs() if (run := ref())]  # iterating directly fails if a run starts meanwhile
 
 
 def current_run() -> Run:
-    """Return the run to which this thread belongs."""
-    run: Run = _here.run
+    """Return the run that this thread belongs to."""
+    run: Run = _thread_state.run
     return run
 
 
-@functools.cache
-def _end_at_exit() -> None:
-    def end_all() -> None:
-        runs = _all_begun()
-        for run in runs:
-            run.warn_at_exit()
-        stop_runs_before_exit(runs, "the interpreter exits")
-
-    atexit.register(end_all)
-
-
 def stop_runs(runs: Iterable[Run], reason: str, grace: float | None = None) -> bool:
-    """Ask the work of all `runs` to stop, wait for it, hand over; return whether some of it has not returned.
+    """Stop runs gracefully and release their leases. Return whether a job is still running.
 
-    A run that is ended by its own work is only asked.
+    A run that is stopped from one of its own threads is not waited for.
 
     Args:
-        runs: some of them may have ended.
-        reason: said in the log.
-        grace: seconds to wait at most; None: for each run its worker's `grace`.
+        runs: the runs, which may already have finished.
+        reason: the reason for logs and events.
+        grace: the longest wait in seconds (default: each run's own `grace`).
     """
     return _give_up_all(_stop_and_wait(runs, reason, grace))
 
@@ -370,10 +348,10 @@ def stop_runs(runs: Iterable[Run], reason: str, grace: float | None = None) -> b
 def stop_runs_before_exit(
     runs: list[Run], reason: str, grace: float | None = None, earlier_children: set[int] | None = None
 ) -> bool:
-    """Like `stop_runs`, when the process is about to exit: the child processes of unfinished jobs are killed with it.
+    """Like `stop_runs`, but also kill the child processes of unfinished jobs when this process exits.
 
     Args:
-        runs, reason, grace: see `stop_runs`.
+        runs, reason, grace: as for `stop_runs`.
         earlier_children: all children except these belong to the jobs. None: only those of the runs' threads do.
     """
     waited_for = _stop_and_wait(runs, reason, grace)
@@ -389,17 +367,33 @@ def _stop_and_wait(runs: Iterable[Run], reason: str, grace: float | None) -> lis
     for run in alive:
         run.ask_to_stop(reason)
     now = SystemClock().now
-    asked, waited_for = now(), list[Run]()
+    asked_at, waited_for = now(), list[Run]()
     for run in alive:
         if not run.is_inside() and not run.hangs:
-            join_thread(run.thread, max(0.0, asked + (run.grace if grace is None else grace) - now()))
+            join_thread(run.thread, max(0.0, asked_at + (run.grace if grace is None else grace) - now()))
             waited_for.append(run)
     return waited_for
 
 
 def _give_up_all(runs: Iterable[Run]) -> bool:
-    outlasted = False
+    timed_out = False
     for run in runs:
-        outlasted |= run.alive and run.give_up()
-        _begun.pop(run, None)  # the exit of the interpreter does not wait for it a second time
-    return outlasted
+        timed_out |= run.alive and run.give_up()
+        _started.pop(run, None)  # so that the exit handler does not wait for it again
+    return timed_out
+
+
+def _children_of_threads(threads: Iterable[int | None]) -> set[int]:
+    """Under gevent a job runs on the main thread, whose children may be the application's, so those are left out."""
+    return {pid for thread in threads if thread and thread != os.getpid() for pid in child_pids(thread=thread)}
+
+
+@functools.cache
+def _register_exit_handler() -> None:
+    def stop_all() -> None:
+        runs = started_runs()
+        for run in runs:
+            run.warn_at_exit()
+        stop_runs_before_exit(runs, "the interpreter exits")
+
+    atexit.register(stop_all)

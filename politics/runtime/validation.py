@@ -1,4 +1,4 @@
-"""Finds mistakes in a worker's class that would silently lose its work, when the worker is made or started."""
+"""Start-up checks for mistakes in a worker class that would otherwise lose its job silently."""
 
 import contextlib
 import difflib
@@ -14,15 +14,16 @@ from weakref import WeakValueDictionary
 from election import BadPolicy
 from election.durations import YEAR_SECONDS, to_seconds
 from election.runtime.greenlets import in_event_loop
-from politics._compat.subclasses import is_application_attribute
+from politics._compat.subclasses import is_application_attribute, may_be_application_name
 from politics.runtime.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
+from politics.runtime.stack import package_of
 
 log = logging.getLogger("politics")
 
 METHODS = ("perform", "eligible", "on_elected", "on_lost", "on_event")
 
 _CALLER_PACKAGES = {"politics", "asyncio", "concurrent", "importlib", "_frozen_importlib", "_frozen_importlib_external"}
-"""Packages whose frames are left out at the beginning of a program's traceback."""
+"""Packages whose frames are trimmed from the top of an application's traceback."""
 E = TypeVar("E", bound=BaseException)
 T = TypeVar("T")
 
@@ -32,48 +33,77 @@ _GENERATORS = (
 )
 
 
-def check_misspellings(
-    base: type,
-    kind: type,
-    methods: Sequence[str] = METHODS,
-    is_own: Callable[[str, object], bool] = lambda _setting, _value: False,
-) -> None:
-    """Refuse a class with an attribute that is spelled almost like a setting or a method, and would be ignored.
+def check_misspellings(worker: object, base: type, methods: Sequence[str] = METHODS) -> None:
+    """Reject a class attribute that is spelled almost like a setting or method, and would be ignored.
 
-    An attribute is accepted if its name begins with `_`. It is also accepted if its class, or one derived from that,
-    sets the right name too. It does not count that a parent sets the right name: the attribute may be meant to replace
-    it.
+    Names that start with `_` are accepted. So is a near miss whose class, or a subclass of it, also sets the correct
+    name. A parent class that sets it does not count, because the attribute may be meant as an override. An attribute
+    that may belong to the application only causes a warning.
 
     Args:
-        base: our class. It has or inherits all methods, and all settings, with annotations.
-        kind: the program's class, which is derived from it.
+        worker: an instance of the application's class.
+        base: the library class, which has all the methods and annotates all the settings.
         methods: the methods that may be overridden.
-        is_own: takes the right name and the value; returns whether it may be an attribute of the program's own. Such an
-            attribute leads to a warning only.
 
     Raises:
-        BadPolicy: the message names both attributes.
+        BadPolicy: an attribute is misspelled.
     """
-    settings = [name for part in base.__mro__ for name in inspect.get_annotations(part) if name[0] != "_"]
-    warn_of_shadowed_settings(kind, base, settings)
-    set_so_far: set[str] = set()
-    for part in kind.__mro__[: kind.__mro__.index(base)]:
-        set_so_far |= vars(part).keys()
-        for name, value in vars(part).items():
+    cls = type(worker)
+    settings = [name for owner in base.__mro__ for name in inspect.get_annotations(owner) if name[0] != "_"]
+    warn_of_shadowed_settings(cls, base, settings)
+    defined: set[str] = set()
+    for owner in cls.__mro__[: cls.__mro__.index(base)]:
+        defined |= vars(owner).keys()
+        for name, value in vars(owner).items():
             if name.startswith("_") or hasattr(base, name):
                 continue
-            meant = _closest_match(name, methods if callable(value) else settings)
-            if meant and meant not in set_so_far:
-                what = "method" if callable(value) else "setting"
-                text = f"{kind.__name__}.{name} is no {what} of a {base.__name__}: did you mean {meant}? "
-                text += "If it is something of your own, begin its name with an underscore"
-                if not is_own(meant, value):
-                    raise BadPolicy(text)
-                log_warning(text)
+            intended = _closest_match(name, methods if callable(value) else settings)
+            if intended and intended not in defined:
+                message = (
+                    f"{cls.__name__}.{name} is not a {'method' if callable(value) else 'setting'} of {base.__name__}: "
+                    f"did you mean {intended}? If it is your own attribute, prefix it with an underscore"
+                )
+                if not may_be_application_name(worker, intended, value):
+                    raise BadPolicy(message)
+                log_warning(message)
+
+
+def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] = METHODS) -> Any:
+    """Check that a worker can start, and return its job: `work`, or else its `perform` method.
+
+    Args:
+        worker: an instance of the application's class.
+        base: the library class. The job must accept the arguments of its `perform`.
+        work: the function passed to `process` or `start`, if any.
+        methods: the methods that may be overridden.
+
+    Raises:
+        BadPolicy: the worker is not initialised or has no job, or its job or a hook cannot be called.
+    """
+    name = type(worker).__name__
+    if not hasattr(worker, "_register"):
+        raise BadPolicy(
+            f"{name}.__init__ must call super().__init__() with the arguments of {base.__name__}. "
+            "In a dataclass, call it from __post_init__"
+        )
+    label, job = ("the job", work) if work else ("perform", worker.perform)
+    hooks = [(method, getattr(worker, method)) for method in methods if method != "perform"]
+    check_plain_callables(name, [*hooks, (label, job)], work=label)
+    arguments = list(signature(base.perform).parameters)[1:]
+    call = f"perform({', '.join(arguments)})"
+    if work is None and type(worker).perform is base.perform:
+        takes_work = "work" in signature(base.process).parameters
+        raise BadPolicy(f"{name} has no job. Override {call}" + (" or pass process(work)" if takes_work else ""))
+    try:
+        check_call(job, *arguments)
+    except TypeError as exc:  # otherwise every iteration would fail, perhaps first at 3 a.m.
+        raise BadPolicy(f"{name} calls its job as {call}, which fails: {exc}") from exc
+    _warn_if_class_redefined(worker)
+    return job
 
 
 def signature(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
-    """Return the signature of a function. Annotations are not evaluated: only type checkers may import their names."""
+    """Return a function's signature without evaluating annotations, which may use `TYPE_CHECKING` imports."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
@@ -90,64 +120,44 @@ def check_call(function: Callable[..., object], *arguments: str) -> None:
     with contextlib.suppress(ValueError):  # some C functions have no signature
         outer = signature(function, follow_wrapped=False)
         outer.bind(*arguments)
-        if any(each.kind is each.VAR_POSITIONAL for each in outer.parameters.values()):
+        if any(parameter.kind is parameter.VAR_POSITIONAL for parameter in outer.parameters.values()):
             signature(function).bind_partial(*arguments)
 
 
 def is_async(function: object) -> bool:
-    """Return whether a call makes a coroutine. `function` may also be a method, a partial or an object."""
+    """Return whether calling this function, method, partial or callable object returns a coroutine."""
     call = getattr(type(function), "__call__", None)  # noqa: B004 (this method may be async, too)
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(call)
 
 
 def check_plain_callables(owner: str, functions: Iterable[tuple[str, object]], work: str = "") -> None:
-    """Refuse functions that run nothing when they are called, because they are generators or async.
+    """Reject generator functions and async functions, because calling them runs nothing.
 
     Args:
-        owner: what the message calls the object that has these functions.
-        functions: each with its name.
-        work: the name of the one function that may be async, because we await it; empty: none may.
+        owner: the object that has these functions, as named in the message.
+        functions: (name, function) pairs.
+        work: the name of the one function that is awaited, and so may be async.
 
     Raises:
-        BadPolicy: the message names the function, and says what it is and what to do.
+        BadPolicy: a function would not run.
     """
     for name, function in functions:
-        for asked in (function, getattr(type(function), "__call__", None)):  # noqa: B004 (this method may be one, too)
-            for is_so, what in _GENERATORS:
-                if is_so(asked):
-                    raise BadPolicy(f"{name} of {owner} is {what}, and a call would run none of it: leave out `yield`")
+        for target in (function, getattr(type(function), "__call__", None)):  # noqa: B004 (it may be a generator too)
+            for matches, description in _GENERATORS:
+                if matches(target):
+                    raise BadPolicy(f"{name} of {owner} is {description}, so calling it runs nothing. Remove `yield`")
         if name != work and is_async(function):
-            raise BadPolicy(f"{name} of {owner} is an async function, and nobody awaits it: write `def`")
+            raise BadPolicy(f"{name} of {owner} is an async function, but is never awaited. Use `def`")
 
 
-def check_arguments(owner: str, work: Callable[..., object], *arguments: str) -> None:
-    """Refuse work that cannot be called with these arguments: it would fail each time, the first of them at night.
-
-    Raises:
-        BadPolicy: the message says how the work is called.
-    """
-    try:
-        check_call(work, *arguments)
-    except TypeError as exc:
-        raise BadPolicy(f"{owner} calls its work as perform({', '.join(arguments)}): {exc}") from exc
-
-
-def check_policies(on_failover: str, on_error: str, what: str) -> None:
-    """Refuse settings that are unknown or contradict each other.
-
-    Args:
-        on_failover, on_error: the settings.
-        what: "slot" or "tick", for the message.
-
-    Raises:
-        BadPolicy: the message names the setting.
-    """
+def check_policies(on_failover: str, on_error: str, unit: str) -> None:
+    """Raise `BadPolicy` if these settings are invalid or conflict. `unit` is "slot" or "tick", for the message."""
     if on_failover not in ("rerun", "skip"):
         raise BadPolicy(f"on_failover must be 'rerun' or 'skip', not {on_failover!r}")
     if on_error not in ("done", "retry"):
         raise BadPolicy(f"on_error must be 'done' or 'retry', not {on_error!r}")
     if (on_error, on_failover) == ("retry", "skip"):
-        raise BadPolicy(f"on_error='retry' runs a {what} again, and on_failover='skip' forbids that: change one")
+        raise BadPolicy(f"on_error='retry' reruns a {unit}, but on_failover='skip' forbids reruns. Change one of them")
 
 
 def as_seconds(value: T | timedelta, setting: str) -> T | float:
@@ -155,11 +165,11 @@ def as_seconds(value: T | timedelta, setting: str) -> T | float:
     return to_seconds(value, setting) if isinstance(value, timedelta) else value
 
 
-def check_duration(setting: str, value: object) -> float:
+def check_duration(setting: str, value: Any) -> float:
     """Return a duration in seconds. Raises `BadPolicy` unless it is positive and at most a year."""
-    seconds = as_seconds(value, setting)
-    to_seconds(seconds, setting, positive=True, maximum=YEAR_SECONDS)
-    assert isinstance(seconds, int | float)
+    seconds: float | None = to_seconds(value, setting, positive=True, maximum=YEAR_SECONDS)
+    if seconds is None:
+        raise BadPolicy(f"{setting} must be a number of seconds or a timedelta, not None")
     return seconds
 
 
@@ -181,7 +191,7 @@ def time_limit_of(worker: object, given: Container[str]) -> float | None:
     value = getattr(worker, "time_limit", None)
     if value is None or "time_limit" in given:
         return check_time_limit(value)
-    if is_application_attribute(worker, "time_limit", predates_schedules=False):
+    if is_application_attribute(worker, "time_limit"):
         reason = "it is not a duration, or the class's own methods use it. Pass time_limit= to the constructor"
         warn_ignored(worker, "time_limit", reason)
         return None
@@ -189,53 +199,47 @@ def time_limit_of(worker: object, given: Container[str]) -> float | None:
 
 
 def describe_unrun_result(result: object) -> str:
-    """Return what is wrong if the work has returned something that must be awaited or iterated; else ""."""
+    """Return an error message if a job's result would have to be awaited or iterated, otherwise an empty string."""
     if inspect.iscoroutine(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
         if inspect.iscoroutine(result):
-            result.close()  # otherwise Python would warn of it, in the middle of something else
-        return f"the work returned a {type(result).__name__}, which nobody runs: return after the work is done"
+            result.close()  # avoids a "never awaited" warning at some unrelated moment
+        return f"The job returned a {type(result).__name__}, which is never run. Do the work before returning"
     return ""
 
 
-_started = WeakValueDictionary[int, Any]()  # by `id`, since a dataclass cannot be hashed
+_started = WeakValueDictionary[int, Any]()  # keyed by `id`, because a dataclass may be unhashable
 
 
-def warn_if_class_redefined(worker: Any) -> None:
-    """Say so if a worker still runs whose class was defined by the same code, which has been run again since.
+def _warn_if_class_redefined(worker: Any) -> None:
+    """Warn if a worker from an earlier definition of the same class is still running in the same group.
 
-    Streamlit does so with each click, and people do with a cell of a notebook. Each such worker takes its turn. A
-    program may also make a class for each of several groups.
+    Streamlit reruns its script on every click, and people rerun notebook cells. The old worker keeps winning elections.
     """
-    kind, place = type(worker), attrgetter("__class__.__module__", "__class__.__qualname__", "group")
-    known = [key() for key in _started.valuerefs()]  # and not `values()`: other threads start workers, too
-    others = [each for each in known if each and each.running and type(each) is not kind]
-    if any(place(each) == place(worker) for each in others):
-        text = "%s: the earlier %s still runs beside this one: call stop() before you define the class anew"
-        log.warning(text, worker.group, kind.__name__)
+    cls, identity = type(worker), attrgetter("__class__.__module__", "__class__.__qualname__", "group")
+    started = [ref() for ref in _started.valuerefs()]  # `values()` fails if another thread starts a worker
+    others = [other for other in started if other and other.running and type(other) is not cls]
+    if any(identity(other) == identity(worker) for other in others):
+        message = "%s: an earlier %s is still running; call stop() before redefining the class"
+        log.warning(message, worker.group, cls.__name__)
     _started[id(worker)] = worker
 
 
 def trim_traceback(error: E) -> E:
-    """Return the error with a traceback that begins in the code of the program, and not in ours, which called it."""
+    """Remove our own frames from the top of the error's traceback, and return the error."""
     frames = error.__traceback__
-    while frames and frames.tb_frame.f_globals.get("__name__", "").partition(".")[0] in _CALLER_PACKAGES:
+    while frames and package_of(frames.tb_frame) in _CALLER_PACKAGES:
         frames = frames.tb_next
     return error.with_traceback(frames)
 
 
-def check_not_in_event_loop(what: str) -> None:
-    """Refuse to wait in a thread that runs an event loop, since the loop would stand still.
-
-    Raises:
-        RuntimeError: this thread runs one.
-    """
+def check_not_in_event_loop(caller: str) -> None:
+    """Raise `RuntimeError` if this thread is running an event loop, which the blocking `caller` would freeze."""
     if in_event_loop():
         raise RuntimeError(
-            f"{what} waits until the worker ends, and would freeze this thread's event loop: "
-            f"use `await asyncio.to_thread(worker.process)`, or start() and stop()"
+            f"{caller} blocks until the worker stops, and would freeze this thread's event loop. "
+            "Use `await asyncio.to_thread(worker.process)`, or start() and stop()"
         )
 
 
 def _closest_match(name: str, known: Iterable[str]) -> str | None:
-    """Return the known name that `name` resembles; None if there is none."""
     return next(iter(difflib.get_close_matches(name.lower(), known, n=1, cutoff=0.8)), None)

@@ -18,7 +18,8 @@ from election.term import Note
 from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
 from politics.runtime.time_limits import WorkDeadline
 from politics.runtime.user_code import MainThreadEnded
-from politics.worker.agenda import CLOCK_CHECK_SECONDS, Assignment, TickAgenda, format_instant, tick_ms
+from politics.worker.agenda import Assignment, format_instant, tick_ms
+from politics.worker.cron.agenda import CLOCK_CHECK_SECONDS, TickAgenda
 from politics.worker.cron.ticks import TickPolicy
 from politics.worker.executor import AgendaExecutor, Work
 from politics.worker.slots import failure_backoff
@@ -52,9 +53,9 @@ class ScheduledJob:
 class JobExecutor(AgendaExecutor):
     """Runs a job. If the job calls `sys.exit`, that ends the job alone, and not the process."""
 
-    def _do(self, term: Term) -> None:
+    def _call_job(self, term: Term) -> None:
         try:
-            super()._do(term)
+            super()._call_job(term)
         except SystemExit as exc:  # status 0 arrives here only if the job was asked to stop
             raise RuntimeError(f"the job has called sys.exit({exc.code!r})") from exc
         except KeyboardInterrupt as exc:  # it comes from a child process: Ctrl-C would have asked us to stop, too
@@ -91,7 +92,7 @@ class JobWatch(LeaseWatch):
 
     def before_poll(self) -> None:
         """Notice a wall clock that was set."""
-        self.agenda.look_at_clock()
+        self.agenda.check_clock()
 
     def plan(self, view: View, free: bool, now: float) -> Note | None:
         """Learn what was seen; return what we would write if we took the lease now, None if there is no reason to."""
@@ -153,7 +154,6 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         clock: of the candidates.
         on_event: called with each event.
         rng: returns a random number, at least 0 and less than 1, for the jitter of retries.
-        aloud: say on standard error what is run, if nobody has configured a log.
     """
 
     kind = "scheduler"
@@ -170,7 +170,6 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         clock: Clock,
         on_event: OnEvent,
         rng: Callable[[], float],
-        aloud: bool,
     ) -> None:
         super().__init__(
             group,
@@ -178,13 +177,13 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
             register,
             policy,
             # Often enough that a change is seen soon, and never more often than a standby of one lease looks.
-            every=max(policy.poll, min(CLOCK_CHECK_SECONDS, policy.ttl / 10)),
+            poll_interval=max(policy.poll, min(CLOCK_CHECK_SECONDS, policy.ttl / 10)),
             grace=grace,
             clock=clock,
             on_event=on_event,
             rng=rng,
         )
-        self._most, self._aloud = threads, aloud
+        self._most = threads
         for watch in self._watches:
             watch.executor.deadline_for = functools.partial(self._watch, watch)
 
@@ -196,8 +195,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         name, first = min(following.items(), key=lambda pair: pair[1] or math.inf)
         when = f"the next is {name} at {format_instant(first)}" if first else "none is due before the year 9999"
         log.info("%s: jobs: %d; %s", self.group, len(following), when)
-        if self._aloud:
-            self._print_if_no_logging(f"jobs: {len(following)}; {when}")
+        self._print_if_no_logging(f"jobs: {len(following)}; {when}")
 
     def _free(self) -> bool:
         return self._reap_finished() < self._most

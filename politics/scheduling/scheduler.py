@@ -1,25 +1,22 @@
-"""`Scheduler`: many jobs in each of many identical processes, of which one runs each tick of each job.
+"""`Scheduler`: many scheduled jobs, shared by identical processes. Each tick of each job runs in one of them.
 
-Each job has a lease of its own, whose record and ticks are those of a `TokenWorker` with a schedule. `dispatcher.py`
-says when a process looks at which lease.
+Every job has its own lease, with the same record as a scheduled `TokenWorker`. `dispatcher.py` polls the leases.
 
-- **A lease is held while its job runs, and not between ticks.** Otherwise one process would run all ticks of a job, and
-  would renew a hundred leases for nothing. So each tick is a takeover of an open record, and the same swap writes the
-  tick. If a process is killed, its record stays held, with a tick that runs. So the next holder knows of it.
-- **The store decides who gets a tick.** All processes try at once, each in a random order. If a hundred jobs are due at
-  one moment, five processes run about twenty each. A try that comes too late costs one round trip.
-- **One thread looks at all leases.** With one question it asks for the versions of all records, and it reads those that
-  have changed. An unchanged version proves that the record is the same, which is all that a takeover needs. So it also
-  learns of orders, and a dead process is replaced within the lease and the time between two such questions.
-- **A process writes only if there is news**: a tick to run, ticks that are skipped, or a schedule of which nothing is
-  known yet. In the last case one process writes the moment from which all count.
-- **There is no queue of due jobs.** A job is due when the wall clock has reached a number. When the thread wakes, it
-  compares the two for each job. So a wall clock that is set takes effect within a second.
-- **Each job that runs has a thread of its own.** To start one takes a tenth of a millisecond, and idle ones would cost
-  memory. Only a process with a free thread takes a lease, so that no tick waits while others could run it.
-- **After a failure a process leaves the job to others for a while**, and longer after each further failure.
-- **A store that does not answer is asked one question, with growing pauses.** A hundred jobs must not wait for a
-  hundred time-outs. Each of several servers is treated by itself.
+- **A lease is held only while its job runs.** Otherwise one process would run every tick of a job, and would renew
+  idle leases. The compare-and-swap that takes the lease also records the tick. A killed process leaves a held record
+  with a running tick, which the next holder finds.
+- **The store decides who runs a tick.** All processes race, each in a random order, so five processes run about twenty
+  each of a hundred simultaneous jobs. Losing a race costs one round trip.
+- **One thread polls all leases.** One request fetches every record's version, and only changed records are read. An
+  unchanged version is all that a takeover needs. A dead process is replaced within `lease_ttl` plus one poll.
+- **A process writes only when it has to**: to run a tick, to skip ticks, or to record the start of a new schedule.
+- **There is no queue of due jobs.** Each poll compares due times with the wall clock, so a clock change takes effect
+  within a second.
+- **Each running job has its own thread.** Starting one takes 0.1 ms, and idle ones would cost memory. A process takes
+  a lease only if it has a free thread, so a tick never waits while another process could run it.
+- **After a failure, a process backs off** from that job, so that others can try.
+- **An unreachable store is probed with one request, with backoff**, instead of one timeout per job. Each server is
+  tracked separately.
 """
 
 import functools
@@ -33,8 +30,9 @@ from election.clock import Clock, SystemClock
 from election.durations import Duration
 from election.events import OnEvent
 from election.record import check_name
+from election.validation import check_number
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
-from politics.runtime.daemon import Daemon, process, reject_concurrent_start
+from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.validation import (
     as_seconds,
@@ -58,9 +56,9 @@ MAX_THREADS = 1000
 
 
 class Scheduler(Daemon):
-    """Jobs with a schedule each, which all processes that have the same jobs share among them.
+    """Runs scheduled jobs across identical processes, each tick in one process.
 
-        jobs = Scheduler("shop", servers=["10.0.0.5:11211"])
+        jobs = Scheduler("shop", servers=["cache.example.com:11211"])
 
         @jobs.cron("0 3 * * *", timezone="Europe/Berlin")
         def bill(term): ...
@@ -70,25 +68,24 @@ class Scheduler(Daemon):
 
         jobs.run()
 
-    Each tick of a job is run by one process: the first that is free. If that process dies, another one runs the tick
-    again, with `term.takeover`. The job `bill` has the lease `shop/bill`, which is held while the job runs.
+    The first free process runs each tick. If it dies, another one reruns the tick with `term.takeover` set. The job
+    `bill` holds the lease `shop/bill` while it runs.
 
-    Constructing does no I/O. Every duration is a number of seconds or a `timedelta`.
+    Durations are seconds or `timedelta`s. The constructor does no I/O.
 
     Args:
-        name: what the names of all leases begin with; the same in all processes. Printable.
-        servers: memcached servers, each `host:port`.
-        store: the store's URL, or a `Register`; instead of `servers`. Default: `$POLITICS_STORE`, else a file of this
-            user, which serves the processes of this machine.
-        lease_ttl: seconds after which a process that runs a job and has fallen silent is replaced (10); the same in all
-            processes.
-        threads: how many jobs a process runs at the same time, at most (10). While all are busy, it leaves what comes
-            due to other processes, and runs later what no other has begun.
-        grace: seconds that jobs may take to return once they are asked to stop, still renewed (10).
-        on_event: called instead of the method of this name.
+        name: the prefix of the lease names. Printable, and the same in every process.
+        servers: memcached servers, as `host:port`.
+        store: a store URL or a `Register`, instead of `servers`. Defaults to `$POLITICS_STORE`, then to a per-user
+            file that coordinates this host only.
+        lease_ttl: how long until an unresponsive process is replaced (default 10). Must be the same in every process.
+        threads: the maximum number of concurrent jobs per process (default 10). While all threads are busy, due ticks
+            are left to other processes, and run here later if none has started them.
+        grace: how long jobs may take to return after they are asked to stop (default 10). Leases are still renewed.
+        on_event: a callback that replaces the `on_event` method.
 
     Raises:
-        BadPolicy, BadStoreURL: a value that cannot work; the message names it.
+        BadPolicy, BadStoreURL: a setting is invalid.
     """
 
     _run: Dispatcher | None = None
@@ -108,8 +105,7 @@ class Scheduler(Daemon):
     ) -> None:
         self.group = check_name(name)
         """The scheduler's name."""
-        if isinstance(threads, bool) or not isinstance(threads, int) or not 1 <= threads <= MAX_THREADS:
-            raise BadPolicy(f"threads must be a whole number from 1 to {MAX_THREADS}, not {threads!r}")
+        check_number(threads, "threads", minimum=1, maximum=MAX_THREADS, integer=True)
         settings = {"servers": servers, "store": store, "lease_ttl": lease_ttl, "threads": threads, "grace": grace}
         warn_of_class_settings(self, settings)
         self.threads = threads
@@ -118,12 +114,10 @@ class Scheduler(Daemon):
         self._store: str | Register | None = store
         self._servers = servers
         if servers is not None or store is not None:
-            open_store(choose_store(store, servers))  # so that a mistake is reported here
+            open_store(choose_store(store, servers))  # validates the settings
         self._jobs: dict[str, tuple[Schedule, Callable[..., object], dict[str, Any], bool, float | None]] = {}
         if on_event is not None:
             self.on_event = on_event  # type: ignore[assignment, method-assign]
-        self._clock: Clock = SystemClock()
-        self._jitter_source: Callable[[], float] = random.random
         self._record_settings()
 
     def cron(
@@ -139,28 +133,25 @@ class Scheduler(Daemon):
         name: str | None = None,
         time_limit: Duration | None = None,
     ) -> Callable[[F], F]:
-        """Return a decorator that makes a function a job, which is run at each tick of a cron expression.
-
-        The function is called with the `Term` of the tick. It may be async.
+        """Return a decorator that runs a function on a cron schedule. It receives the `Term`, and may be async.
 
         Args:
-            expression: five fields, or six with seconds first, or `@daily` and the like.
+            expression: five fields, six with seconds first, or an alias such as `@daily`.
             timezone: the time zone of the expression.
-            catch_up: what to do about ticks that nobody could run in time: "latest" runs the last one, "all" runs each,
-                the last hundred at most, "skip" none.
-            deadline: seconds after which a tick is not begun any more; None: it is begun however late.
-            jitter: seconds; each tick begins up to so much later, as its name decides.
-            on_failover: what to do with a tick that a process left unfinished: "rerun" or "skip" it.
-            on_error: what to do with a tick whose work raises an error: it is "done", or "retry": it is run again, by
-                another process if possible, since this one pauses, longer with each failure.
-            name: the name of the job; None: that of the function.
-            time_limit: seconds that the work of a tick may take; None: as long as it likes. Then `term.lost` is set,
-                and the tick has failed: see `on_error`. If the work has not returned within `grace` either, other
-                processes run the job, and `run` ends with status 124 when no other job runs.
+            catch_up: which missed ticks run: `"latest"`, `"all"` (up to 100) or `"skip"` (none).
+            deadline: skip a tick that is later than this (default: no deadline).
+            jitter: delay each tick by up to this long. The delay is a hash of the job and the tick.
+            on_failover: what happens to a tick that a process left unfinished: `"rerun"` or `"skip"`.
+            on_error: what happens to a tick whose job raises. `"done"` moves on. `"retry"` reruns it, preferably in
+                another process, while this one backs off.
+            name: the job's name (default: the function's name).
+            time_limit: how long one tick may run (default: no limit). After that, `term.lost` is set and the tick
+                fails. If the job is still running after `grace`, other processes take it over, and `run` exits with
+                status 124 once no other job is running.
 
         Raises:
-            BadPolicy: a value cannot work, or there is a job of this name; the message names it.
-            RuntimeError: the scheduler runs.
+            BadPolicy: a setting is invalid, or the name is taken.
+            RuntimeError: the scheduler is running.
         """
         if callable(expression):
             raise BadPolicy(_missing_schedule_message("cron", expression, "'0 3 * * *'"))
@@ -179,13 +170,12 @@ class Scheduler(Daemon):
         name: str | None = None,
         time_limit: Duration | None = None,
     ) -> Callable[[F], F]:
-        """Return a decorator that makes a function a job, which is run every so many `seconds`.
+        """Return a decorator that runs a function at a fixed interval. The other arguments are as for `cron`.
 
-        The ticks are a whole number of intervals after the beginning of 1970, in UTC. So all processes agree on them,
-        and a restart does not move them. Everything else is as for `cron`.
+        Ticks are multiples of the interval since the Unix epoch, so all processes agree on them, even after a restart.
 
         Args:
-            seconds: the interval; from a tenth of a second to a year.
+            seconds: the interval, from 0.1 seconds to a year.
         """
         if callable(seconds):
             raise BadPolicy(_missing_schedule_message("every", seconds, "60"))
@@ -202,17 +192,17 @@ class Scheduler(Daemon):
         time_limit: Duration | None,
     ) -> Callable[[F], F]:
         if self.running:
-            raise RuntimeError(f"the scheduler {self.group!r} runs already: add all jobs before")
+            raise RuntimeError(f"Scheduler {self.group!r} is already running. Add all jobs before starting it")
         check_policies(on_failover, on_error, "tick")
         limit = check_time_limit(time_limit)
         options = {option: as_seconds(value, option) for option, value in options.items()}
         options["rerun"] = on_failover == "rerun"
-        make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # so that a mistake is reported here
+        make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # validates the settings
 
         def decorate(work: F) -> F:
             job = check_name(f"{self.group}/{_job_name(work, name)}")
             if job in self._jobs:
-                raise BadPolicy(f"there is a job {job!r} already: give one of the two another name=")
+                raise BadPolicy(f"Job {job!r} already exists. Pass a different name=")
             self._jobs[job] = schedule, _checked_job(self.group, job, work), options, on_error == "retry", limit
             return work
 
@@ -220,12 +210,12 @@ class Scheduler(Daemon):
 
     @property
     def jobs(self) -> Mapping[str, ScheduledJob]:
-        """The jobs that have been added, by the names of their leases."""
-        made = {}
+        """The registered jobs, by lease name."""
+        jobs = {}
         for name, (schedule, work, options, retry, limit) in self._jobs.items():
             rules = make_rules(name, schedule, **options, lease_ttl=self.policy.ttl)
-            made[name] = ScheduledJob(name, work, rules, retry, limit)
-        return MappingProxyType(made)
+            jobs[name] = ScheduledJob(name, work, rules, retry, limit)
+        return MappingProxyType(jobs)
 
     def configure(
         self,
@@ -234,14 +224,14 @@ class Scheduler(Daemon):
         store: str | Register | None = None,
         lease_ttl: Duration | None = None,
     ) -> None:
-        """Replace settings that were given when the scheduler was made, before it runs. None leaves one as it is.
+        """Change the store or the lease TTL before the scheduler starts. None keeps the current value.
 
         Raises:
-            BadPolicy, BadStoreURL: a value that cannot work; the message names it.
-            RuntimeError: the scheduler runs.
+            BadPolicy, BadStoreURL: a setting is invalid.
+            RuntimeError: the scheduler is running.
         """
         if self.running:
-            raise RuntimeError(f"the scheduler {self.group!r} runs already: configure it before")
+            raise RuntimeError(f"Scheduler {self.group!r} is already running. Configure it before starting it")
         if servers is not None or store is not None:
             open_store(choose_store(store, servers))
             self._servers, self._store = servers, store
@@ -249,51 +239,30 @@ class Scheduler(Daemon):
             self.policy = LeasePolicy(ttl=as_seconds(lease_ttl, "lease_ttl"))
 
     def on_event(self, event: Event) -> object:
-        """Something happened, to be counted or shown. Called in several threads; return at once, or renewals wait.
+        """Called with every event, from several threads. Return quickly: this may block lease renewal.
 
         `event.group` is the name of the job's lease.
         """
 
     def run(self) -> None:
-        """Run the jobs until `stop`, SIGTERM or SIGINT; call it on the main thread to have signals handled.
+        """Run the jobs until `stop()`, SIGTERM or SIGINT. Signals are only handled on the main thread.
 
-        The first signal sets `term.lost` of all jobs that run and leaves them `grace` seconds, the second ends the
-        wait at once. If no log is configured, one line on standard error says which job is next.
+        The first signal sets `term.lost` for running jobs and gives them `grace` seconds to return. A second one ends
+        the wait. If logging is not configured, the next job is reported on stderr.
 
         Raises:
-            RuntimeError: the scheduler runs already, or this thread runs an event loop, which would stand still.
+            RuntimeError: the scheduler is already running, or this thread is running an event loop.
             BadPolicy: there are no jobs.
-            SystemExit: a job has not returned within `grace` (status 124), and ends with the process.
+            SystemExit: a job did not return within `grace` (status 124).
         """
-        check_not_in_event_loop("run()")
-        process([lambda finished: self._begin(None, finished, aloud=True)])
+        run_in_foreground([self], "run()")
 
-    def start(self) -> None:
-        """Run the jobs in threads, and return at once. `with jobs:` starts them, and stops them at the end.
-
-        When the interpreter exits, a scheduler that still runs is stopped as by `stop()`.
-
-        Raises:
-            RuntimeError, BadPolicy: as for `run`.
-        """
-        self._begin(None, lambda: None)
-
-    @reject_concurrent_start
-    def _begin(self, work: None, finished: Callable[[], None], aloud: bool = False) -> Dispatcher:
-        if self.running:
-            raise RuntimeError(f"the scheduler {self.group!r} runs already")
+    def _make_run(self, work: None) -> Dispatcher:
         if not self._jobs:
-            raise BadPolicy(f"the scheduler {self.group!r} has no jobs: write @jobs.cron(...) above a function")
-        self._record_settings()
+            raise BadPolicy(f"Scheduler {self.group!r} has no jobs. Decorate a function with @jobs.cron(...)")
         store = choose_store(self._store, self._servers)
         register = open_store(store)
-
-        def close() -> None:
-            if register is not store:  # otherwise it is the caller's, and may have other users
-                register.close()
-            finished()
-
-        self._run = Dispatcher(
+        return Dispatcher(
             self.group,
             self.jobs.values(),
             register,
@@ -303,55 +272,43 @@ class Scheduler(Daemon):
             clock=self._clock,
             on_event=lambda event: self.on_event(event),
             rng=self._jitter_source,
-            aloud=aloud,
-        )
-        self._run.foreground = aloud
-        return self._run.begin(close)
+        ).closing(register, unless=store)
 
     def __repr__(self) -> str:
         return f"<Scheduler {self.group!r} with {len(self._jobs)} jobs>"
 
 
 def _job_name(work: Callable[..., object], name: str | None) -> str:
-    """Return the name of a job: `name`, or else that of the function.
-
-    Raises:
-        BadPolicy: that is not a name.
-    """
     found = getattr(work, "__name__", "<lambda>") if name is None else name
     if found == "<lambda>":
-        raise BadPolicy(f"the job {work!r} has no name: pass name=")
+        raise BadPolicy(f"Job {work!r} has no name. Pass name=")
     if not isinstance(found, str) or not found.strip():
-        raise BadPolicy(f"the name of a job must be a text that is not empty, not {found!r}")
+        raise BadPolicy(f"A job name must be a non-empty string, not {found!r}")
     return found
 
 
 def _checked_job(owner: str, job: str, work: Callable[..., Any]) -> Callable[..., object]:
-    """Return a function that runs the work when it is called with a term.
-
-    Raises:
-        BadPolicy: the work cannot be called with a term, or a call would run nothing.
-    """
+    """Return a blocking function that runs the job. Raises `BadPolicy` if it cannot be called with a term."""
     if not callable(work):
-        raise BadPolicy(f"the work of the job {job!r} must be a function, not {work!r}")
+        raise BadPolicy(f"Job {job!r} must be a function, not {work!r}")
     try:
         check_call(work, "term")
     except TypeError as exc:
-        raise BadPolicy(f"the function of the job {job!r} must take one argument, the term: {exc}") from exc
-    label = f"the job {job!r}"
-    check_plain_callables(f"the scheduler {owner!r}", [(label, work)], work=label)
+        raise BadPolicy(f"Job {job!r} must take one argument, the term: {exc}") from exc
+    label = f"Job {job!r}"
+    check_plain_callables(f"scheduler {owner!r}", [(label, work)], work=label)
     preload_asyncio(work)
     return functools.partial(_run_job, work)  # not a closure: a scheduler can be pickled
 
 
 def _run_job(work: Callable[[Term], object], term: Term) -> None:
-    if mistake := describe_unrun_result(awaiting_result(work)(term)):
-        raise TypeError(mistake)  # fails this job only, whereas `WorkNeverRan` would stop the scheduler
+    if problem := describe_unrun_result(awaiting_result(work)(term)):
+        raise TypeError(problem)  # fails this job only, whereas `WorkNeverRan` would stop the scheduler
 
 
 def _missing_schedule_message(method: str, work: Any, example: str) -> str:
     name = getattr(work, "__name__", "the function")
-    return f"@{method} above {name} needs a schedule: write @jobs.{method}({example})"
+    return f"@{method} on {name} needs a schedule. Use @jobs.{method}({example})"
 
 
 Scheduler.__module__ = "politics"  # the path that pickles use, which every release can import

@@ -1,4 +1,4 @@
-"""`StaticQueueWorker`: everybody works, each on one bucket at a time. The idea is from the Ruby gem Politics."""
+"""`StaticQueueWorker`: the leader assigns numbered buckets to all workers. Modelled on the Ruby gem Politics."""
 
 from collections.abc import Callable
 from typing import Unpack
@@ -17,19 +17,27 @@ BucketWork = Callable[[int, Term], object]
 
 
 class StaticQueueWorker(GroupWorker[BucketWork]):
-    """A daemon of which many copies run and all work: the leader assigns the buckets of each slot or tick to them.
+    """Base class for periodic jobs that are split into buckets and processed by the whole group.
 
-    Subclass it and override `perform`, or pass the work to `process`. A bucket is a number from 0 to `buckets - 1`;
-    what it stands for is up to you. Each is done once in each slot. If a worker dies in its bucket, somebody else gets
-    it, with `term.takeover`. The next slot begins when all buckets are done.
+        class Analyzer(StaticQueueWorker):
+            group, buckets = "analyzer", 16
+
+            def perform(self, bucket, term):
+                analyze_users(remainder=bucket, modulo=16)
+
+        Analyzer().process()
+
+    A bucket is a number from 0 to `buckets - 1`, and its meaning is up to you. The leader assigns each bucket once per
+    iteration. If a worker dies, its bucket is reassigned with `term.takeover` set. The next iteration starts only when
+    every bucket is done.
 
     Args:
-        buckets: how many there are, 1 to 2048; required, here or on the class, and the same for the whole group.
-        leader_works: whether the leader works on buckets too (True).
+        buckets: the number of buckets, from 1 to 2048. Required, and must be the same across the group.
+        leader_works: whether the leader also processes buckets (default `True`).
         options: as for `TokenWorker`.
 
     Raises:
-        BadPolicy, BadStoreURL: a value that cannot work; the message names it.
+        BadPolicy, BadStoreURL: a setting is invalid.
     """
 
     buckets: int = 0
@@ -49,24 +57,25 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
             raise BadPolicy(f"leader_works must be True or False, not {self.leader_works!r}")
 
     def perform(self, bucket: int, term: Term) -> object:
-        """Do the work of one bucket. It may be `async def`, no generator. Each worker does one at a time.
+        """Process one bucket. A worker processes one at a time. May be `async def`, but not a generator.
 
-        `term.lost` is set when the bucket is not certainly ours any more, or when this worker is to stop. `term.fence`
-        grows each time a bucket is given to a worker, so each bucket needs a `FenceGuard` of its own.
+        Returning completes the bucket. `LeadershipLost`, which `term.check()` raises, has it reassigned. Any other
+        exception is logged, and the bucket counts as done. With `on_error="retry"` it is reassigned after a delay.
 
-        Return: the bucket is done. Raise `LeadershipLost` (`term.check()` does): somebody else gets it. Raise anything
-        else: it is logged; the bucket is done, or with `on_error="retry"` somebody gets it again after a pause.
+        `term.lost` is set when the bucket may have been reassigned, or the worker is stopping. `term.fence` increases
+        with every assignment, so use a separate `FenceGuard` for each bucket.
         """
 
-    def _make_run(self, work: BucketWork, aloud: bool) -> TokenRun:
-        check_arguments(type(self).__name__, work, "bucket", "term")
-        preload_asyncio(work)
+    def _make_run(self, work: BucketWork | None) -> TokenRun:
+        job = self._checked_job(work)
+        preload_asyncio(job)
 
         @awaiting_result
         def call(term: Term) -> object:
-            return work(term.event_fields["bucket"], term)
+            return job(term.event_fields["bucket"], term)
 
         remembers = self._register.shard(self.group).remembers
-        agenda, means = self._make_agenda(rerun=True), self._run_dependencies()
+        agenda, dependencies = self._make_agenda(rerun=True), self._run_dependencies()
         store = address_of(self._register)
-        return SharedRun(self, call, agenda, remembers=remembers, store=store, aloud=aloud, **means)
+        run = SharedRun(self, call, agenda, remembers=remembers, store=store, **dependencies)
+        return run.closing(self._register, unless=self.store)

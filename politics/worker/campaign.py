@@ -1,4 +1,4 @@
-"""Runs that campaign for one lease: what they have in common, and that of a `TokenWorker`."""
+"""The election loop: win the lease, run the iterations that are due, release it, and campaign again."""
 
 import functools
 import logging
@@ -20,7 +20,7 @@ from election.term import Note
 from politics.peers.peer import Peer
 from politics.runtime.run import Run
 from politics.runtime.time_limits import WorkDeadline
-from politics.runtime.user_code import close_stale_django_connections
+from politics.runtime.user_code import user_code
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.executor import AgendaExecutor, Work
 from politics.worker.slots import FAILURES_BEFORE_YIELDING, Rivals, failure_backoff, should_yield
@@ -29,15 +29,13 @@ from politics.worker.term import Term
 log = logging.getLogger("politics")
 
 MAX_RETRY_PAUSE_SECONDS = 60.0
-"""The most seconds for which a worker leaves the lease to others after a failure; less if slots are shorter."""
-
-
+"""The longest backoff after a failure that will be retried. Shorter slots shorten it."""
 SLOW_HOOK_SECONDS = 60.0
-"""Seconds after which the log says that a hook still runs."""
+"""A hook that runs longer than this is logged."""
 
 
 class Worker(Protocol):
-    """What a run asks of its `TokenWorker`: settings, and the methods that subclasses override."""
+    """The settings and hooks that a run needs from its `TokenWorker`."""
 
     group: str
     iteration_length: Duration
@@ -56,7 +54,7 @@ class Worker(Protocol):
 
 
 class Announcer(Protocol):
-    """Tells the group's other members of this one, and hears them. No method waits or raises."""
+    """Advertises this worker and discovers its peers. No method blocks or raises."""
 
     def join(self) -> None: ...
 
@@ -68,100 +66,93 @@ class Announcer(Protocol):
 
 
 class LeaseRun(Run):
-    """A run that campaigns for one lease, does something while it leads, and then campaigns again.
+    """A run that repeatedly campaigns for one lease. A subclass implements `_plan` and `_serve`.
 
-    It waits for hints and for the moment at which the lease may be free. That is why it is apart from a `LeasePool`,
-    which asks one question for many leases, and from a lock, which takes any one of several.
+    Unlike `MultiLeaseRun`, which polls many leases in one request, it sleeps until a change notification arrives or
+    the lease may have expired.
 
     Args:
-        group: the lease.
+        group: the lease name.
         grace, clock: see `Run`.
-        rng: returns a random number, at least 0 and less than 1, for the jitter of retries.
+        rng: returns a random number in [0, 1), for retry jitter.
     """
 
-    def __init__(
-        self,
-        group: str,
-        grace: float,
-        clock: Clock,
-        rng: Callable[[], float] = random.random,
-    ) -> None:
+    def __init__(self, group: str, grace: float, clock: Clock, rng: Callable[[], float] = random.random) -> None:
         super().__init__(group, grace, clock)
         self._candidate: Candidate | None = None
         self._rng, self._bad_record = rng, LogThrottle(log, clock)
 
-    @property
-    def lead(self) -> LeaseTerm | None:
-        """The lease's term, while we lead."""
-        return next(iter(tuple(self._held)), None)
-
-    def ask_to_stop(self, reason: str) -> None:
-        """Set `lost` for the work, or end the campaign."""
-        super().ask_to_stop(reason)
-        if self._candidate:
-            self._candidate.nudge()
-
-    def _abandon(self, lead: LeaseTerm) -> None:
-        """The same. This run campaigns again when the work has returned, unless `process` waits for it alone."""
-        super()._abandon(lead)
-        self.hangs = True
-        if self.foreground:
-            self._end_process()
-            self._finish()
-
-    # What follows is called on the run's own thread.
-
-    def _plan(self, view: View) -> Note | None:
-        """Return the metadata to write if the lease is taken now; None to stand by."""
-        raise NotImplementedError
-
-    def _serve(self, lead: LeaseTerm) -> float:
-        """Do what there is to do in a term, `_holding` the lease; return for how many seconds others may have it."""
-        raise NotImplementedError
-
     def _campaign(self) -> None:
-        """Lead again and again, until we are asked to stop. Log a record that cannot be read, and try again later."""
+        """Win and serve terms until the run is stopped. An unreadable record is logged and retried."""
         assert self._candidate
         candidate, policy = self._candidate, self._candidate.policy
         while not self._stop.is_set():
-            again = retrying(
+            with_retries = retrying(
                 self._clock,
                 first=policy.poll,
                 longest=policy.longest_pause,
                 retry=retry_if_exception_type(BadRecord),
                 wake=self._stop,
-                before_sleep=self._complain,
+                before_sleep=self._log_bad_record,
                 rng=self._rng,
             )
             try:
-                lead = again(candidate.campaign, plan=self._plan, stop=self._stop)
+                lease = with_retries(candidate.campaign, plan=self._plan, stop=self._stop)
             except NotElected:
                 return
             self._bad_record.over()
-            pause = self._serve(lead)
+            pause = self._serve(lease)
             self.hangs = False
             if pause:
                 self._clock.wait(self._stop, pause)
 
-    def _complain(self, state: RetryCallState) -> None:
-        trouble = str(state.outcome.exception()) if state.outcome else ""
-        if self._bad_record.due(trouble):
-            log.error("%s: cannot take part in the election: %s", self.group, trouble)
+    def _plan(self, view: View) -> Note | None:
+        """Return the metadata to write when taking the lease now, or None to stand by. Called on every poll."""
+        raise NotImplementedError
+
+    def _serve(self, lease: LeaseTerm) -> float:
+        """Serve one term inside `_holding`. Return the seconds to wait before campaigning again."""
+        raise NotImplementedError
+
+    def _log_bad_record(self, state: RetryCallState) -> None:
+        error = str(state.outcome.exception()) if state.outcome else ""
+        if self._bad_record.due(error):
+            log.error("%s: cannot take part in the election: %s", self.group, error)
+
+    # Called on any thread.
+
+    @property
+    def lead(self) -> LeaseTerm | None:
+        """The current term, or None while this run is not the leader."""
+        return next(iter(tuple(self._held)), None)
+
+    def ask_to_stop(self, reason: str) -> None:
+        """Ask the job to stop, or interrupt the campaign."""
+        super().ask_to_stop(reason)
+        if self._candidate:
+            self._candidate.nudge()
+
+    def _abandon(self, lease: LeaseTerm) -> None:
+        """Abandon the job. A foreground run exits the process, and others campaign again once the job returns."""
+        super()._abandon(lease)
+        self.hangs = True
+        if self.foreground:
+            self._end_process()
+            self._finish()
 
 
 class TokenRun(LeaseRun):
-    """The run of a `TokenWorker`. Its own thread campaigns and calls the work and all hooks, so these need no locks.
+    """The run of a `TokenWorker`. One thread campaigns and calls the job and the hooks, so they need no locks.
 
     Args:
-        worker: whose run this is.
-        work: called once per slot or tick while we lead.
-        agenda: what there is to do, and when.
-        candidate: campaigns for the worker's group.
+        worker: provides the settings and hooks.
+        work: the job, called once per iteration on the leader.
+        agenda: determines which iteration is due.
+        candidate: campaigns for the group's lease.
         clock: the candidate's clock.
-        announcer: tells the others of us; None: nobody does.
-        rng: returns a random number, at least 0 and less than 1, for the jitter of retries.
-        aloud: say on standard error that it was elected, once, if nobody has configured a log.
-        limit: seconds that the work of a slot or tick may take; None: there is no limit.
+        announcer: advertises the worker, or None.
+        rng: returns a random number in [0, 1), for retry jitter.
+        limit: the job's time limit in seconds, or None.
     """
 
     rehearsed = True
@@ -176,20 +167,18 @@ class TokenRun(LeaseRun):
         clock: Clock,
         announcer: Announcer | None,
         rng: Callable[[], float],
-        aloud: bool = False,
         limit: float | None = None,
     ) -> None:
         super().__init__(worker.group, to_seconds(worker.grace, "grace"), clock, rng)
         self.announcer = announcer
-        self._worker, self._candidate, self._aloud = worker, candidate, aloud
-        self._agenda = agenda
+        self._worker, self._candidate, self._agenda = worker, candidate, agenda
         self._assignment: Assignment | None = None
-        self._me, self._rivals, self._met = candidate.id, Rivals(candidate.id), set[str]()
-        self._not_eligible = LogThrottle(log, clock)
-        self._back = 0.0
-        """Seconds for which a free lease is left to others, since our work fails."""
-        self._length = to_seconds(worker.iteration_length, "iteration_length")
-        self._offered = False
+        self._me, self._rivals, self._logged_units = candidate.id, Rivals(candidate.id), set[str]()
+        self._eligible_errors = LogThrottle(log, clock)
+        self._iteration_length = to_seconds(worker.iteration_length, "iteration_length")
+        self._yield_seconds = 0.0
+        """How long a free lease is left to other workers, because the job keeps failing here."""
+        self._offered_to_standby = False
         """Whether the lease was released because `on_elected` raised, and the hook has not succeeded since."""
         self._executor = AgendaExecutor(
             worker.group,
@@ -202,13 +191,7 @@ class TokenRun(LeaseRun):
         )
         self._executor.deadline_for = functools.partial(self._watch, limit=limit)
 
-    def give_up(self) -> bool:
-        """Hand the lease over although the work still runs; return False if we do not lead."""
-        if given_up := super().give_up():
-            self._announce(None)
-        return given_up
-
-    # What follows is called on the run's own thread.
+    # The main path, in the order in which it runs.
 
     def _main(self) -> None:
         log.info("%s: waiting to be elected", self.group)
@@ -216,110 +199,119 @@ class TokenRun(LeaseRun):
             self.announcer.join()
         self._campaign()
 
+    def _plan(self, view: View) -> Note | None:
+        """Choose the first iteration, so that one compare-and-swap both takes the lease and records it."""
+        self._agenda.learn(view, self._me)
+        self._rivals.observe(view.record)
+        self._log_leader(view.record)
+        if self._stop.is_set() or not self._is_eligible():
+            return None
+        if self._assignment is None or not is_own_takeover(view, self._me):
+            if self._yield_seconds and self._clock.now() < view.free_at(self._worker.policy) + self._yield_seconds:
+                return None
+            self._assignment = self._agenda.take(view)
+        return self._assignment.note
+
+    def _serve(self, lease: LeaseTerm) -> float:
+        """Lead for one term: call `on_elected`, run the iterations, release the lease, and call `on_lost`."""
+        assignment, elected_at = self._assignment, self._clock.now()
+        assert assignment is not None
+        term = Term(lease, assignment)
+        with self._holding(lease):
+            self._announce(lease)
+            self._log_elected(term)
+            self._executor.hook_error = self._call_hook(self._worker.on_elected, term)
+            yielded = not self._releases_to_standby(assignment) and self._run_iterations(lease, assignment)
+            was_asked = bool(lease.reason)  # e.g. by `politics resign`
+            reason = lease.reason or self._end_reason(yielded)
+        self._announce(None)
+        self._log_ended(term, self._clock.now() - elected_at, reason)
+        self._call_hook(self._worker.on_lost, term)  # after the release, because it may be slow
+        return self._pause_after_term(was_asked)
+
+    def _run_iterations(self, lease: LeaseTerm, assignment: Assignment | None) -> bool:
+        """Run one iteration, or several if the agenda keeps the lease. Return whether failures made us yield."""
+        executor, agenda = self._executor, self._agenda
+        earlier_failures = executor.failures
+        while assignment and executor.serve(lease, assignment):
+            if executor.hook_error and assignment.run and agenda.keeps_lease:
+                break
+            # Only a failure in this term counts: a worker that is re-elected immediately has not run anything yet.
+            if executor.failures > earlier_failures and self._should_yield():
+                return True
+            if lease.lost.wait(agenda.seconds_until_next()) or not (agenda.keeps_lease and self._is_eligible()):
+                break
+            assignment = executor.next(lease)
+        return False
+
+    def _pause_after_term(self, was_asked: bool) -> float:
+        """Return the seconds to wait before campaigning again, and update `_yield_seconds`."""
+        poll, length, pause = self._worker.policy.poll, self._iteration_length, 0.0
+        rivals, failures = self._rivals.may_exist(has_peers=was_asked or self._has_peers()), self._executor.failures
+        if rivals:  # each slot is a new race, so let the standbys poll first
+            pause = min(1.2 * poll, length / 4)
+        if self._executor.will_retry:  # the slot may succeed on another worker
+            longest = max(poll, min(MAX_RETRY_PAUSE_SECONDS, length))
+            pause += backoff(failures, self._rng(), first=2 * poll, longest=longest)
+        longest = min(self._worker.policy.ttl, length) / 2
+        yields = should_yield(failures, rivals=rivals)
+        if self._executor.hook_error:
+            yields, failures = True, max(failures, FAILURES_BEFORE_YIELDING)
+        self._yield_seconds = failure_backoff(failures, poll=poll, longest=longest) if yields else 0.0
+        return pause
+
     def _end(self) -> None:
         if self.announcer:
             self.announcer.leave()
         super()._end()
 
-    def _plan(self, view: View) -> Note | None:
-        """Learn the present slot from the record; return what we would write if we took the lease now."""
-        self._agenda.learn(view, self._me)
-        self._rivals.look(view.record)
-        self._meet(view.record)
-        if self._stop.is_set() or not self._may_lead():
-            return None
-        if self._assignment is None or not is_own_takeover(view, self._me):
-            if self._back and self._clock.now() < view.free_at(self._worker.policy) + self._back:
-                return None
-            self._assignment = self._agenda.take(view)
-        return self._assignment.note
+    # Hooks and failures.
 
-    def _meet(self, record: Record | None) -> None:
-        """Log once who leads, and warn once of a leader that divides its time otherwise than we do."""
-        if record is None or record.state is not State.HELD or record.holder == self._me:
-            return
-        if not self._met:
-            log.info("%s: %s leads (process %d)", self.group, record.host, record.pid)
-        ours, units = self._agenda.unit, {"slot": "in slots", "tick": "by a schedule"}
-        for theirs in units.keys() & record.note.keys() - {ours, *self._met}:
-            log.warning(
-                "%s: its leader on %s (process %d) works %s, and this worker %s. During an upgrade this is normal. If "
-                "that is another program, each takes turns from the other: give one of the two another group",
-                *(self.group, record.host, record.pid, units[theirs], units[ours]),
-            )
-            self._met.add(theirs)
-        self._met.add(ours)
+    def _call_hook(self, hook: Callable[[Term], None], term: Term) -> str:
+        """Call a hook, and warn if it is slow. If it raises, log that and return a description of the error."""
+        name = getattr(hook, "__name__", "a hook")
 
-    def _serve(self, lead: LeaseTerm) -> float:
-        """Lead: one slot, or for as long as the agenda says that we stay, until leadership ends."""
-        worker, assignment, since, duty = self._worker, self._assignment, self._clock.now(), self._executor
-        assert assignment is not None
-        first = Term(lead, assignment)
-        with self._holding(lead):
-            self._announce(lead)
-            about = Event(EventKind.ELECTED, self.group, lead.fence, **assignment.event_fields)
-            told = f"elected leader (fence {lead.fence}, {assignment.label})"
-            log.info("%s: %s", self.group, told, extra=about.fields)
-            if self._aloud:
-                self._print_if_no_logging(told)
-            self._aloud = False
-            duty.hook_error = self._call(worker.on_elected, first)
-            failures, others_try, leaves = duty.failures, False, self._leaves_to_standby(assignment)
-            while not leaves and duty.serve(lead, assignment):
-                if duty.hook_error and assignment.run and self._agenda.keeps_lease:
-                    break
-                # Only after a failure in this term: if we are elected again at once, there is nothing to run yet.
-                others_try = duty.failures > failures and self._lets_others_try()
-                if others_try or lead.lost.wait(self._agenda.seconds_until_next()):
-                    break
-                if not (self._agenda.keeps_lease and self._may_lead()):
-                    break
-                following = duty.next(lead)
-                if following is None:
-                    break
-                assignment = following
-            asked = bool(lead.reason)  # by somebody who wants another to lead, for instance
-            reason = lead.reason or self._why_it_ends(others_try)
-        self._announce(None)
-        length = self._clock.now() - since
-        about = Event(EventKind.ENDED, self.group, lead.fence, **first.event_fields, seconds=length, reason=reason)
-        text = "%s: leadership ended after %.1f s (fence %d): %s"
-        log.info(text, self.group, length, lead.fence, reason, extra=about.fields)
-        self._call(worker.on_lost, first)  # only now, since it may take its time and holds no lease
-        return self._pause(asked)
+        def warn(seconds: float, where: str) -> None:
+            log.warning("%s: %s has been running for %.0f s%s", self.group, name, seconds, where)
 
-    def _leaves_to_standby(self, assignment: Assignment) -> bool:
+        watch = WorkDeadline(self._watchdog, term._lease, due=SLOW_HOOK_SECONDS, limit=None, grace=self.grace, warn=warn)
+        try:
+            with user_code(), watch:
+                hook(term)
+        except Exception as exc:
+            log.exception("%s: %s failed", self._worker.group, name)
+            return f"{name} raised {type(exc).__name__}"
+        return ""
+
+    def _is_eligible(self) -> bool:
+        """Call `eligible`. An exception counts as False, and is logged at most once a minute."""
+        try:
+            with user_code(shared=True):  # called several times a second, so clean up only after an error
+                eligible = bool(self._worker.eligible())
+        except Exception as exc:
+            if self._eligible_errors.due(repr(exc)):
+                log.exception("%s: eligible failed, so this worker will not lead", self._worker.group)
+            return False
+        self._eligible_errors.over()
+        return eligible
+
+    def _releases_to_standby(self, assignment: Assignment) -> bool:
         """Return whether to release the lease without running the job, because `on_elected` has raised.
 
         This happens once. If no standby takes over, the job runs here anyway and is recorded as failed. So does a job
         that the next leader would skip.
         """
-        failed, offered = bool(self._executor.hook_error), self._offered
-        self._offered = failed
+        failed, offered = bool(self._executor.hook_error), self._offered_to_standby
+        self._offered_to_standby = failed
         return failed and not offered and (not assignment.run or self._worker.on_failover == "rerun")
 
-    def _pause(self, asked: bool) -> float:
-        """Return for how many seconds others may have the lease."""
-        poll, length, pause = self._worker.policy.poll, self._length, 0.0
-        rivals, failures = self._rivals.may_be_there(heard=asked or self._has_peers()), self._executor.failures
-        # Each slot is a new race: let those who have not led look first, where there are any.
-        if rivals:
-            pause = min(1.2 * poll, length / 4)
-        if self._executor.will_retry:  # others may be able to run the slot that we failed
-            longest = max(poll, min(MAX_RETRY_PAUSE_SECONDS, length))
-            pause += backoff(failures, self._rng(), first=2 * poll, longest=longest)
-        longest = min(self._worker.policy.ttl, length) / 2
-        back = should_yield(failures, rivals=rivals)
-        if self._executor.hook_error:
-            back, failures = True, max(failures, FAILURES_BEFORE_YIELDING)
-        self._back = failure_backoff(failures, poll=poll, longest=longest) if back else 0.0
-        return pause
+    def _should_yield(self) -> bool:
+        return should_yield(self._executor.failures, rivals=self._rivals.seen or self._has_peers())
 
     def _has_peers(self) -> bool:
         return bool(self.announcer and self.announcer.peers())
 
-    def _lets_others_try(self) -> bool:
-        return should_yield(self._executor.failures, rivals=self._rivals.seen or self._has_peers())
+    # Jobs that do not stop.
 
     def _watch(self, term: Term, *, limit: float | None) -> WorkDeadline:
         return WorkDeadline(
@@ -333,51 +325,56 @@ class TokenRun(LeaseRun):
         )
 
     def _abandon_work(self, term: Term, seconds: float, where: str) -> None:
-        """Hand over although the work runs on."""
         self._executor.give_up(term, seconds, where)
-        if lead := self.lead:
-            self._abandon(lead)
+        if lease := self.lead:
+            self._abandon(lease)
             self._announce(None)
 
-    def _why_it_ends(self, others_try: bool) -> str:
+    def give_up(self) -> bool:
+        """Release the lease although the job is still running. Return False if we are not the leader."""
+        if released := super().give_up():
+            self._announce(None)
+        return released
+
+    # Reporting.
+
+    def _announce(self, lease: LeaseTerm | None) -> None:
+        if self.announcer:
+            self.announcer.tell(lease)
+
+    def _log_elected(self, term: Term) -> None:
+        event = Event(EventKind.ELECTED, self.group, term.fence, **term.event_fields)
+        message = f"elected leader (fence {term.fence}, {term.label})"
+        log.info("%s: %s", self.group, message, extra=event.fields)
+        self._print_if_no_logging(message)
+
+    def _log_ended(self, term: Term, seconds: float, reason: str) -> None:
+        event = Event(EventKind.ENDED, self.group, term.fence, **term.event_fields, seconds=seconds, reason=reason)
+        message = "%s: leadership ended after %.1f s (fence %d): %s"
+        log.info(message, self.group, seconds, term.fence, reason, extra=event.fields)
+
+    def _end_reason(self, yielded: bool) -> str:
+        """Return why we end the term voluntarily. These strings are the `reason` of an event, so they are API."""
         if self._executor.hook_error:
             return self._executor.hook_error
         if self._executor.will_retry:
             return "the work failed"
-        if others_try:
+        if yielded:
             return f"its work has failed {self._executor.failures} times in a row, and others may try"
         return "not eligible any more" if self._agenda.keeps_lease else "the slot is over"
 
-    def _announce(self, lead: LeaseTerm | None) -> None:
-        if self.announcer:
-            self.announcer.tell(lead)
-
-    def _call(self, hook: Callable[[Term], None], term: Term) -> str:
-        """Call a subclass's hook, and log if it hangs. Log and return the error that it raises, or an empty string."""
-        name = getattr(hook, "__name__", "a hook")
-
-        def warn(seconds: float, where: str) -> None:
-            log.warning("%s: %s has been running for %.0f s%s", self.group, name, seconds, where)
-
-        close_stale_django_connections()
-        try:
-            with WorkDeadline(
-                self._watchdog, term._lease, due=SLOW_HOOK_SECONDS, limit=None, grace=self.grace, warn=warn
-            ):
-                hook(term)
-        except Exception as exc:
-            log.exception("%s: %s failed", self._worker.group, name)
-            return f"{name} raised {type(exc).__name__}"
-        return ""
-
-    def _may_lead(self) -> bool:
-        """Return what `eligible` says; False if it raises, which is logged once a minute until it works again."""
-        try:
-            may = bool(self._worker.eligible())
-        except Exception as exc:
-            if self._not_eligible.due(repr(exc)):
-                log.exception("%s: eligible failed, so this worker does not lead", self._worker.group)
-            close_stale_django_connections()  # and not before each call: it is asked several times a second
-            return False
-        self._not_eligible.over()
-        return may
+    def _log_leader(self, record: Record | None) -> None:
+        """Log the first leader that we see. Warn once if a leader uses slots and we use a schedule, or vice versa."""
+        if record is None or record.state is not State.HELD or record.holder == self._me:
+            return
+        if not self._logged_units:
+            log.info("%s: %s leads (process %d)", self.group, record.host, record.pid)
+        ours, settings = self._agenda.unit, {"slot": "iteration_length", "tick": "a schedule"}
+        for theirs in settings.keys() & record.note.keys() - {ours, *self._logged_units}:
+            log.warning(
+                "%s: the leader on %s (process %d) uses %s, but this worker uses %s. This is normal during an upgrade. "
+                "If they are different applications, give them different groups, or they will take each other's turns",
+                *(self.group, record.host, record.pid, settings[theirs], settings[ours]),
+            )
+            self._logged_units.add(theirs)
+        self._logged_units.add(ours)

@@ -1,4 +1,4 @@
-"""What a leader does with one slot or tick: it runs the work, writes its end into the record, and reports it."""
+"""Runs one iteration on the leader: calls the job, records the result in the lease, and emits its events."""
 
 import contextlib
 import functools
@@ -29,15 +29,15 @@ Work = Callable[[Term], object]
 
 
 class WorkExecutor:
-    """Runs work under a term, and reports how it ended. One thread uses it.
+    """Calls a job and reports its outcome. Not thread-safe.
 
     Args:
-        group: the group.
-        work: called with each term.
+        group: the group name.
+        work: the job.
         clock: the candidate's clock.
-        retry: whether work that raised an error is to be run again, by any process.
+        retry: whether a job that raises is run again, by any process.
         on_event: called with each event.
-        kinds: which events to report in the place of those of slots.
+        kinds: event kinds to emit instead of the slot events.
     """
 
     def __init__(
@@ -51,88 +51,62 @@ class WorkExecutor:
         kinds: Mapping[EventKind, EventKind] | None = None,
     ) -> None:
         self.failures = 0
-        """How many times in a row the work has failed."""
+        """The number of consecutive failures."""
         self.error = ""
-        """How the last work has failed; empty if it has not."""
+        """The last run's error, or an empty string."""
         self.will_retry = False
-        """Whether the last work has failed, and is to be run again by any process."""
+        """Whether the last run failed and will be retried, by any process."""
         self.exit: SystemExit | None = None
-        """What the work has raised to exit with status 0. The work is done: write that, and then raise this."""
+        """The job's `sys.exit(0)`. It is re-raised after the iteration has been recorded as done."""
         self.deadline_for: Callable[[Term], AbstractContextManager[object]] = lambda _term: contextlib.nullcontext()
-        """Returns the block in which the work runs, such as a `WorkWatch`, which calls `warn` and `give_up`."""
+        """Returns a context manager around the job, normally a `WorkDeadline` that calls `warn` and `give_up`."""
         self._group, self._work, self._clock = group, work, clock
         self._retry, self._on_event, self._kinds = retry, on_event, kinds or {}
 
     def perform(self, term: Term) -> tuple[bool, bool]:
-        """Run the work; return whether it is done, and whether it failed."""
-        again = ", which an earlier leader may have begun" if term.takeover else ""
-        begun, about, names = self._clock.now(), (self._group, term.label), term.event_fields
+        """Run the job. Return whether the iteration is done, and whether the job failed."""
+        takeover = ", which a previous leader may have started" if term.takeover else ""
+        started_at, group, label = self._clock.now(), self._group, term.label
+
+        def emit_end(kind: EventKind, **details: Any) -> dict[str, Any]:
+            return self._emit(kind, term.fence, term.event_fields, seconds=self._clock.now() - started_at, **details)
+
         self.will_retry, self.error = False, ""
         try:
-            started = self._happened(EventKind.SLOT_STARTED, term.fence, names, takeover=term.takeover)
-            term.check()  # it may have ended before this, or while the event was reported
-            log.info("%s: %s runs%s (fence %d)", *about, again, term.fence, extra=started)
-            self._do(term)
-            ended = self._happened(EventKind.SLOT_DONE, term.fence, names, seconds=self._clock.now() - begun)
-            log.debug("%s: %s is done", *about, extra=ended)
+            fields = self._emit(EventKind.SLOT_STARTED, term.fence, term.event_fields, takeover=term.takeover)
+            term.check()  # the term may have ended already, or during `on_event`
+            log.info("%s: running %s%s (fence %d)", group, label, takeover, term.fence, extra=fields)
+            self._call_job(term)
+            log.debug("%s: %s is done", group, label, extra=emit_end(EventKind.SLOT_DONE))
         except WorkAbandoned:
-            log.warning("%s: the work of %s has returned at last, after %.1f s", *about, self._clock.now() - begun)
+            log.warning("%s: abandoned %s finally returned after %.1f s", group, label, self._clock.now() - started_at)
             return False, False
         except LeadershipLost as exc:
-            seconds, reason = self._clock.now() - begun, str(exc)
-            lost = self._happened(EventKind.SLOT_INTERRUPTED, term.fence, names, seconds=seconds, reason=reason)
-            log.warning("%s: %s was interrupted: %s", *about, exc, extra=lost)
-            if not term.lost.is_set():  # it was another lease: without a pause we would be elected at once
+            fields = emit_end(EventKind.SLOT_INTERRUPTED, reason=str(exc))
+            log.warning("%s: %s was interrupted: %s", group, label, exc, extra=fields)
+            if not term.lost.is_set():  # the job lost some other lease; back off, or we would rerun it immediately
                 self.failures, self.will_retry = self.failures + 1, True
             return False, False
         except (WorkNeverRan, MainThreadEnded, SystemExit, KeyboardInterrupt) as exc:
-            # The worker ends: work that never ran would not run in any slot, and work that calls sys.exit(3) wants it.
-            # The next leader runs this again.
-            reason = f"the worker ends: {exc!r}"
-            seconds = self._clock.now() - begun
-            self._happened(EventKind.SLOT_INTERRUPTED, term.fence, names, seconds=seconds, reason=reason)
+            # The job can never run here, or has asked to exit. The worker stops, and the next leader reruns the job.
+            emit_end(EventKind.SLOT_INTERRUPTED, reason=f"the worker ends: {exc!r}")
             raise
-        except BaseException as exc:  # some errors are no Exception: a panic in Rust, a timeout of gevent
-            reason = "".join(traceback.format_exception_only(exc)).strip()  # also if its own str or repr raises
-            seconds = self._clock.now() - begun
+        except BaseException as exc:  # a Rust panic or a gevent timeout is not an Exception
+            reason = "".join(traceback.format_exception_only(exc)).strip()  # works even if `__str__` raises
+            seconds = self._clock.now() - started_at
             if not isinstance(exc, TimeLimitExceeded) and failed_due_to_shutdown(term, exc):
-                lost = self._happened(EventKind.SLOT_INTERRUPTED, term.fence, names, seconds=seconds, reason=reason)
-                log.warning("%s: %s was interrupted", *about, extra=lost, exc_info=True)
+                kind = EventKind.SLOT_INTERRUPTED
+                fields = self._emit(kind, term.fence, term.event_fields, seconds=seconds, reason=reason)
+                log.warning("%s: %s was interrupted", group, label, extra=fields, exc_info=True)
                 return False, False
             return self._fail(term, seconds, reason, exc), True
         self.failures = 0
         return True, False
 
-    def _fail(
-        self, term: Term, seconds: float, reason: str, error: BaseException | None = None, more: str = ""
-    ) -> bool:
-        """Log and report that the work has failed; return whether it counts as done all the same."""
-        failed = self._happened(EventKind.SLOT_FAILED, term.fence, term.event_fields, seconds=seconds, reason=reason)
-        done = is_done(failed=True, retry=self._retry)
-        self.failures, self.will_retry, self.error = self.failures + 1, not done, reason
-        what = "failed" if done else "failed, and the next leader runs it again"
-        log.error("%s: the work of %s %s%s", self._group, term.label, what, more, extra=failed, exc_info=error)
-        return done
+    def _call_job(self, term: Term) -> None:
+        """Call the job. `sys.exit(0)` counts as success, or a restarted process would repeat the iteration.
 
-    def warn(self, term: Term, seconds: float, where: str) -> None:
-        """Log and report that the work still runs although the next slot or tick has come due. Any thread may do so."""
-        late = self._happened(EventKind.SLOT_OVERDUE, term.fence, term.event_fields, seconds=seconds)
-        text = "%s: the work of %s has been running for %.0f s, and the next one is due%s"
-        log.warning(text, self._group, term.label, seconds, where, extra=late)
-
-    def give_up(self, term: Term, seconds: float, where: str) -> bool:
-        """Say that the work has failed although it still runs; return whether it counts as done all the same."""
-        return self._fail(
-            term,
-            seconds,
-            TIME_LIMIT_EXCEEDED,
-            more=f": {TIME_LIMIT_EXCEEDED}, and after {seconds:.0f} s it still runs{where}",
-        )
-
-    def _do(self, term: Term) -> None:
-        """Do the work. If it exits with status 0, it counts as done: otherwise a restarted process would run it again.
-
-        But if it was asked to stop, it may have exited in the middle because of that.
+        It does not count if the job was asked to stop, because the job may then have exited halfway.
         """
         try:
             with self.deadline_for(term):
@@ -146,22 +120,41 @@ class WorkExecutor:
                 raise
             raise LeadershipLost("Ctrl-C has ended a child process of the work") from exc
 
-    def _happened(self, kind: EventKind, fence: int, about: Mapping[str, Any], **more: Any) -> dict[str, Any]:
-        """Report an event of a slot or tick; return its fields, for the log."""
-        return emit_event(self._on_event, Event(self._kinds.get(kind, kind), self._group, fence, **about, **more))
+    def _fail(
+        self, term: Term, seconds: float, reason: str, error: BaseException | None = None, detail: str = ""
+    ) -> bool:
+        """Report a failure. Return whether the iteration still counts as done."""
+        fields = self._emit(EventKind.SLOT_FAILED, term.fence, term.event_fields, seconds=seconds, reason=reason)
+        done = is_done(failed=True, retry=self._retry)
+        self.failures, self.will_retry, self.error = self.failures + 1, not done, reason
+        outcome = "failed" if done else "failed, and the next leader will retry it"
+        log.error("%s: %s %s%s", self._group, term.label, outcome, detail, extra=fields, exc_info=error)
+        return done
+
+    def warn(self, term: Term, seconds: float, where: str) -> None:
+        """Report that the job is still running although the next iteration is due. Thread-safe."""
+        fields = self._emit(EventKind.SLOT_OVERDUE, term.fence, term.event_fields, seconds=seconds)
+        message = "%s: %s has been running for %.0f s, and the next one is due%s"
+        log.warning(message, self._group, term.label, seconds, where, extra=fields)
+
+    def give_up(self, term: Term, seconds: float, where: str) -> bool:
+        """Report a job that ignored its time limit as failed. Return whether the iteration still counts as done."""
+        detail = f": time limit exceeded, and still running after {seconds:.0f} s{where}"
+        return self._fail(term, seconds, TIME_LIMIT_EXCEEDED, detail=detail)
+
+    def _emit(self, kind: EventKind, fence: int, fields: Mapping[str, Any], **details: Any) -> dict[str, Any]:
+        """Emit an event, and return its fields for the log record."""
+        event = Event(self._kinds.get(kind, kind), self._group, fence, **fields, **details)
+        return emit_event(self._on_event, event)
 
 
 class AgendaExecutor(WorkExecutor):
-    """Does what the agenda of a group says, while its lease is held. One thread uses it.
+    """Runs an agenda's assignments while the lease is held, and records them in it. Not thread-safe.
 
     Args:
-        group: the group.
-        work: called with the `Term` of each slot or tick that is run.
-        agenda: what there is to do.
-        clock: the candidate's clock.
-        retry: whether the next leader runs work again that has raised an error.
-        on_event: called with each event.
-        rng: returns a random number, at least 0 and less than 1, for the jitter of retries.
+        agenda: determines which iteration is due.
+        rng: returns a random number in [0, 1), for retry jitter.
+        group, work, clock, retry, on_event: see `WorkExecutor`.
     """
 
     def __init__(
@@ -181,118 +174,119 @@ class AgendaExecutor(WorkExecutor):
         """How `on_elected` failed in this term, if it did. Each run of the term is then recorded as failed."""
         self._serving: tuple[LeaseTerm, Assignment] | None = None
 
-    def next(self, lead: LeaseTerm) -> Assignment | None:
-        """Return what to do now, after it was written into the record; None if leadership ended first.
+    def serve(self, lease: LeaseTerm, assignment: Assignment) -> bool:
+        """Run an assignment that is already in the record, and record its result.
 
-        If an operator has given orders at the same moment, this decides again. So a pause that `politics pause` has
-        confirmed also stops the tick that was just being written, since its work has not begun.
-        """
-        again = False
-        while True:
-            orders = lead.orders
-            assignment = self._agenda.next(orders)
-            if (assignment.needs_write or again) and not self.record(lead, assignment):
-                return None
-            if lead.orders == orders:
-                return assignment
-            again = True
-
-    def serve(self, lead: LeaseTerm, assignment: Assignment) -> bool:
-        """Do what is written in the record; return False if leadership ended first, or the work is left to others.
+        Returns:
+            False if leadership ended first, or if the iteration is left to the next leader.
 
         Raises:
-            SystemExit: the work has raised it. If its status is 0, the record says that the work is done.
+            SystemExit: the job raised it. With status 0, the iteration has been recorded as done.
         """
-        self._report(lead, assignment.skipped)
+        self._report_skipped(lease, assignment.skipped)
         self._agenda.begin(assignment)
         if not assignment.run:
             return True
-        self._serving = lead, assignment
+        self._serving = lease, assignment
         # Recorded before the job starts, because the job may run for as long as the term lasts.
-        if self.hook_error and not self.record(lead, self._agenda.retry(assignment, self.hook_error)):
+        if self.hook_error and not self.record(lease, self._agenda.retry(assignment, self.hook_error)):
             return False
-        done, failed = self.perform(Term(lead, assignment))
-        if failed and not done:  # only for people: the record says already that this is to be run again
-            self.record(lead, self._agenda.retry(assignment, self.error))
-        ended = done and self._end()
+        done, failed = self.perform(Term(lease, assignment))
+        if failed and not done:  # only for monitoring: the record already shows the iteration as unfinished
+            self.record(lease, self._agenda.retry(assignment, self.error))
+        recorded = done and self._record_end()
         if self.exit:
             raise self.exit
-        return ended
+        return recorded
 
-    def give_up(self, term: Term, seconds: float, where: str) -> bool:
-        """The same. If it counts as done, write that into the record."""
-        return super().give_up(term, seconds, where) and self._end()
+    def _record_end(self) -> bool:
+        """Record the iteration as finished. Return False if leadership ended first.
 
-    def _end(self) -> bool:
-        """Write that the work has ended; return False if leadership ended first.
-
-        This is done before anything can end our term. Otherwise the next leader would run a short job again.
+        This must happen before the lease is released, or the next leader would run the iteration again.
         """
         assert self._serving
-        lead, assignment = self._serving
+        lease, assignment = self._serving
         ended = self._agenda.end(assignment, self.error or self.hook_error)
-        if not self.record(lead, ended):
+        if not self.record(lease, ended):
             return False
-        self._report(lead, ended.skipped)
+        self._report_skipped(lease, ended.skipped)
         self._agenda.begin(ended)
         return True
 
-    def _report(self, lead: LeaseTerm, skipped: tuple[SkippedWork, ...]) -> None:
-        """Log what is not run, and report it."""
-        for each in skipped:
-            kind = EventKind.SLOT_FAILED if each.failed else EventKind.SLOTS_SKIPPED
-            fields = self._happened(kind, lead.fence, each.event_fields) if each.event_fields else None
-            log.log(logging.ERROR if each.failed else logging.WARNING, "%s: %s", self._group, each.text, extra=fields)
+    def next(self, lease: LeaseTerm) -> Assignment | None:
+        """Record and return the next assignment, or None if leadership ended first.
 
-    def record(self, lead: LeaseTerm, assignment: Assignment) -> bool:
-        """Write the assignment into the record, as `write_metadata` does."""
-        return write_metadata(lead, assignment.note, assignment.label, self._clock, self._rng)
+        The decision is repeated if an operator command arrives during the write. A pause that `politics pause` has
+        confirmed therefore also stops the tick that was being written, whose job has not started.
+        """
+        rewrite = False
+        while True:
+            orders = lease.orders
+            assignment = self._agenda.next(orders)
+            if (assignment.needs_write or rewrite) and not self.record(lease, assignment):
+                return None
+            if lease.orders == orders:
+                return assignment
+            rewrite = True
+
+    def record(self, lease: LeaseTerm, assignment: Assignment) -> bool:
+        """Write an assignment to the lease record. Return False if leadership ended first."""
+        return write_metadata(lease, assignment.note, assignment.label, self._clock, self._rng)
+
+    def give_up(self, term: Term, seconds: float, where: str) -> bool:
+        """Report the job as failed, and record the iteration if it counts as done."""
+        return super().give_up(term, seconds, where) and self._record_end()
+
+    def _report_skipped(self, lease: LeaseTerm, skipped: tuple[SkippedWork, ...]) -> None:
+        for skip in skipped:
+            kind = EventKind.SLOT_FAILED if skip.failed else EventKind.SLOTS_SKIPPED
+            fields = self._emit(kind, lease.fence, skip.event_fields) if skip.event_fields else None
+            log.log(logging.ERROR if skip.failed else logging.WARNING, "%s: %s", self._group, skip.text, extra=fields)
 
 
-def write_metadata(lead: LeaseTerm, note: Note, label: str, clock: Clock, rng: Callable[[], float]) -> bool:
-    """Write metadata into the record of a lease, however long the store takes; return False if leadership ended first.
+def write_metadata(lease: LeaseTerm, note: Note, label: str, clock: Clock, rng: Callable[[], float]) -> bool:
+    """Write metadata to a lease record, retrying while the lease is valid. Return False if leadership ended first.
 
     Args:
-        lead: the lease.
+        lease: the current term.
         note: the metadata.
-        label: what the log calls it.
-        clock: the lease's.
-        rng: returns a random number, at least 0 and less than 1, for the jitter of retries.
+        label: its name in logs.
+        clock: the lease's clock.
+        rng: returns a random number in [0, 1), for retry jitter.
     """
     try:
-        lead.proclaim(note)
+        lease.proclaim(note)  # the first attempt bypasses tenacity, for speed
         return True
     except LeadershipLost:
         return False
     except (StoreUnavailable, BadRecord) as exc:
-        failed = [exc]
+        first_error = [exc]
 
     def write() -> None:
-        """Raise the error of the first try, which was made without tenacity to be fast. After that, write."""
-        if failed:
-            raise failed.pop()
-        lead.proclaim(note)
+        if first_error:
+            raise first_error.pop()  # so that tenacity backs off before the second attempt
+        lease.proclaim(note)
 
-    about, silence = (lead.name, label), LogThrottle(log, clock)
+    outage = LogThrottle(log, clock)
 
-    def say(state: RetryCallState) -> None:
-        if silence.due("silence") and state.outcome:
-            log.warning("%s: %s cannot be recorded yet: %s", *about, state.outcome.exception())
+    def log_retry(state: RetryCallState) -> None:
+        if outage.due("outage") and state.outcome:
+            log.warning("%s: cannot record %s yet: %s", lease.name, label, state.outcome.exception())
 
-    again = retrying(
+    with_retries = retrying(
         clock,
-        first=lead.policy.retry_every,
-        longest=lead.policy.longest_pause,
+        first=lease.policy.retry_every,
+        longest=lease.policy.longest_pause,
         retry=retry_if_exception_type((StoreUnavailable, BadRecord)),
-        wake=threading.Event(),  # which nobody sets: a stop must not keep the end of the work out of the record
-        stop=lambda _state: not lead.valid,
-        before_sleep=say,
-        remaining=lead.remaining,
+        wake=threading.Event(),  # never set: a graceful stop must not prevent the result from being recorded
+        stop=lambda _state: not lease.valid,
+        before_sleep=log_retry,
+        remaining=lease.remaining,
         rng=rng,
     )
     with contextlib.suppress(StoreUnavailable, BadRecord, LeadershipLost):
-        again(write)
-        if silence.over():
-            log.info("%s: %s is recorded now", *about)
+        with_retries(write)
+        if outage.over():
+            log.info("%s: recorded %s", lease.name, label)
         return True
     return False

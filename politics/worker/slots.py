@@ -289,7 +289,7 @@ class Rivals:
     seen: bool = False
     alone: int = 0
 
-    def look(self, record: Record | None) -> None:
+    def observe(self, record: Record | None) -> None:
         """Learn who has written the record that is there now."""
         key = record.key if record else None
         if not self.looked:
@@ -297,10 +297,10 @@ class Rivals:
         elif record and record.holder != self.me and key != self.first:
             self.seen, self.alone = True, 0
 
-    def may_be_there(self, *, heard: bool) -> bool:
+    def may_exist(self, *, has_peers: bool) -> bool:
         """Return whether to give way after a slot of ours; `heard`: other members announce themselves."""
         self.alone += 1
         if self.alone >= MAX_SLOTS_WITHOUT_YIELDING:
             self.seen, self.alone = False, 0
             return True
-        return heard or self.seen
+        return has_peers or self.seen

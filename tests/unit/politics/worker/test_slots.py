@@ -239,8 +239,8 @@ def test_a_worker_that_is_alone_gives_way_to_nobody() -> None:
     """What a dead predecessor left, and what it writes itself, makes no rival; it gives way once in ten slots."""
     rivals = Rivals("me")
     for record in (by("old"), by("old"), by("me"), by("me", 2)):
-        rivals.look(record)
-    assert [rivals.may_be_there(heard=False) for _ in range(2 * MAX_SLOTS_WITHOUT_YIELDING)] == (
+        rivals.observe(record)
+    assert [rivals.may_exist(has_peers=False) for _ in range(2 * MAX_SLOTS_WITHOUT_YIELDING)] == (
         [False] * 9 + [True]
     ) * 2
 
@@ -249,21 +249,21 @@ def test_a_worker_that_is_alone_gives_way_to_nobody() -> None:
 def test_a_worker_gives_way_to_whom_it_has_seen(first: Record | None) -> None:
     """Somebody who wrote since our first look stands by, until ten slots in a row were ours."""
     rivals = Rivals("me")
-    rivals.look(first)
-    rivals.look(by("other", 2))
-    rivals.look(by("me"))
-    assert [rivals.may_be_there(heard=False) for _ in range(MAX_SLOTS_WITHOUT_YIELDING + 1)] == [
+    rivals.observe(first)
+    rivals.observe(by("other", 2))
+    rivals.observe(by("me"))
+    assert [rivals.may_exist(has_peers=False) for _ in range(MAX_SLOTS_WITHOUT_YIELDING + 1)] == [
         True
     ] * MAX_SLOTS_WITHOUT_YIELDING + [False]
-    rivals.look(by("other", 3))
-    assert rivals.may_be_there(heard=False)
+    rivals.observe(by("other", 3))
+    assert rivals.may_exist(has_peers=False)
 
 
 def test_a_worker_gives_way_to_whom_it_hears() -> None:
     """While other members announce themselves it always gives way."""
     rivals = Rivals("me")
-    rivals.look(None)
-    assert all(rivals.may_be_there(heard=True) for _ in range(3 * MAX_SLOTS_WITHOUT_YIELDING))
+    rivals.observe(None)
+    assert all(rivals.may_exist(has_peers=True) for _ in range(3 * MAX_SLOTS_WITHOUT_YIELDING))
 
 
 @pytest.mark.parametrize(

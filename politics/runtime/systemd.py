@@ -1,0 +1,43 @@
+"""The sd_notify protocol: reports readiness, liveness and shutdown to systemd or a compatible service manager."""
+
+import errno
+import logging
+import math
+import os
+import socket
+
+log = logging.getLogger("politics")
+
+
+class ServiceManager:
+    """A client of the notification socket. Errors are logged, never raised.
+
+    A process is ready once its workers are campaigning, because a standby is healthy too. Watchdog pings come from the
+    thread that waits for signals, so they detect a stalled interpreter but not a hung job. Use the metrics for that.
+
+    Args:
+        address: a path, or an abstract name that starts with `@`. Empty if there is no service manager.
+        watchdog: the watchdog timeout in seconds, or 0 if it is disabled.
+        pid: the process that must send the pings, or 0 for any. Our parent's pid also counts: `uv run` or a shell.
+    """
+
+    def __init__(self, address: str, watchdog: float, pid: int) -> None:
+        self._address = "\0" + address[1:] if address.startswith("@") else address
+        self._error_level = logging.WARNING  # only for the first error
+        self.period = watchdog / 2 if address and watchdog > 0 and pid in (0, os.getpid(), os.getppid()) else math.inf
+        """Seconds between watchdog pings."""
+
+    def notify(self, state: str) -> None:
+        """Send one state, such as `READY=1`."""
+        if not self._address:
+            return
+        try:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+                sender.settimeout(1.0)
+                sender.sendto(state.encode(), self._address)
+        except (OSError, AttributeError) as exc:  # Windows has no AF_UNIX
+            sandboxed = isinstance(exc, OSError) and exc.errno == errno.EAFNOSUPPORT
+            hint = "; add AF_UNIX to RestrictAddressFamilies=" if sandboxed else ""
+            message = "cannot send %s to systemd at %r, so it may kill this process: %s%s"
+            log.log(self._error_level, message, state, self._address, exc, hint)
+            self._error_level = logging.DEBUG

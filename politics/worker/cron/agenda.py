@@ -1,0 +1,214 @@
+"""`TickAgenda`: the `Agenda` of a schedule. It keeps the state and reads the clocks, and `ticks.py` decides."""
+
+import logging
+import math
+import shlex
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from election import LeasePolicy
+from election.clock import Clock
+from election.record import State
+from election.retries import LogThrottle
+from election.rules import View, is_own_takeover
+from politics.worker.agenda import PAUSED, TRIGGER, VOID, Assignment, SkippedWork, format_instant, tick_ms
+from politics.worker.attempts import implies_crash
+from politics.worker.cron import ticks
+from politics.worker.cron.schedule import to_datetime
+from politics.worker.slots import may_be_lost
+
+log = logging.getLogger("politics")
+
+CLOCK_CHECK_SECONDS = 1.0
+"""How often an idle leader checks for a changed wall clock and for operator commands."""
+
+SKIP_MESSAGES = {
+    "interrupted": "it was interrupted and will not be rerun",
+    "doubt": "the store lost its record, and the previous leader may have started it",
+    "overrun": "the previous tick was still running",
+    "deadline": "the deadline has passed",
+    "missed": 'missed (catch_up="skip")',
+    "later": 'missed (catch_up="latest")',
+    "many": f'missed (catch_up="all" runs only the last {ticks.MAX_CATCH_UP_TICKS})',
+}
+"""How logs explain a skip. Events carry `ticks.SKIP_REASONS` instead, which are part of the API."""
+
+
+class TickAgenda:
+    """The `Agenda` of a schedule's ticks. The leader keeps the lease between them.
+
+    Args:
+        rules: the schedule, and how missed ticks are handled.
+        policy: the lease timings.
+        clock: the candidate's clock.
+        remembers: `Register.remembers` of the store that holds the lease.
+        store: the store URL, for messages.
+    """
+
+    keeps_lease = True
+    unit = "tick"
+
+    def __init__(
+        self,
+        rules: ticks.TickPolicy,
+        policy: LeasePolicy,
+        clock: Clock,
+        remembers: Callable[[float], bool] = lambda _seconds: True,
+        store: str = "",
+    ) -> None:
+        self._rules, self._policy, self._clock, self._remembers = rules, policy, clock, remembers
+        self._store = store
+        self._tick: ticks.Tick | None = None
+        self._started_ms, self._crashed = 0, False
+        self._since = clock.now()
+        """When the current version of the record was first seen."""
+        self._schedule_recorded = False
+        """Whether the record has shown our schedule's next tick since this process started."""
+        self._clock_error = LogThrottle(log, clock)
+        for pitfall in rules.schedule.surprises:
+            log.warning("%s: the schedule may not do what you expect: %s", rules.group, pitfall)
+
+    def learn(self, view: View, me: str) -> None:
+        """Update the last tick from the record."""
+        if view.record is not None and not is_own_takeover(view, me):
+            self._tick = ticks.merge(self._tick, ticks.read_note(view.record.note), tick_ms())
+        self._since, self._crashed = view.since, implies_crash(view.record, me)
+
+    def take(self, view: View) -> Assignment:
+        """Return the tick that is due, if any.
+
+        Raises:
+            StoreUnavailable: the store is unreachable.
+        """
+        known = self._tick is not None
+        lost = may_be_lost(known, view, self._policy, self._clock.now())
+        if not (known or lost) and (view.record is None or view.record.state is State.VACANT):
+            # A store that has kept its data for one lease proves that there is no leader. But an earlier leader with a
+            # fast clock may have started our next tick before that, so we require another minute.
+            lost = not self._remembers(self._policy.distrusted(self._policy.ttl + ticks.DOUBT_MS / 1000))
+        assignment = self._assign(view.record.orders if view.record else {}, lost=lost, crashed=self._crashed)
+        if view.record and ticks.is_unrecorded(self._tick, ticks.read_note(view.record.note)):
+            return replace(assignment, needs_write=True)
+        # Each process records a changed schedule only once. Otherwise old and new processes would overwrite each other
+        # for as long as both run.
+        if self._schedule_recorded or self._tick is None or self._tick.following in (None, assignment.state.following):
+            self._schedule_recorded |= self._tick is not None
+            return assignment
+        return replace(assignment, needs_write=True)
+
+    def next(self, orders: Mapping[str, Any]) -> Assignment:
+        """Return the tick that is due, if any."""
+        return self._assign(orders, lost=False)
+
+    def _assign(self, orders: Mapping[str, Any], *, lost: bool, crashed: bool = False) -> Assignment:
+        paused, trigger = bool(orders.get(PAUSED)), ticks.read_trigger(orders.get(TRIGGER))
+        wall, since = tick_ms(), self._seen_at()
+        if self._tick and ticks.is_void(self._tick, orders.get(VOID), wall):
+            self._tick, lost = None, True
+        self.check_clock()
+        turn = ticks.next_turn(
+            self._tick, self._rules, wall, since=since, lost=lost, crashed=crashed, paused=paused, trigger=trigger
+        )
+        return _tick_assignment(turn)
+
+    def _seen_at(self) -> int:
+        """Return when the record's current version was first seen, according to the current wall clock."""
+        return tick_ms() - round(1000 * (self._clock.now() - self._since))
+
+    def check_clock(self) -> None:
+        """Log an error, at most once a minute, while the recorded tick is ahead of our clock."""
+        ahead = ticks.tick_lead_ms(self._tick, tick_ms())
+        if not ahead:
+            self._clock_error.over()
+        elif self._tick and self._clock_error.due(name := format_instant(self._tick.passed)):
+            hint = "This host's clock has not been set since boot; run NTP"
+            if tick_ms() >= ticks.EARLIEST_VALID_CLOCK_MS:
+                store = f" --store {shlex.quote(self._store)}" if self._store else ""
+                command = f"politics forget {shlex.quote(self._rules.group)}{store}"
+                hint = f"Check the clocks of all hosts in the group. If the record is wrong, run `{command}`"
+            message = "%s: recorded tick %s is %.0f s ahead of this host's clock, so nothing runs until then. %s"
+            log.error(message, self._rules.group, name, ahead / 1000, hint)
+
+    def begin(self, assignment: Assignment) -> None:
+        """Mark the tick as started."""
+        self._tick, self._started_ms, self._schedule_recorded = replace(assignment.state, skipped=()), tick_ms(), True
+        if isinstance(assignment.note, TickNote):
+            assignment.note.reported = True
+
+    def end(self, assignment: Assignment, error: str = "") -> Assignment:
+        """Mark the tick as finished, and skip the ticks that fired while it ran."""
+        work = ticks.FAILED if error else ticks.RAN
+        # The end counts immediately, so that we do not rerun the tick if the write fails and we are re-elected. Skips
+        # count only once they are written, or they might never be reported.
+        failures = assignment.state.failures.after(error)
+        succeeded = assignment.state.succeeded if error else self._started_ms
+        self._tick = replace(assignment.state, work=work, skipped=(), failures=failures, succeeded=succeeded)
+        return _tick_assignment(ticks.ended(self._tick, work, self._rules, self._started_ms, tick_ms()))
+
+    def retry(self, assignment: Assignment, error: str) -> Assignment:
+        """Count a failure, and leave the tick unfinished."""
+        self._tick = replace(assignment.state, failures=assignment.state.failures.after(error), skipped=())
+        return _tick_assignment(ticks.TickTurn(self._tick, run=False))
+
+    def due(self, after: int = 0) -> int | None:
+        """Return when the first tick later than `after` is due, in Unix milliseconds; None if there is none."""
+        known, rules = self._tick, self._rules
+        if known:
+            known, rules = ticks.after_change(known, rules, tick_ms(), self._seen_at())
+        following = rules.following(max(after, known.passed if known else 0))
+        return None if following is None else rules.due(following)
+
+    def seconds_until_next(self) -> float:
+        """Return the seconds until the next tick or the next clock check, whichever is sooner."""
+        assert self._tick is not None
+        remaining = ticks.wait(self._tick, self._rules, tick_ms())
+        return CLOCK_CHECK_SECONDS if remaining is None else min(CLOCK_CHECK_SECONDS, remaining / 1000)
+
+    def until_due(self) -> float:
+        """Return the seconds until the next tick."""
+        wall = tick_ms()
+        due = self.due(wall)
+        return math.inf if due is None else max(0.0, (due - wall) / 1000)
+
+
+class TickNote:
+    """A tick's metadata, evaluated at each renewal. It lists skipped ticks until they have been reported.
+
+    If a leader dies between the write and the report, its successor reports them with `takeover`, because they may be
+    duplicates. The first renewal after the report drops them, which keeps duplicates rare.
+    """
+
+    def __init__(self, turn: ticks.TickTurn) -> None:
+        self._turn, self.reported = turn, False
+
+    def __call__(self, _now: float) -> Mapping[str, Any]:
+        return self._turn.note(reported=self.reported)
+
+
+def _tick_assignment(turn: ticks.TickTurn) -> Assignment:
+    tick = turn.tick
+    name = format_instant(tick.at)
+    idle_label = f"next tick {format_instant(tick.following)}" if tick.following else "no tick"
+    return Assignment(
+        number=tick.at,
+        label=f"tick {name}" if turn.run else idle_label,
+        event_fields={"tick": name} if turn.run else {},
+        note=TickNote(turn),
+        needs_write=turn.needs_write,
+        run=turn.run,
+        takeover=turn.takeover,
+        tick=to_datetime(tick.at) if turn.run else None,
+        skipped=tuple(map(_skipped_work, tick.skipped)),
+        state=tick,
+    )
+
+
+def _skipped_work(skip: ticks.Skip) -> SkippedWork:
+    last, reason = format_instant(skip.last), ticks.SKIP_REASONS[skip.reason]
+    fields = {"tick": last, "takeover": skip.again or None}
+    if skip.reason == "crashed":
+        return SkippedWork.crashed(f"tick {last}", fields, reason)
+    which = f"tick {last}" if skip.count == 1 else f"{'many' if skip.count is None else skip.count} ticks up to {last}"
+    explanation = SKIP_MESSAGES.get(skip.reason, reason)
+    return SkippedWork(f"skipping {which}: {explanation}", {**fields, "count": skip.count, "reason": reason})

@@ -1,0 +1,128 @@
+"""Declares and validates the settings of a `TokenWorker`. Its docstring describes them."""
+
+from collections.abc import Container, Sequence
+from datetime import timedelta
+from typing import Any, TypedDict
+
+from election import BadPolicy, Register
+from election.durations import Duration
+from election.events import OnEvent
+from politics._compat.subclasses import SCHEDULE_OPTIONS as SCHEDULE_OPTIONS
+from politics._compat.subclasses import shadowed_settings
+from politics.runtime.ignored_settings import log_warning, snapshot, warn_ignored
+from politics.runtime.validation import as_seconds, check_duration, check_policies
+from politics.worker.cron.schedule import Cron
+from politics.worker.cron.ticks import TickPolicy, make_rules
+
+
+class WorkerOptions(TypedDict, total=False):
+    """The keyword arguments of a `TokenWorker`.
+
+    Give a new option a name that applications are unlikely to use. A subclass attribute with the same name would be
+    read as the setting, and one with a similar name may be rejected as a misspelling.
+    """
+
+    group: str | None
+    iteration_length: Duration | None
+    schedule: str | None
+    timezone: str | None
+    catch_up: str | None
+    deadline: Duration | None
+    jitter: Duration | None
+    servers: Sequence[str] | None
+    store: str | Register | None
+    lease_ttl: Duration | None
+    sticky: bool | None
+    on_failover: str | None
+    on_error: str | None
+    time_limit: Duration | None
+    grace: Duration | None
+    on_event: OnEvent | None
+    announce: bool | None
+
+
+CLI_OPTIONS = {
+    "group": ("NAME", "The group whose workers elect one leader."),
+    "iteration_length": ("SECONDS", "Time between iterations."),
+    "schedule": ("CRON", "A quoted cron expression, or an alias such as @daily."),
+    "timezone": ("NAME", "Time zone of the schedule."),
+    "lease_ttl": ("SECONDS", "Replace an unresponsive leader after this time."),
+    "sticky": ("", "Keep a healthy leader, or hold an election for each iteration."),
+    "on_failover": ("rerun|skip", "Rerun or skip an iteration that a leader left unfinished."),
+    "on_error": ("done|retry", "When the job raises, move on or retry it on another worker."),
+    "time_limit": ("SECONDS", "Fail an iteration after this time. If it hangs, another worker takes over."),
+}
+"""The options that `politics run` also accepts: name -> (metavar, help)."""
+
+
+def check_options(worker: Any, defaults: type, given: Container[str]) -> dict[str, Any]:
+    """Validate a new worker's settings, and return `schedule` and its options for `read_schedule`.
+
+    Args:
+        worker: the worker.
+        defaults: the class that holds the default values.
+        given: the settings that were passed as keyword arguments.
+
+    Raises:
+        BadPolicy: a setting is invalid.
+    """
+    for name in ("iteration_length", "grace"):
+        check_duration(name, getattr(worker, name))
+    for name in ("sticky", "announce"):
+        setattr(worker, name, _read_flag(worker, name))
+    settings = {name: getattr(worker, name) for name in ("schedule", "on_error", *SCHEDULE_OPTIONS)}
+    for name, reason in shadowed_settings(worker, defaults, given):
+        warn_ignored(worker, name, reason)
+        settings[name] = getattr(defaults, name)
+    check_policies(worker.on_failover, settings.pop("on_error"), "slot")
+    return settings
+
+
+def read_schedule(worker: Any, defaults: Any, schedule: object, **options: Any) -> TickPolicy | None:
+    """Return the policy for `schedule` and its `SCHEDULE_OPTIONS`, or None if the worker has no schedule.
+
+    Raises:
+        BadPolicy: the schedule or an option is invalid.
+    """
+    owner = type(worker).__name__
+    options = {name: as_seconds(value, name) for name, value in options.items()}
+    if schedule is None:
+        for name, value in options.items():
+            if value != getattr(defaults, name):
+                raise BadPolicy(f"{name}={value!r} requires a schedule, but {owner} has none")
+        return None
+    if not isinstance(schedule, str):
+        fix = "Use one string such as '0 3 * * *', and check for a stray comma"
+        if isinstance(schedule, timedelta | int | float):
+            fix = "Use iteration_length for an interval"
+        raise BadPolicy(f"schedule {schedule!r} is not a cron expression. {fix}")
+    if "iteration_length" in vars(worker) or worker.iteration_length != defaults.iteration_length:
+        raise BadPolicy(
+            f"{owner} has both schedule={schedule!r} and iteration_length={worker.iteration_length!r}. Choose one"
+        )
+    cron, rerun = Cron(schedule, options.pop("timezone")), worker.on_failover == "rerun"
+    return make_rules(worker.group, cron, **options, lease_ttl=worker.policy.ttl, rerun=rerun)
+
+
+def warn_of_reassigned_options(worker: Any) -> None:
+    """Warn about invalid settings that were assigned between `__init__` and the start."""
+    in_use, current = worker._settings_in_use or {}, snapshot(worker, worker._read_at_start)
+    changed = {name for name, value in current.items() if value != in_use.get(name, value)}
+    try:
+        for name in changed & {"sticky", "announce"}:
+            _read_flag(worker, name)
+        if changed & {"on_failover", "on_error"}:
+            check_policies(worker.on_failover, worker.on_error, "slot")
+    except BadPolicy as exc:
+        log_warning(f"{type(worker).__name__} was given an invalid setting after __init__: {exc}")
+    if "iteration_length" in changed and worker._tick_rules:
+        warn_ignored(worker, "iteration_length", "the worker has a schedule")
+
+
+def _read_flag(worker: object, name: str) -> bool:
+    value = getattr(worker, name)
+    if isinstance(value, str) and value.lower() in ("0", "no", "off", "false"):  # these strings are truthy
+        raise BadPolicy(f"{name} must be True or False, not {value!r}")
+    if not isinstance(value, bool):
+        log_warning(f"{type(worker).__name__}.{name} is {value!r}, which counts as {bool(value)}; use a bool")
+    return bool(value)
