@@ -1,4 +1,4 @@
-"""Run many identical daemons, of which one does the work.
+"""Leader election and service discovery. Run the same daemon on several hosts, and only one runs the job at a time.
 
     class PorkSpender(TokenWorker):
         group = "pork-spending"
@@ -7,9 +7,10 @@
         def perform(self, term: Term) -> None:
             ...
 
-    PorkSpender(servers=["10.0.0.5:11211"]).process()
+    PorkSpender(servers=["cache.example.com:11211"]).process()
 
-The package `election` says what is promised of the leader, and what is not.
+Start reading at `worker/token_worker.py`. The `election` package documents the guarantees and their limits. Names are
+imported on first use, so `import politics` is cheap.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -17,7 +18,18 @@ from typing import TYPE_CHECKING, Any
 from politics import _compat
 
 if TYPE_CHECKING:
-    from election import BadPolicy, BadStoreURL, ElectionError, Event, LeadershipLost, StoreUnavailable
+    from discovery import Registry
+    from election import (
+        BadPolicy,
+        BadStoreURL,
+        ElectionError,
+        Event,
+        FenceGuard,
+        LeadershipLost,
+        Lock,
+        Semaphore,
+        StoreUnavailable,
+    )
     from politics.leading import lead, run_while_leading
     from politics.leading.shared import Shared
     from politics.peers.peer import Peer
@@ -38,9 +50,13 @@ __all__ = [
     "BadStoreURL",
     "ElectionError",
     "Event",
+    "FenceGuard",
     "LeadershipLost",
+    "Lock",
     "Peer",
+    "Registry",
     "Scheduler",
+    "Semaphore",
     "ShardWorker",
     "Shared",
     "StaticQueueWorker",
@@ -62,9 +78,13 @@ _HOMES = {
     "BadStoreURL": "election",
     "ElectionError": "election",
     "Event": "election",
+    "FenceGuard": "election",
     "LeadershipLost": "election",
+    "Lock": "election",
     "Peer": "politics.peers.peer",
+    "Registry": "discovery",
     "Scheduler": "politics.scheduling.scheduler",
+    "Semaphore": "election",
     "ShardWorker": "politics.sharding.shard_worker",
     "Shared": "politics.leading.shared",
     "StaticQueueWorker": "politics.sharing.static_queue",
@@ -81,19 +101,18 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> Any:
-    """Import a name from the module that defines it, and keep it. Warn of an old name.
+    """Import a public name on first use. A deprecated name emits a warning.
 
     Raises:
-        ImportError: something else is imported in the place of one of our packages; the message says what.
+        ImportError: another module shadows one of our packages.
     """
     if name not in _HOMES and name not in _compat.RENAMED[__name__]:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from politics.name_clash import check_name_clash
 
     check_name_clash()
-    from election.runtime.lazy_imports import (
-        lazy_getattr,  # here, since `import politics` has to work beside another `election`
-    )
+    # Deferred, because `import politics` must work next to an unrelated `election` module.
+    from election.runtime.lazy_imports import lazy_getattr
 
     return lazy_getattr(__name__, _HOMES, renamed=_compat.RENAMED[__name__], stacklevel=3)(name)
 

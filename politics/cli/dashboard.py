@@ -15,7 +15,7 @@ from election.stores.install_hints import install_command
 from politics.cli.common import ServersOption, StoreOption, name_of_store, out, why_not_bound
 from politics.cli.logs import LogLevel, configure
 from politics.cli.readonly import existing_register
-from politics.runtime.daemon import ServiceManager
+from politics.runtime.systemd import ServiceManager
 from politics.settings import service_manager
 
 if TYPE_CHECKING:
@@ -110,14 +110,14 @@ def dashboard(
 def _wait(signals: SignalQueue) -> None:
     """Wait for a signal. A service manager is told when we are ready, and that we live: see `politics@.service`."""
     manager = ServiceManager(*service_manager())
-    manager.tell("READY=1")
+    manager.notify("READY=1")
     while True:
         try:
             signals.get(timeout=manager.period)
         except queue.Empty:
-            manager.tell("WATCHDOG=1")
+            manager.notify("WATCHDOG=1")
         else:
-            return manager.tell("STOPPING=1")
+            return manager.notify("STOPPING=1")
 
 
 def _admin_of(url: str, stack: contextlib.ExitStack) -> "JobAdmin | None":

@@ -16,7 +16,7 @@ from discovery.signals import SignalQueue
 from election.clock import SystemClock
 from politics.cli.common import complain
 from politics.ops.command.process_group import RunningCommand, why_it_cannot_run
-from politics.runtime.daemon import ServiceManager
+from politics.runtime.systemd import ServiceManager
 from politics.settings import service_manager
 
 # Exit statuses: 124 is that of timeout(1), and 126 and 127 are those of env(1) and shells.
@@ -68,9 +68,9 @@ def telling_a_service_manager() -> Iterator[None]:
 
     def live() -> None:
         while not over.wait(manager.period):
-            manager.tell("WATCHDOG=1")
+            manager.notify("WATCHDOG=1")
 
-    manager.tell("READY=1")
+    manager.notify("READY=1")
     if math.isfinite(manager.period):
         threading.Thread(target=live, daemon=True).start()
     try:

@@ -20,7 +20,8 @@ from politics.cli.logs import LogLevel, configure
 from politics.runtime.validation import trim_traceback
 from politics.sharding.balance import shard_lease_name
 from politics.worker import process_all
-from politics.worker.token_worker import CLI_OPTIONS, GroupWorker, WorkerOptions
+from politics.worker.options import CLI_OPTIONS, WorkerOptions
+from politics.worker.token_worker import GroupWorker
 
 log = logging.getLogger("politics")
 

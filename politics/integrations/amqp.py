@@ -30,9 +30,9 @@ from election.retries import LogThrottle, retrying
 from politics.integrations.amqp_connection import beating, closing, hear
 from politics.integrations.amqp_retry import Efforts, queue_of
 from politics.leading import Options, Standing
-from politics.runtime.daemon import Daemon, process, reject_concurrent_start
+from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.ignored_settings import warn_of_class_settings
-from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
+from politics.runtime.validation import check_plain_callables
 from politics.settings import find_store
 
 __all__ = ["ElectedConsumer", "LeaseTerm", "Message", "Queue"]
@@ -123,7 +123,7 @@ class ElectedConsumer(Daemon):
         check_plain_callables(type(self).__name__, [("the work", self._work)])
         self.group = group or self._queues[0].name
         self._prefetch, self._attempts, self._grace, self._options = prefetch, attempts, grace, options
-        self._ttl = self._stand(None).policy.ttl
+        self._ttl = self._make_run(None).policy.ttl
         # RabbitMQ ends a silent connection after two or three of these. So it does so when the lease is over, or soon
         # after that, but not before.
         self._heartbeat = max(1, round(self._ttl / 2))
@@ -156,27 +156,10 @@ class ElectedConsumer(Daemon):
             BadStoreURL, StoreUnusable: the store cannot be used, and waiting would not help.
             SystemExit: the work has not returned within `grace` (status 124).
         """
-        check_not_in_event_loop("process()")
-        process([lambda finished: self._begin(None, finished)])
+        run_in_foreground([self], "process()")
 
-    def start(self) -> None:
-        """Consume in the background whenever this process leads, and return at once.
-
-        Raises:
-            RuntimeError: it runs already.
-        """
-        self._begin(None, None)
-
-    @reject_concurrent_start
-    def _begin(self, work: None, finished: Callable[[], None] | None, aloud: bool = False) -> Standing:
-        if self.running:
-            raise RuntimeError(f"the consumer of {self.group!r} runs already")
-        self._run = standing = self._stand(finished)
-        standing.begin()
-        return standing
-
-    def _stand(self, ended: Callable[[], None] | None) -> Standing:
-        return Standing(self.group, self._govern, grace=self._grace, ended=ended, **self._options)
+    def _make_run(self, work: None) -> Standing:
+        return Standing(self.group, self._govern, grace=self._grace, **self._options)
 
     def _connect(self, broker: str, **options: Any) -> Connection:
         """Return a connection that is not open yet.

@@ -148,7 +148,7 @@ class Standing(LeaseRun):
         return WorkDeadline(self._watchdog, lead, limit=self._limit, grace=grace, give_up=give_up)
 
     def _log_failure(self, exc: BaseException) -> None:
-        if not self._ended:
+        if not (self._ended or self.foreground):
             unexpected = not isinstance(exc, SystemExit | ElectionError)  # an error of ours says all in a sentence
             log.critical("%s: does not campaign any more: %s", self.group, exc, exc_info=unexpected)
 

@@ -19,7 +19,7 @@ from politics.runtime.ignored_settings import snapshot, warn_ignored
 from politics.runtime.run import EXIT_TIMED_OUT as EXIT_TIMED_OUT
 from politics.runtime.run import Run, stop_runs, stop_runs_before_exit
 from politics.runtime.stack import is_imported_by_cli
-from politics.runtime.systemd import ServiceManager as ServiceManager
+from politics.runtime.systemd import ServiceManager
 from politics.runtime.validation import check_not_in_event_loop
 from politics.settings import service_manager
 

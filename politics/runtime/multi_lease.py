@@ -122,14 +122,14 @@ class MultiLeaseRun(Run, Generic[W]):
         register: Register,
         policy: LeasePolicy,
         *,
-        every: float,
+        poll_interval: float,
         grace: float,
         clock: Clock,
         on_event: OnEvent,
         rng: Callable[[], float],
     ) -> None:
         super().__init__(group, grace, clock)
-        self._policy, self._poll_interval = policy, every
+        self._policy, self._poll_interval = policy, poll_interval
         self._on_event, self._rng = on_event, rng
         kept: dict[int, tuple[Register, list[W]]] = {}  # by `id`: a custom register may be unhashable
         for watch in watches:

@@ -20,13 +20,11 @@ Every job has its own lease, with the same record as a scheduled `TokenWorker`. 
 """
 
 import functools
-import random
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, TypeVar
 
 from election import BadPolicy, Event, LeasePolicy, Register
-from election.clock import Clock, SystemClock
 from election.durations import Duration
 from election.events import OnEvent
 from election.record import check_name
@@ -38,7 +36,6 @@ from politics.runtime.validation import (
     as_seconds,
     check_call,
     check_duration,
-    check_not_in_event_loop,
     check_plain_callables,
     check_policies,
     check_time_limit,

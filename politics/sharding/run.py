@@ -150,7 +150,6 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         clock: of the candidates.
         announcer: tells the others of us; None: nobody does.
         rng: returns a random number, at least 0 and less than 1.
-        aloud: say on standard error which shards we have first, if nobody has configured a log.
         limit: seconds that a call of the work may take; None: there is no limit.
     """
 
@@ -164,7 +163,6 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         clock: Clock,
         announcer: Announcer | None,
         rng: Callable[[], float],
-        aloud: bool,
         limit: float | None = None,
     ) -> None:
         group, policy = worker.group, worker.policy
@@ -178,13 +176,13 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             [ShardWatch(group, shard, register, policy, clock, on_event) for shard in range(worker.shards)],
             register,
             policy,
-            every=policy.poll,
+            poll_interval=policy.poll,
             grace=to_seconds(worker.grace, "grace"),
             clock=clock,
             on_event=on_event,
             rng=rng,
         )
-        self._worker, self._work_on, self._aloud, self._limit = worker, work, aloud, limit
+        self._worker, self._work_on, self._limit = worker, work, limit
         self._owner = Owner(member, worker.weight, worker.shards)
         self._asked: dict[PolledStore[ShardWatch], tuple[ShardWatch, int]] = {}
         self._told: tuple[int, ...] = ()
@@ -313,9 +311,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             self._told = ours
             text = f"{len(ours)} of {self._owner.shards} shards: {spans(ours) or 'none'}"
             log.info("%s: %s", self.group, text)
-            if self._aloud:
-                self._aloud = False
-                self._print_if_no_logging(text)
+            self._print_if_no_logging(text)
 
     # What follows is called on the threads of shards.
 

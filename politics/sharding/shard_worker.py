@@ -9,20 +9,16 @@ from election.durations import Duration
 from election.events import OnEvent
 from election.record import check_name
 from election.validation import check_number, is_number
-from politics._compat.subclasses import may_be_application_name
 from politics.peers.member import Member, check_member, set_options, with_options_signature
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
 from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.ignored_settings import warn_ignored
 from politics.runtime.validation import (
     as_seconds,
-    check_job,
     check_duration,
+    check_job,
     check_misspellings,
-    check_not_in_event_loop,
-    check_plain_callables,
     time_limit_of,
-    warn_if_class_redefined,
 )
 from politics.settings import choose_store, open_store
 from politics.sharding.balance import shard_lease_name

@@ -6,7 +6,6 @@ from typing import Unpack
 from election import BadPolicy
 from election.stores import address_of
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
-from politics.runtime.validation import check_arguments
 from politics.sharing.progress import WINDOW
 from politics.sharing.run import SharedRun
 from politics.worker.campaign import TokenRun

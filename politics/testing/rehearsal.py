@@ -143,14 +143,14 @@ class Rehearsal:
             patch.object(SharedRun, "network", staticmethod(functools.partial(InProcessNetwork, {}, self.clock)))
         )
         for kind in (GroupWorker, ShardWorker, Scheduler):
-            self._real.enter_context(patch.object(kind, "_begin", self._controlled(kind._begin)))
+            self._real.enter_context(patch.object(kind, "_start_run", self._controlled(kind._start_run)))
         return self
 
     def __exit__(self, *_: object) -> None:
         with self._real:
             self.store.heal()
             self.clock.resume()
-            begun = [run for run in runs._begun if getattr(run.thread, "clock", None) is self.clock]
+            begun = [run for run in runs.started_runs() if getattr(run.thread, "clock", None) is self.clock]
             runs.stop_runs(begun, "the test is over")
             self.clock.close()
 
@@ -158,7 +158,7 @@ class Rehearsal:
         return threading.current_thread() not in self._old
 
     def _controlled(self, begin: Callable[..., Any]) -> Callable[..., Any]:
-        """Return a replacement for the `_begin` of a class of workers."""
+        """Return a replacement for the `_start_run` of a class of workers."""
 
         def controlled(worker: Any, *args: Any, **options: Any) -> Any:
             return self._begin(begin, worker, *args, **options) if self._applies() else begin(worker, *args, **options)
@@ -166,7 +166,7 @@ class Rehearsal:
         return controlled
 
     def _begin(
-        self, real: Callable[..., Any], worker: Any, work: Any, finished: Callable[[], None], aloud: bool = False
+        self, real: Callable[..., Any], worker: Any, work: Any, finished: Callable[[], None], foreground: bool = False
     ) -> Any:
         """Begin a worker's run if this test controls all that it needs.
 
@@ -174,7 +174,7 @@ class Rehearsal:
             BadStoreURL: the worker has a real store, for example because it was made before the test.
             RuntimeError: it would wait for a signal.
         """
-        if aloud:
+        if foreground:
             raise RuntimeError(f"{worker!r} would wait for a signal, which a test does not send: call start()")
         register = getattr(worker, "_register", getattr(worker, "_store", None))
         if register and not isinstance(register, str) and getattr(register, "store", None) is not self.store:

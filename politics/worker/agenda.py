@@ -5,11 +5,8 @@ in `slots.py`. `SlotAgenda` implements `iteration_length`, and `cron.agenda.Tick
 """
 
 import calendar
-import logging
-import math
-import shlex
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Protocol
@@ -17,12 +14,9 @@ from typing import Any, Protocol
 from election import LeasePolicy
 from election.clock import Clock, wall_ms
 from election.record import PAUSED as PAUSED
-from election.record import State
-from election.retries import LogThrottle
-from election.rules import View, is_own_takeover
+from election.rules import View
 from election.term import Note
 from politics.worker.attempts import implies_crash
-from politics.worker.cron import ticks
 from politics.worker.cron.schedule import to_datetime
 from politics.worker.slots import Slot, Turn, learn, may_be_lost, next_turn
 
@@ -195,7 +189,9 @@ def _slot_assignment(turn: Turn, *, paused: bool = False) -> Assignment:
         skipped.append(SkippedWork(text, {"slot": number, "count": turn.skipped}))
     if paused:
         reason = "the group is paused"
-        skipped.append(SkippedWork(f"skipping slot {number}: {reason}", {"slot": number + 1, "count": 1, "reason": reason}))
+        skipped.append(
+            SkippedWork(f"skipping slot {number}: {reason}", {"slot": number + 1, "count": 1, "reason": reason})
+        )
     return Assignment(
         number=number,
         label=f"slot {number}",

@@ -274,7 +274,9 @@ class TokenRun(LeaseRun):
         def warn(seconds: float, where: str) -> None:
             log.warning("%s: %s has been running for %.0f s%s", self.group, name, seconds, where)
 
-        watch = WorkDeadline(self._watchdog, term._lease, due=SLOW_HOOK_SECONDS, limit=None, grace=self.grace, warn=warn)
+        watch = WorkDeadline(
+            self._watchdog, term._lease, due=SLOW_HOOK_SECONDS, limit=None, grace=self.grace, warn=warn
+        )
         try:
             with user_code(), watch:
                 hook(term)

@@ -8,8 +8,9 @@ import election.term
 from election import LeaseTerm
 from election.cell import LeaseCell
 from election.record import Record, State
-from politics.worker.agenda import Assignment, TickAgenda, TickNote
+from politics.worker.agenda import Assignment
 from politics.worker.cron import ticks
+from politics.worker.cron.agenda import TickAgenda, TickNote
 from politics.worker.cron.ticks import RAN, RUNNING, Tick, TickPolicy, TickTurn
 from politics.worker.executor import AgendaExecutor
 from tests.simulation.breakages import LONG, SHORT, Breakage
@@ -161,7 +162,10 @@ CAUGHT = (
         "a tick that came due while another ran is made up for", 20_000, (ticks, "ended", overrun_is_missed), first=1
     ),
     of_ticks(
-        "what is skipped is not reported", 50_000, (AgendaExecutor, "_report", lambda *_args: None), seconds=SHORT
+        "what is skipped is not reported",
+        50_000,
+        (AgendaExecutor, "_report_skipped", lambda *_args: None),
+        seconds=SHORT,
     ),
     of_ticks(
         "what is skipped is not in the record until it is reported",

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any
 
 import election.cell
-import politics.worker.agenda
+import politics.worker.cron.agenda
 from election import Event
 from election.events import EventKind
 from politics.worker.attempts import MAX_CRASHES, Attempts
@@ -100,7 +100,7 @@ CAUGHT = (
         of_ticks(what, 50_000, patch, rule="crashes", kinds=HANDOVERS, seconds=30.0, world=CrashWorld)
         for what, patch in {
             "the count is not stored": (Attempts, "note", lambda _self: {}),
-            "a graceful handover counts": (politics.worker.agenda, "implies_crash", lambda _record, _me: True),
+            "a graceful handover counts": (politics.worker.cron.agenda, "implies_crash", lambda _record, _me: True),
             "a pause does not stop reruns": (ticks, "next_turn", reruns_during_a_pause),
         }.items()
     ),

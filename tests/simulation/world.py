@@ -284,7 +284,7 @@ class World:
             worker._clock, worker._jitter_source = clock, chance
             worker._candidate = Candidate(link, "job", worker.policy, clock=clock, renew_with=renew_with, chance=chance)
             self.prepare(process, worker)
-            worker._begin(None, lambda: None)
+            worker._start_run(None, lambda: None)
             # A second lease, which is renewed together with the first.
             side = Candidate(link, "side", worker.policy, clock=clock, renew_with=renew_with, chance=chance)
             Thread(self.hold, (side,)).start()

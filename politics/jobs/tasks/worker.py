@@ -23,11 +23,11 @@ from politics.jobs.tasks.calls import same_task
 from politics.jobs.tasks.jobs import Jobs, TaskCall
 from politics.jobs.tasks.receipts import helper
 from politics.jobs.tasks.timeouts import Outlasted, process_ends_after
-from politics.runtime.daemon import Daemon, process, reject_concurrent_start
+from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.run import Run
 from politics.runtime.user_code import SIGNAL_SPREAD_SECONDS, child_was_killed, is_success_exit, run_work
-from politics.runtime.validation import check_not_in_event_loop, is_async, trim_traceback
+from politics.runtime.validation import is_async, trim_traceback
 
 log = logging.getLogger("politics")
 
@@ -108,20 +108,14 @@ class JobWorker(Daemon):
         Raises:
             SystemExit: a job has not ended within `grace` (status 124), and ends with the process.
         """
-        check_not_in_event_loop("run()")
-        process([self.begin])
+        run_in_foreground([self], "run()")
 
-    def start(self) -> None:
-        """Do jobs in threads, and return at once."""
-        self.begin(lambda: None)
+    def begin(self, finished: Callable[[], None]) -> Run:
+        """Start the worker in the background, and call `finished` when it has stopped."""
+        return self._start_run(None, finished)
 
-    @reject_concurrent_start
-    def begin(self, finished: Callable[[], None]) -> JobRun:
-        """Do jobs in threads, and call `finished` when that has ended."""
-        if self.running:
-            raise RuntimeError("the worker runs already")
-        self._run = JobRun(self)
-        return self._run.begin(finished)
+    def _make_run(self, work: None) -> Run:
+        return JobRun(self)
 
 
 class JobRun(Run):

@@ -14,6 +14,7 @@ from election import Event
 from election.clock import wall_ms
 from election.events import EventKind
 from politics.worker import agenda
+from politics.worker.cron import agenda as tick_agenda
 from tests.support.programs.token_worker import Diarist, Diary, main
 
 OF_TICKS = {
@@ -28,7 +29,7 @@ class Ticker(Diarist):
     def __init__(self, diary: Diary, name: str, *, clock: str = "", **options: Any) -> None:
         if clock:
             agenda.wall_ms = lambda: wall_ms() + int(Path(clock).read_text())
-            agenda.CLOCK_CHECK_SECONDS = 0.1  # a tenth of the usual, so that it is soon noticed that the clock was set
+            tick_agenda.CLOCK_CHECK_SECONDS = 0.1  # notice a clock change sooner
         super().__init__(diary, name, **options)
 
     def on_event(self, event: Event) -> None:

@@ -13,7 +13,7 @@ import pytest
 from election import look, open_register
 from election.record import State
 from politics import Term, TokenWorker
-from politics.runtime.daemon import ServiceManager
+from politics.runtime.systemd import ServiceManager
 from tests.support.processes import python, running
 from tests.support.waiting import DEADLINE, until
 
@@ -144,8 +144,8 @@ def test_a_manager_that_cannot_be_told_is_named_once(
 
     monkeypatch.setattr(socket, "socket", refused)
     manager = ServiceManager("/run/systemd/notify", 30.0, 0)
-    manager.tell("READY=1")
-    manager.tell("WATCHDOG=1")
+    manager.notify("READY=1")
+    manager.notify("WATCHDOG=1")
     (line,) = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
     assert "cannot be told READY=1" in line
     assert line.endswith("add AF_UNIX to RestrictAddressFamilies=")

@@ -148,7 +148,7 @@ def test_a_shard_is_not_waited_for_longer_than_its_record_says() -> None:
     """A member that could not know whether a shard was free takes it as soon as another one has handed it over."""
     store = open_register(f"memory://{uuid.uuid4().hex}")
     with patch.object(pool.ShardPool, "begin", lambda run, _finished: run):  # we are its thread
-        member = Indexer(store=store, shards=1, lease_ttl=600.0)._begin(None, lambda: None)
+        member = Indexer(store=store, shards=1, lease_ttl=600.0)._start_run(None, lambda: None)
     (kept,) = member._stores
 
     def look() -> tuple[int, ...]:

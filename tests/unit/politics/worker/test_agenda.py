@@ -12,7 +12,8 @@ from election.record import Record, State
 from election.rules import View
 from election.testing import FakeClock
 from politics.worker import agenda
-from politics.worker.agenda import SlotAgenda, TickAgenda
+from politics.worker.agenda import SlotAgenda
+from politics.worker.cron.agenda import TickAgenda
 from politics.worker.cron.schedule import Cron, Every
 from politics.worker.cron.ticks import TickPolicy
 

@@ -14,7 +14,8 @@ from politics.ops.overview.control import give_orders
 from politics.ops.overview.health_check import Status, verdict, verdict_on_runs
 from politics.ops.overview.row import describe
 from politics.ops.overview.timeline import History
-from politics.worker.agenda import SlotAgenda, TickAgenda, tick_ms
+from politics.worker.agenda import SlotAgenda, tick_ms
+from politics.worker.cron.agenda import TickAgenda
 from politics.worker.cron.schedule import Every
 from politics.worker.cron.ticks import TickPolicy
 from tests.support.overview import NOON
