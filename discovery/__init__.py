@@ -1,21 +1,19 @@
-"""Who and what is there: tuples, services, and objects in other processes.
+"""Service discovery without a server: mDNS announcements, a service registry, remote objects and tuple spaces.
 
-Each process announces what it offers, and remembers what it hears of others. So a lookup asks nobody, and there is no
-server to run. An announcement expires when its heartbeat is no longer heard. Nothing here decides who leads: an
-announcement only lets a candidate look at its lease earlier, which is always safe.
+Each process announces its services and caches the announcements of other processes, so a lookup is a local read. An
+announcement expires when its heartbeats stop. Discovery never decides who leads: an announcement only makes a candidate
+poll its lease earlier, which is always safe.
 
-Each part has a package of its own, which uses those above it:
+Start at `discovery.registry`. Each package builds on the ones listed before it:
 
-- `discovery.tuples`: tuple spaces in one process, matched by template, with expiry. (Rinda's tuple space)
-- `discovery.beacon`: small announcements over multicast DNS, and their expiry.
-- `discovery.remote`: objects that other processes call. (DRb)
-- `discovery.rings`: tuple spaces shared over the network, and services in them. (Rinda's ring, RingyDingy)
-- `discovery.registry`: services that are found by URL, called and borrowed. They are announced by a beacon, or in a
-  ring where there is no multicast. (Distribunaut)
-- `discovery.signals`: waiting for signals on the main thread.
+- `discovery.tuples`: in-process tuple spaces, modelled on Ruby's Rinda.
+- `discovery.beacon`: announcements over mDNS.
+- `discovery.board`: announcements in the lease store, for networks without multicast.
+- `discovery.remote`: remote method calls, modelled on DRb.
+- `discovery.rings`: tuple spaces shared over the network, modelled on Rinda's ring and RingyDingy.
+- `discovery.registry`: look up, call and borrow services by URL, modelled on Distribunaut.
 
-The names that most programs need can be imported from `discovery`. Each is loaded when it is first used (PEP 562), so
-`import discovery` is fast. All errors are in `discovery.errors`.
+The common names can be imported from `discovery`, and load on first use. All exceptions are in `discovery.errors`.
 """
 
 import sys
@@ -26,7 +24,7 @@ try:
     from election.runtime.lazy_imports import lazy_getattr as _lazy_getattr
 except ImportError as error:
     _found = getattr(sys.modules.get("election"), "__file__", None)
-    _fix = f"{_found} is imported in its place: rename it, or run from another directory" if _found else "it is missing"
+    _fix = f"{_found} shadows it. Rename that file, or run from another directory" if _found else "it is missing"
     raise ImportError(
         f"discovery needs its own package 'election', but {_fix}", name="election", path=_found
     ) from error

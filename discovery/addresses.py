@@ -1,7 +1,6 @@
-"""The addresses of this machine, those that it tells others, and the choice among those of another machine.
+"""Chooses which local addresses to advertise, and which of a remote host's addresses to dial.
 
-Addresses change: a machine gets another one from DHCP, or a program starts before the network does. So nothing here is
-remembered for longer than a second.
+Local addresses are cached for one second at most: DHCP changes them, and a process may start before the network is up.
 """
 
 import contextlib
@@ -17,220 +16,227 @@ from discovery import interfaces as system
 from election.clock import uptime
 
 Interface = IPv4Interface | IPv6Interface
-"""An address of this machine, with its network."""
+"""A local address with its network."""
 
 WILDCARD_HOSTS = ("", "0.0.0.0", "::")
-"""The hosts that stand for all addresses of a machine. With the last two a server listens for one family alone."""
-FRESH = 1.0
-"""Seconds for which the answer of the system is used again."""
-AGAIN, AT_FIRST = 10.0, 0.3
-"""Seconds after which the address of a name is looked up again, and for which the first answer is waited for."""
-_NOWHERE = "192.0.2.1", "2001:db8::1"  # reserved for documentation
+"""Bind addresses that mean "all interfaces". The last two cover one address family each."""
+CACHE_SECONDS = 1.0
+DNS_REFRESH_SECONDS = 10.0
+DNS_WAIT_SECONDS = 0.3
+"""How long a caller blocks on the first resolution of a host name."""
+_DEFAULT_ROUTE_PROBES = "192.0.2.1", "2001:db8::1"  # documentation addresses, which only a default route matches
 
 
-class _Look(NamedTuple):
-    """What we saw when we looked at this machine, until when that is used, and what follows from it."""
+class _Snapshot(NamedTuple):
+    """The host's interfaces and routes at one moment, and the addresses derived from them."""
 
-    until: float = 0.0
+    expires: float = 0.0
     found: Sequence[system.Interface] = ()
-    ways: Sequence[str] = ()
-    own: Sequence[Interface] = ()
-    outer: frozenset[str] = frozenset()
+    routed: Sequence[str] = ()
+    local: Sequence[Interface] = ()
+    external: frozenset[str] = frozenset()
     hosts: Sequence[str] = ()
 
 
-_looks: dict[tuple[tuple[str, ...] | None, tuple[str, ...]], _Look] = {}
-_names: dict[str, tuple[float, str]] = {}  # the address of each name, and when to look it up again
+_snapshots: dict[tuple[tuple[str, ...] | None, tuple[str, ...]], _Snapshot] = {}
+_resolved_names: dict[str, tuple[float, str]] = {}  # host name -> (refresh time, address)
 
 
 def configured_interfaces(given: Sequence[str] | None = None) -> list[str] | None:
-    """Return what to use, see `interfaces`: the given ones, or else `$POLITICS_INTERFACES`; None means all."""
+    """Return the interface selectors in `given`, or else in `$POLITICS_INTERFACES`. None means all interfaces."""
     if given is not None:
         return list(given)
     named = re.split(r"[\s,;]+", os.environ.get("POLITICS_INTERFACES", ""))
-    return ["127.0.0.1" if each == "localhost" else each for each in named if each] or None
+    return ["127.0.0.1" if selector == "localhost" else selector for selector in named if selector] or None
 
 
 def local_interfaces(chosen: Sequence[str] | None = None) -> list[Interface]:
-    """Return the addresses that this machine has now, in the order of `chosen` or of the system."""
-    return list(_look(chosen, ()).own)
+    """Return this host's current addresses, in the order of `chosen` or else in the system's order."""
+    return list(_snapshot(chosen, ()).local)
 
 
 def explain_unusable_interfaces(chosen: Sequence[str]) -> str:
-    """Return why none of the chosen interfaces can be used; "" if one can, as far as is known."""
+    """Return why none of the chosen interfaces is usable, or an empty string if one may be."""
     if local_interfaces(chosen):
         return ""
     names = " or ".join(chosen)
     if local_interfaces():
-        return f"this machine has no {names}: it has {system.format_interfaces(system.interfaces())}"
+        return f"this host has no {names}. Available: {system.format_interfaces(system.interfaces())}"
     if any(map(is_ip_address, chosen)):
         return ""
-    return f"the system does not tell what {names} is: name an address, or add AF_NETLINK to RestrictAddressFamilies="
+    return f"cannot list interfaces to find {names}. Use an address, or add AF_NETLINK to RestrictAddressFamilies="
 
 
 def advertised_hosts(chosen: Sequence[str] | None = None, toward: Sequence[str] = ()) -> list[str]:
-    """Return the addresses under which others reach this machine now, the most likely one first.
+    """Return the addresses at which other hosts can reach this one, best first.
 
     Args:
-        chosen: the interfaces to use; None: all. If they have no address now, return those that they had.
-        toward: hosts that the others reach, too, such as that of a store. The address from which we reach them comes
-            first. Without it, that is the one of the default route, which may lead to the Internet and not to others.
+        chosen: interface selectors, or None for all. If they currently have no address, the last known ones are used.
+        toward: hosts that our peers also reach, such as the store. Our source address toward them ranks first, ahead
+            of the default route's, which may lead to the Internet rather than to our peers.
     """
-    return list(_look(chosen, toward).hosts)
+    return list(_snapshot(chosen, toward).hosts)
 
 
 def is_advertisable(address: str, chosen: Sequence[str] | None = None) -> bool:
-    """Return whether any machine may be told of an address of ours, which is one of the `chosen` interfaces."""
-    look = _look(chosen, ())
-    if not look.own:  # the system does not tell
-        return bool(address) and not any(each.is_loopback or each.is_link_local for each in [ip_address(address)])
-    return address in look.outer
+    """Return whether a local address is on a `chosen` interface and usable by other hosts."""
+    snapshot = _snapshot(chosen, ())
+    if not snapshot.local:  # interfaces cannot be listed
+        return bool(address) and not any(ip.is_loopback or ip.is_link_local for ip in [ip_address(address)])
+    return address in snapshot.external
 
 
-def _look(chosen: Sequence[str] | None, toward: Sequence[str]) -> _Look:
+def _snapshot(chosen: Sequence[str] | None, toward: Sequence[str]) -> _Snapshot:
     key = None if chosen is None else tuple(chosen), tuple(toward)
-    last = _looks.get(key, _Look())
-    if uptime() < last.until:
+    last = _snapshots.get(key, _Snapshot())
+    if uptime() < last.expires:
         return last
-    default = [] if chosen else [source_address_for(host) for host in _NOWHERE]
-    ways, found = [*(source_address_for(_known_address(host)) for host in toward), *default], last.found
-    with contextlib.suppress(OSError, ImportError):  # use the last answer
-        found = [each for text in chosen for each in system.interfaces([text])] if chosen else system.interfaces()
-    if (found, ways) != (last.found, last.ways):
-        own = list(dict.fromkeys(address for each in found for address in each.addresses))
-        outer = outside(own if chosen else _without_inner(found, default) or own)
-        hosts = to_tell(outer, ways) or last.hosts or [*filter(is_ip_address, chosen or default)] or ["127.0.0.1"]
-        last = _Look(0.0, found, ways, own, frozenset(str(each.ip) for each in outer), hosts)
-    alone = all(each.is_loopback for each in last.own)  # the network may come at any moment
-    _looks[key] = last = last._replace(until=uptime() + (0.0 if alone else FRESH))
+    default = [] if chosen else [source_address_for(host) for host in _DEFAULT_ROUTE_PROBES]
+    routed, found = [*(source_address_for(_cached_address(host)) for host in toward), *default], last.found
+    with contextlib.suppress(OSError, ImportError):  # keep the previous list
+        found = (
+            [interface for text in chosen for interface in system.interfaces([text])] if chosen else system.interfaces()
+        )
+    if (found, routed) != (last.found, last.routed):
+        local = list(dict.fromkeys(address for interface in found for address in interface.addresses))
+        external = externally_usable(local if chosen else _without_local_bridges(found, default) or local)
+        hosts = (
+            one_per_network(external, routed)
+            or last.hosts
+            or [*filter(is_ip_address, chosen or default)]
+            or ["127.0.0.1"]
+        )
+        last = _Snapshot(0.0, found, routed, local, frozenset(str(address.ip) for address in external), hosts)
+    loopback_only = all(
+        address.is_loopback for address in last.local
+    )  # don't cache: the network may come up at any moment
+    _snapshots[key] = last = last._replace(expires=uptime() + (0.0 if loopback_only else CACHE_SECONDS))
     return last
 
 
-def _without_inner(found: Sequence[system.Interface], default: Sequence[str]) -> list[Interface]:
-    """Return the addresses of interfaces that lead to other machines, IPv4 first. `default` are surely among them."""
-    kept = list[Interface]()
+def _without_local_bridges(found: Sequence[system.Interface], default: Sequence[str]) -> list[Interface]:
+    """Return the addresses that are not on host-local bridges, IPv4 first. Those in `default` are always included."""
+    addresses = list[Interface]()
     for interface in found:
-        inner = _is_inner(interface)
-        kept += [each for each in interface.addresses if not inner or str(each.ip) in default]
-    return sorted(kept, key=lambda each: each.version)
+        is_local = _is_local_bridge(interface)
+        addresses += [address for address in interface.addresses if not is_local or str(address.ip) in default]
+    return sorted(addresses, key=lambda address: address.version)
 
 
-def _is_inner(interface: system.Interface) -> bool:
-    """Return whether an interface is a bridge to nothing but containers or virtual machines of this machine.
+def _is_local_bridge(interface: system.Interface) -> bool:
+    """Return whether an interface is a bridge to local containers or VMs only. Always False outside Linux.
 
-    Other machines have bridges with the same addresses. Systems other than Linux do not tell.
+    Such addresses must not be advertised, because other hosts use the same ones for their bridges.
     """
     devices = "/sys/class/net"
     try:
         ports = os.listdir(f"{devices}/{interface.name}/brif")
         links = [link for port in ports for link in os.listdir(f"{devices}/{port}")]
-    except OSError:  # it is no bridge, or a port has just gone
+    except OSError:  # not a bridge, or a port was just removed
         return False
-    return not any(link == "device" or link.startswith("lower_") for link in links)  # a network card, or what is on one
+    return not any(link == "device" or link.startswith("lower_") for link in links)  # a NIC, or a VLAN or bond
 
 
-def _known_address(host: str) -> str:
-    """Return the IP address of a host; "" while it is not known. To look a name up may take long, so a thread does."""
+def _cached_address(host: str) -> str:
+    """Return a host's IP address, or an empty string while unresolved. DNS can be slow, so it runs on a thread."""
     if is_ip_address(host):
         return host
-    known = _names.get(host)
+    known = _resolved_names.get(host)
     if known is None or uptime() >= known[0]:
-        _names[host] = uptime() + AGAIN, known[1] if known else ""
-        thread = threading.Thread(target=_look_up, args=(host,), name=f"address of {host}", daemon=True)
+        _resolved_names[host] = uptime() + DNS_REFRESH_SECONDS, known[1] if known else ""
+        thread = threading.Thread(target=_resolve, args=(host,), name=f"address of {host}", daemon=True)
         thread.start()
-        thread.join(0.0 if known else AT_FIRST)
-    return _names[host][1]
+        thread.join(0.0 if known else DNS_WAIT_SECONDS)
+    return _resolved_names[host][1]
 
 
-def _look_up(host: str) -> None:
+def _resolve(host: str) -> None:
     with contextlib.suppress(OSError, UnicodeError):
-        place = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0][4]
-        _names[host] = uptime() + AGAIN, str(place[0])
+        endpoint = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0][4]
+        _resolved_names[host] = uptime() + DNS_REFRESH_SECONDS, str(endpoint[0])
 
 
 def source_address_for(host: str) -> str:
-    """Return the address from which this machine calls a host, or "" if it cannot. Nothing is sent."""
+    """Return the local address that routes to `host`, or an empty string if there is no route. Sends nothing."""
     with contextlib.suppress(OSError, UnicodeError):
-        family, kind, _, _, place = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, kind) as probe:
-            probe.connect(place)  # connecting a UDP socket sends nothing
+        family, socket_type, _, _, endpoint = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, socket_type) as probe:
+            probe.connect(endpoint)  # connecting a UDP socket sends nothing
             return str(probe.getsockname()[0])
     return ""
 
 
 def sort_by_reachability(hosts: Sequence[str]) -> list[str]:
-    """Return the addresses that another machine has told, in the order in which to call them; see `to_call`."""
-    return to_call(hosts, "", local_interfaces(), with_a_way(hosts)) if len(hosts) > 1 else list(hosts)
+    """Return a remote host's advertised addresses in dial order."""
+    return dial_order(hosts, "", local_interfaces(), with_specific_route(hosts)) if len(hosts) > 1 else list(hosts)
 
 
-def with_a_way(hosts: Sequence[str]) -> list[str]:
-    """Return those addresses of others to which a route of its own leads, as through a VPN, and not the default one."""
-    default = {"", *map(source_address_for, _NOWHERE)}
+def with_specific_route(hosts: Sequence[str]) -> list[str]:
+    """Return the addresses that are reached by a route other than the default one, such as a VPN's."""
+    default = {"", *map(source_address_for, _DEFAULT_ROUTE_PROBES)}
     return [host for host in hosts if is_ip_address(host) and source_address_for(host) not in default]
 
 
-# What follows is pure.
+# The remaining functions do no I/O.
 
 
 def store_hosts(url: str) -> list[str]:
-    """Return the hosts in the URL of a store. A file has none, and neither has a socket with a path."""
-    place = re.match(r"[\w+]+:(?://)?(?:[^/?]*@)?([^/?]+)", url)
-    found = re.findall(r"(?:\[([^\]]+)\]|([^\s,;\[\]:]+))(?::\d+)?", place[1]) if place else []
-    return [six or name for six, name in found]
+    """Return the hosts in a store URL. Files and Unix sockets have none."""
+    endpoint = re.match(r"[\w+]+:(?://)?(?:[^/?]*@)?([^/?]+)", url)
+    found = re.findall(r"(?:\[([^\]]+)\]|([^\s,;\[\]:]+))(?::\d+)?", endpoint[1]) if endpoint else []
+    return [ipv6 or name for ipv6, name in found]
 
 
-def outside(own: Sequence[Interface]) -> list[Interface]:
-    """Return the addresses that others can use.
+def externally_usable(local: Sequence[Interface]) -> list[Interface]:
+    """Return the addresses that other hosts can use.
 
-    Those of the loopback are among them only if there is nothing else: then all who hear of them are on this machine.
-    Those of a single link, such as `fe80::1`, are among them only if there are no others but these: another machine has
-    to know through which of its interfaces it reaches them.
+    Link-local addresses are a fallback, because the caller must know which of its interfaces reaches them. Loopback is
+    the last resort: on a host with no other address, only local processes receive the announcement.
     """
-    far = [each for each in own if not each.is_loopback] or list(own)
-    return [each for each in far if not each.is_link_local] or far
+    non_loopback = [address for address in local if not address.is_loopback] or list(local)
+    return [address for address in non_loopback if not address.is_link_local] or non_loopback
 
 
-def to_tell(known: Sequence[Interface], ways: Sequence[str] = ()) -> list[str]:
-    """Return one address of each network, since others reach them all alike: first the `ways` to others, in order."""
-    rank = {way: number for number, way in reversed(list(enumerate(ways)))}
+def one_per_network(known: Sequence[Interface], routed: Sequence[str] = ()) -> list[str]:
+    """Return one address per network, since any one will do. Addresses in `routed` come first, in that order."""
+    rank = {source_ip: number for number, source_ip in reversed(list(enumerate(routed)))}
     found = dict[object, str]()
-    for each in sorted(known, key=lambda each: rank.get(str(each.ip), len(ways))):
-        found.setdefault(each.network, str(each.ip))
+    for address in sorted(known, key=lambda address: rank.get(str(address.ip), len(routed))):
+        found.setdefault(address.network, str(address.ip))
     return list(found.values())
 
 
-def to_call(hosts: Sequence[str], source: str, own: Sequence[Interface], ways: Sequence[str] = ()) -> list[str]:
-    """Return the addresses under which to call another machine, the best one first.
+def dial_order(hosts: Sequence[str], source: str, local: Sequence[Interface], routed: Sequence[str] = ()) -> list[str]:
+    """Return the addresses at which to dial a provider, best first.
 
-    There are none if what it has told means nothing outside of it.
-
-    A machine tells the address of its loopback while it has no network, and may be heard a moment after that.
+    The result is empty if a remote host advertised loopback, which it can do just as its network comes up.
 
     Args:
-        hosts: the addresses that it has told, the most likely one first.
-        source: the address from which we have heard it; "" if somebody else has passed that on.
-        own: our addresses.
-        ways: those of `hosts` that are `with_a_way`, if the source is not known.
+        hosts: the addresses that the provider advertised, best first.
+        source: the source address of the announcement, or empty if a ring or store relayed it.
+        local: our addresses.
+        routed: the `hosts` that have a non-default route. Only needed without `source`.
     """
-    bare, ours = source.partition("%")[0], {str(each.ip) for each in own}
-    if bare in hosts:  # a network with the same numbers may be another one, but this one is ours
+    bare, ours = source.partition("%")[0], {str(address.ip) for address in local}
+    if bare in hosts:  # known to be reachable, whereas a matching prefix may be a coincidence
         return [source]
     if bare and bare not in ours and is_ip_address(hosts[0]) and ip_address(hosts[0]).is_loopback:
         return []
-    # Many machines may have the same address, such as that of a bridge or behind a virtual router. So one that is ours,
-    # too, is that of this machine only if there is no other.
+    # Bridges and virtual routers give many hosts the same address, so use one that we also have only as a last resort.
     theirs = [host for host in hosts if host not in ours] or hosts
-    return sorted(theirs, key=lambda host: host not in ways and not any(_is_in(host, each) for each in own))
+    return sorted(
+        theirs, key=lambda host: host not in routed and not any(_is_in_network(host, address) for address in local)
+    )
 
 
 def is_ip_address(text: str) -> bool:
-    """Return whether a text is an IP address, and not a name."""
+    """Return whether a string is an IP address rather than a host name."""
     with contextlib.suppress(ValueError):
         return bool(ip_address(text))
     return False
 
 
-def _is_in(host: str, own: Interface) -> bool:
-    with contextlib.suppress(ValueError):  # the name of a host
-        return not own.is_loopback and ip_address(host) in own.network
+def _is_in_network(host: str, local: Interface) -> bool:
+    with contextlib.suppress(ValueError):  # a host name
+        return not local.is_loopback and ip_address(host) in local.network
     return False

@@ -1,56 +1,56 @@
-"""All errors of `discovery`. `DiscoveryError` is the base of the others."""
+"""The exceptions of `discovery`. Their class paths are part of the wire protocol."""
 
 
 class DiscoveryError(Exception):
-    """The base of all errors of this package."""
+    """Base class for all exceptions of this package."""
 
 
 class BadTuple(DiscoveryError, ValueError):
-    """A value is not a tuple: neither a sequence nor a mapping with string keys."""
+    """Raised when a tuple is neither a sequence nor a mapping with string keys."""
 
 
 class BadTemplate(DiscoveryError, ValueError):
-    """A value is not a template, or a pattern in it raised an error."""
+    """Raised when a template is invalid, or one of its patterns raises."""
 
 
 class BadTime(DiscoveryError, ValueError):
-    """A timeout, an expiry or a period is not a number of seconds, or is out of range."""
+    """Raised when a timeout, expiry or period is not a duration, or is out of range."""
 
 
 class RequestExpired(DiscoveryError):
-    """Nothing matched within the timeout.
+    """Raised when nothing matched within the timeout.
 
-    This is not a TimeoutError, because that is an OSError, which your own work may raise.
+    This is deliberately not a `TimeoutError`, which is an `OSError` that application code may raise too.
     """
 
 
 class RequestCanceled(DiscoveryError):
-    """The request was cancelled, or the space or stream was closed, before there was an answer."""
+    """Raised when a request is cancelled, or its space or stream is closed, before it completes."""
 
 
 class BadAccessRule(DiscoveryError, ValueError):
-    """A rule of an access list is not `allow` or `deny` with an address, a network or `all`."""
+    """Raised when an access rule is not `allow` or `deny` followed by an address, a network or `all`."""
 
 
 class BadAddress(DiscoveryError, ValueError):
-    """A text is not the address of an object. The message shows the text and the form."""
+    """Raised when a remote object address is malformed."""
 
 
 class BadMessage(DiscoveryError):
-    """The bytes that arrived over the network are not a valid message of this protocol."""
+    """Raised when a peer sends data that violates the protocol."""
 
 
 class CannotTravel(DiscoveryError, TypeError):
-    """A value cannot be sent to another process. Nothing was sent."""
+    """Raised when a value cannot be serialized. Nothing was sent."""
 
 
 class ConnectionLost(DiscoveryError, ConnectionError):
-    """The other side could not be reached, refused the connection, or went away.
+    """Raised when the server is unreachable, rejects the connection or disconnects.
 
     Attributes:
-        maybe_executed: False if the call was certainly not executed, so that you can safely call another provider.
-        value: the tuple of a `take`, if the connection broke during its confirmation. It may still be in the space,
-            too.
+        maybe_executed: False if the call definitely did not run, so it is safe to retry on another provider.
+        value: the taken tuple, if the connection broke while a `take` was being confirmed. The tuple may also still
+            be in the space.
     """
 
     maybe_executed = False
@@ -63,27 +63,27 @@ class ConnectionLost(DiscoveryError, ConnectionError):
 
 
 class CallTimeout(ConnectionLost, TimeoutError):
-    """There was no answer within the timeout of the call."""
+    """Raised when a remote call times out."""
 
 
 class NoSuchObject(DiscoveryError, LookupError):
-    """The server does not serve an object with that id, or no longer."""
+    """Raised when the server does not serve an object with this ID."""
 
 
 class NoSuchMethod(DiscoveryError, AttributeError):
-    """The object has no public method of that name."""
+    """Raised when the remote object has no public method with this name."""
 
 
 class UnknownClass(DiscoveryError, AttributeError):
-    """You used an attribute of a value whose class is not known in this process. Name the class with `by_value`."""
+    """Raised on attribute access to a value whose class is unknown in this process. Register it with `by_value`."""
 
 
 class RemoteError(DiscoveryError):
-    """The remote object raised an error whose class is not known here.
+    """Raised in place of a remote exception whose class is unknown in this process.
 
     Attributes:
-        type_name: the full name of the class in the other process.
-        remote_traceback: the traceback in the other process, as text.
+        type_name: the qualified name of the remote exception class.
+        remote_traceback: the formatted remote traceback.
     """
 
     type_name = ""
@@ -95,39 +95,38 @@ class RemoteError(DiscoveryError):
         self.remote_traceback = remote_traceback
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Let it be pickled with all its arguments. Otherwise a pool of processes would break if its work raised
-        this."""
+        """Pickle with all constructor arguments. The default fails to unpickle, which breaks a process pool."""
         message = str(self).removeprefix(f"{self.type_name}: ")
         return type(self), (self.type_name, message, self.remote_traceback), vars(self)
 
 
 class RingNotFound(DiscoveryError, LookupError):
-    """No ring answered. The message says which hosts were asked, and what they answered."""
+    """Raised when no ring responds. The message lists the hosts that were tried and their errors."""
 
 
 class BadAnnouncement(DiscoveryError, ValueError):
-    """The properties of an announcement cannot be sent. The message says why."""
+    """Raised when an announcement is invalid or too large."""
 
 
 class MulticastUnavailable(DiscoveryError, OSError):
-    """Multicast cannot be used on this machine, or on the interfaces that you named. The message says why."""
+    """Raised when multicast is unusable on this host or on the selected interfaces."""
 
 
 class BadURL(DiscoveryError, ValueError):
-    """A text is not the URL of a service. The message shows the form."""
+    """Raised when a service URL or name is malformed."""
 
 
 class ServiceNotFound(DiscoveryError, LookupError):
-    """No provider of the service is known. The message says where it was looked for, and names similar services."""
+    """Raised when a service has no known provider. The message suggests similar names."""
 
 
 class ServiceOnLoan(ServiceNotFound):
-    """The service exists, but somebody else has borrowed it."""
+    """Raised when the service exists but is held by another borrower."""
 
 
 class ServiceTaken(DiscoveryError):
-    """Another provider already offers a service under this app and name."""
+    """Raised when another provider has already registered this app and name."""
 
 
 class LoanLost(DiscoveryError):
-    """The loan ended before the end of its block: it could not be renewed, or the owner has ended."""
+    """Raised when a loan ends before its `with` block does, because renewal failed or the owner stopped."""

@@ -1,4 +1,4 @@
-"""`SignalQueue`: wait on the main thread for signals, and for wake-ups by other threads."""
+"""Lets the main thread wait for signals and for wake-ups from other threads."""
 
 import contextlib
 import math
@@ -10,60 +10,50 @@ from typing import Any
 from election.clock import uptime
 from election.runtime.forks import call_after_fork
 
-_inside: list["SignalQueue"] = []
-"""The queues that handle signals now, in the order in which their blocks began."""
+_active_queues: list["SignalQueue"] = []
+"""The queues that currently handle signals, outermost first."""
 
 
 class SignalQueue:
-    """A queue of numbers: the signals that arrive, and the numbers that you `put` in. Use it as a context manager.
+    """A queue of signal numbers, to which other threads can also `put` numbers.
 
         with SignalQueue(signal.SIGTERM, signal.SIGINT) as signals:
             number = signals.get(timeout=10.0)
 
-    The queue handles these signals until the end of the block, and then restores the handlers that there were. This
-    works on the main thread only. On another thread the queue gets no signals, but you can use `put`. In a forked child
-    the handlers are those of before the block.
+    The previous handlers are restored at the end of the block, and in forked children. Only the main thread receives
+    signals; on any other thread, only `put` works.
 
-    The kernel may deliver a signal to any thread. The interpreter runs the handler on the main thread, but does not
-    wake that thread up. So `get` waits on a socket to which the interpreter writes when a signal arrives
-    (`signal.set_wakeup_fd`).
+    Handling SIGTERM also handles a closed terminal: SIGHUP, or SIGBREAK on Windows. Those are left alone if the
+    application handles or ignores them, as under nohup(1).
 
-    If you wait for SIGTERM, the queue also gets what a closed terminal sends: SIGHUP, unless the program handles it, or
-    ignores it as under nohup(1). Windows has no SIGTERM. It has SIGBREAK: a closed window, Ctrl-Break, or a request of
-    another process to end.
+    The kernel may deliver a signal to any thread. Python then runs the handler on the main thread without waking it,
+    so `get` waits on a socket registered with `signal.set_wakeup_fd`.
     """
 
     def __init__(self, *signals: int) -> None:
         self._signals = {*signals}
         if signal.SIGTERM in signals:
-            closed = [getattr(signal, name) for name in ("SIGHUP", "SIGBREAK") if hasattr(signal, name)]
-            self._signals.update(number for number in closed if signal.getsignal(number) is signal.SIG_DFL)
-        self._numbers: queue.SimpleQueue[int] = queue.SimpleQueue()  # the only queue whose `put` a handler may call
+            hangups = [getattr(signal, name) for name in ("SIGHUP", "SIGBREAK") if hasattr(signal, name)]
+            self._signals.update(number for number in hangups if signal.getsignal(number) is signal.SIG_DFL)
+        self._numbers: queue.SimpleQueue[int] = queue.SimpleQueue()  # reentrant, so safe in a signal handler
         self._reader, self._writer = socket.socketpair()
         self._writer.setblocking(False)
-        self._earlier: dict[int, Any] = {}
-        self._earlier_fd: int | None = None
+        self._previous_handlers: dict[int, Any] = {}
+        self._previous_wakeup_fd: int | None = None
 
     def put(self, number: int) -> None:
-        """Add a number, and wake up the thread that waits. You can call this from any thread, also after the block."""
+        """Add a number and wake the waiting thread. Safe from any thread, even after the block has ended."""
         self._numbers.put(number)
-        with contextlib.suppress(OSError):  # the socket is full, so the thread wakes up anyway, or is closed
+        with contextlib.suppress(OSError):  # closed, or full of earlier wake-ups
             self._writer.send(b"!")
 
     def get(self, timeout: float = math.inf) -> int:
-        """Return the next number, in the order of arrival.
-
-        Args:
-            timeout: the most seconds to wait.
-
-        Raises:
-            queue.Empty: no number came in time.
-        """
-        end = uptime() + timeout
+        """Return the next number in arrival order. Raise `queue.Empty` after `timeout` seconds."""
+        deadline = uptime() + timeout
         while True:
             with contextlib.suppress(queue.Empty):
                 return self._numbers.get_nowait()
-            remaining = end - uptime()
+            remaining = deadline - uptime()
             if remaining <= 0:
                 raise queue.Empty
             self._reader.settimeout(min(remaining, 3600.0))
@@ -71,36 +61,36 @@ class SignalQueue:
                 self._reader.recv(4096)
 
     def __enter__(self) -> "SignalQueue":
-        # `threading.current_thread()` would not do: in a program that eventlet has patched it is never the main thread.
-        with contextlib.suppress(ValueError):  # this is another thread
-            self._earlier_fd = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
-            self._earlier = {n: signal.getsignal(n) or signal.SIG_DFL for n in self._signals}
-            _inside.append(self)
-            for number in self._earlier:
+        # Don't test `threading.current_thread()`: under eventlet it is never the main thread.
+        with contextlib.suppress(ValueError):  # not the main thread
+            self._previous_wakeup_fd = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
+            self._previous_handlers = {n: signal.getsignal(n) or signal.SIG_DFL for n in self._signals}
+            _active_queues.append(self)
+            for number in self._previous_handlers:
                 signal.signal(number, lambda number, _frame: self.put(number))
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self in _inside:
-            _inside.remove(self)
+        if self in _active_queues:
+            _active_queues.remove(self)
             self._restore()
         self._reader.close()
         self._writer.close()
 
     def _restore(self) -> None:
-        for number, handler in self._earlier.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
-        if self._earlier_fd is not None:
-            signal.set_wakeup_fd(self._earlier_fd)
+        if self._previous_wakeup_fd is not None:
+            signal.set_wakeup_fd(self._previous_wakeup_fd)
 
 
-def _in_child() -> None:
-    """Restore the handlers in a forked child, at once.
+def _restore_after_fork() -> None:
+    """Restore the previous handlers in a forked child.
 
-    A Python handler runs only after a call such as `time.sleep` has returned, so nobody could end a child that sleeps.
+    Otherwise signals would go to the inherited queue, which no code in the child reads, and could not terminate it.
     """
-    while _inside:
-        _inside.pop()._restore()
+    while _active_queues:
+        _active_queues.pop()._restore()
 
 
-call_after_fork(_in_child)
+call_after_fork(_restore_after_fork)

@@ -1,13 +1,9 @@
-"""The announcements that a beacon has heard, until they expire. This module touches no network.
+"""Caches received announcements until they expire. Does no I/O.
 
-An announcement expires when it has not been heard for three periods. If its process was killed, this is how others come
-to know: `forget` tells everybody who browses, such as a `discovery.registry` and the members of a group.
+An announcement expires after three of its sender's periods without a heartbeat, which is how a crash is detected. The
+receiver's period only sets the resolution: a tick is a quarter of it.
 
-Each announcement says its period, which grows where many are heard (see `pace.py`). The period of the listener only
-decides how exactly it measures: to a quarter of it.
-
-A beacon sends each packet on every interface, so the others on its machine hear it several times. Nearly all that is
-heard is known already, and costs a look into a dictionary.
+Most packets are duplicates, because heartbeats repeat and go out on every interface. They cost one dictionary lookup.
 """
 
 from __future__ import annotations
@@ -19,127 +15,132 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from discovery.beacon.format import Change, Sighting, goodbye, parse, peek_name, with_period
-from discovery.beacon.timing import MAX_REPLY_DELAY_SECONDS, PERIODS
+from discovery.beacon.timing import EXPIRY_HEARTBEATS, MAX_REPLY_DELAY_SECONDS
 
-MAX_HEARD = 10_000
-"""The most announcements in the cache. It ignores others, so a flood of names costs bounded memory."""
-ASK = ""
-"""The kind of an announcement that asks all beacons for theirs."""
-TICKS = 4
-"""Ticks in a period of the listener."""
-_LATE = 256  # texts that were replaced or ended, and are remembered until no delayed copy can arrive
+MAX_CACHED_ANNOUNCEMENTS = 10_000
+"""Bounds memory under a flood of names. Further announcements are ignored."""
+QUERY_KIND = ""
+"""The announcement kind that asks all beacons to repeat their announcements."""
+TICKS_PER_PERIOD = 4
+_MAX_SUPERSEDED_RECORDS = 256  # superseded TXT records, remembered so that delayed copies can be ignored
 
 Callback = Callable[[Change, Sighting], object]
 log = logging.getLogger("discovery")
 
 
 @dataclass(slots=True)
-class Belief:
-    """An announcement that is believed.
+class CachedAnnouncement:
+    """A live announcement.
 
     Attributes:
-        text: as it was heard last.
-        lasts: the ticks for which it is believed after it was heard.
-        expires: the last tick in which it is believed.
-        reached: the last tick in which its source is believed to be an address of the sender.
+        text: the latest TXT data.
+        lifetime_ticks: how many ticks one heartbeat keeps it alive.
+        expires: the last tick in which it is alive.
+        source_expires: the last tick in which `sighting.source` counts as a working address of the sender.
     """
 
     text: bytes
     sighting: Sighting
-    lasts: int
+    lifetime_ticks: int
     expires: int
-    reached: int
+    source_expires: int
 
 
 class SightingCache:
-    """The announcements that are believed now. For the engine's thread.
+    """The live announcements and their subscribers. Used only on the beacon's thread.
 
     Args:
-        period: the period of this beacon in seconds. Time is counted in ticks, of which it has `TICKS`.
-        asked: called when another beacon asks for all announcements.
+        period: this beacon's heartbeat period in seconds.
+        on_query: called when a beacon queries for all announcements.
     """
 
-    def __init__(self, period: float, asked: Callable[[], object]) -> None:
-        self.period, self._asked = period, asked
+    def __init__(self, period: float, on_query: Callable[[], object]) -> None:
+        self.period, self._on_query = period, on_query
         self.watchers: dict[object, tuple[str, Callback]] = {}
-        self.known: dict[str, Belief] = {}
+        self.known: dict[str, CachedAnnouncement] = {}
         self.tick = 0
-        self.question = ""  # the name of the last one that was heard
-        # The copy that came through another interface may be read after the news that followed. It is no news.
-        self._late = deque[tuple[int, bytes]](maxlen=_LATE)
-        self._late_ticks = math.ceil(MAX_REPLY_DELAY_SECONDS * TICKS / period)
+        self.last_query = ""  # the name of the last query received
+        # A copy from a slower interface can arrive after the update or goodbye that superseded it.
+        self._superseded = deque[tuple[int, bytes]](maxlen=_MAX_SUPERSEDED_RECORDS)
+        self._superseded_ticks = math.ceil(MAX_REPLY_DELAY_SECONDS * TICKS_PER_PERIOD / period)
         self._full = False
 
     def watch(self, key: object, kind: str, callback: Callback) -> None:
-        """Call back for each announcement of this kind: for those that are known now, and for every change."""
+        """Subscribe to a kind of announcement, starting with the ones already known."""
         self.watchers[key] = kind, callback
         for known in list(self.known.values()):
             if known.sighting.kind == kind:
                 _call(callback, "added", known.sighting)
 
     def advance(self) -> None:
-        """Count one more tick, and forget the announcements that have expired.
+        """Advance one tick and evict expired announcements.
 
-        Ticks are counted instead of seconds. Otherwise a process would forget all others after it was stopped, or after
-        its machine has slept.
+        Counting ticks rather than seconds keeps a process from evicting everything after a pause or a suspend.
         """
         self.tick += 1
         for name in [name for name, known in self.known.items() if known.expires < self.tick]:
             self.forget(name)
 
-    def misses(self) -> bool:
-        """Return whether to ask for somebody whose last two heartbeats were not heard, in two of its last ticks."""
-        return any(known.lasts // PERIODS - known.expires + self.tick in (1, 3) for known in self.known.values())
+    def has_missed_heartbeats(self) -> bool:
+        """Return whether to query for an announcement that has missed two heartbeats. True in two of its last ticks."""
+        return any(
+            known.lifetime_ticks // EXPIRY_HEARTBEATS - known.expires + self.tick in (1, 3)
+            for known in self.known.values()
+        )
 
     def forget(self, name: str) -> None:
-        """Remove an announcement, and tell everybody who browses for its kind."""
+        """Evict an announcement and notify its subscribers."""
         if name in self.known:
             self._notify("removed", self.known.pop(name).sighting)
 
     def receive(self, text: bytes, source: str, *, ended: bool) -> None:
-        """Take in the text of a record that came from the address `source`; `ended` if its lifetime is 0."""
+        """Process TXT data received from the address `source`. `ended` means that its TTL is 0."""
         name = peek_name(text)
         known = self.known.get(name)
         if ended or text == goodbye(name):
             if known:
-                self._late.append((self.tick, known.text))
+                self._superseded.append((self.tick, known.text))
                 self.forget(name)
         elif known and known.text == text:
-            known.expires = self.tick + known.lasts
+            known.expires = self.tick + known.lifetime_ticks
             if source == known.sighting.source:
-                known.reached = known.expires
-            elif known.reached < self.tick:  # the sender, or this machine, has lost one of its networks
-                known.sighting, known.reached = replace(known.sighting, source=source), known.expires
+                known.source_expires = known.expires
+            elif known.source_expires < self.tick:  # the sender or this host has lost the original network
+                known.sighting, known.source_expires = replace(known.sighting, source=source), known.expires
                 self._notify("changed", known.sighting)
-        elif name and not any(text == late and tick >= self.tick - self._late_ticks for tick, late in self._late):
+        elif name and not any(
+            text == old_text and tick >= self.tick - self._superseded_ticks for tick, old_text in self._superseded
+        ):
             self._update(name, text, source, known)
 
-    def _update(self, name: str, text: bytes, source: str, before: Belief | None) -> None:
+    def _update(self, name: str, text: bytes, source: str, before: CachedAnnouncement | None) -> None:
         sighting = parse(text)
         if sighting is None:
             return
-        if sighting.kind == ASK:
-            if name != self.question:  # a question is asked twice, since a packet may be lost
-                self.question = name
-                self._asked()
+        if sighting.kind == QUERY_KIND:
+            if name != self.last_query:  # each query is sent twice
+                self.last_query = name
+                self._on_query()
             return
         if before is None and not self._has_room():
             return
         sighting = replace(sighting, source=source)
-        lasts = math.ceil(PERIODS * TICKS * sighting.period / self.period - 1e-6)
-        self.known[name] = Belief(text, sighting, lasts, self.tick + lasts, self.tick + lasts)
+        lifetime_ticks = math.ceil(EXPIRY_HEARTBEATS * TICKS_PER_PERIOD * sighting.period / self.period - 1e-6)
+        self.known[name] = CachedAnnouncement(
+            text, sighting, lifetime_ticks, self.tick + lifetime_ticks, self.tick + lifetime_ticks
+        )
         if before is None:
             self._notify("added", sighting)
             return
-        if with_period(before.text, 0) != with_period(text, 0):  # another period alone is no change
-            self._late.append((self.tick, before.text))
+        if with_period(before.text, 0) != with_period(text, 0):  # a new period alone is not a change
+            self._superseded.append((self.tick, before.text))
             self._notify("changed", sighting)
 
     def _has_room(self) -> bool:
-        """Return whether the cache can hold one more announcement. Log it once when it is full."""
-        full = len(self.known) >= MAX_HEARD
+        """Return whether there is room for another announcement. Logs once each time the cache fills up."""
+        full = len(self.known) >= MAX_CACHED_ANNOUNCEMENTS
         if full and not self._full:
-            log.warning("%d announcements are heard: more are ignored until some of these end", len(self.known))
+            log.warning("the cache holds %d announcements; more are ignored until some expire", len(self.known))
         self._full = full
         return not full
 
@@ -152,5 +153,5 @@ class SightingCache:
 def _call(callback: Callback, change: Change, sighting: Sighting) -> None:
     try:
         callback(change, sighting)
-    except BaseException:  # `sys.exit()` too, which would end the loop, and with it all heartbeats
-        log.exception("the callback for %s %s raised", change, sighting.name)
+    except BaseException:  # includes SystemExit, which would stop the loop and all heartbeats
+        log.exception("the browse callback failed on %s %s", change, sighting.name)

@@ -55,7 +55,7 @@ def service_type(text: str) -> str:
     """
     match = _SERVICE_TYPE.fullmatch(text.lower()) if isinstance(text, str) else None
     if not match:
-        raise BadAnnouncement(f"Invalid DNS-SD service type {text!r}. Use _NAME._tcp or _NAME._udp, e.g. '_http._tcp'.")
+        raise BadAnnouncement(f"Invalid DNS-SD service type {text!r}. Use _NAME._tcp or _NAME._udp, e.g. '_http._tcp'")
     return f"{match[1]}.local."
 
 
@@ -85,14 +85,14 @@ async def _browse(chosen: Sequence[str] | None, qualified: str, seconds: float) 
     network = MdnsNetwork(chosen)
     try:
         await network.refresh()
-        wires = list(network.responders)
-        results = await asyncio.gather(*(network.responders[wire].browse(qualified, seconds) for wire in wires))
+        links = list(network.responders)
+        results = await asyncio.gather(*(network.responders[link].browse(qualified, seconds) for link in links))
     finally:
         await network.close()
     services: dict[str, DnsSdService] = {}
-    for wire, infos in zip(wires, results, strict=True):
+    for link, infos in zip(links, results, strict=True):
         for info in infos:
-            addresses = [f"{ip}%{wire.name}" if ip.startswith("fe80:") else ip for ip in info.parsed_addresses()]
+            addresses = [f"{ip}%{link.name}" if ip.startswith("fe80:") else ip for ip in info.parsed_addresses()]
             if seen := services.get(info.key):  # on another interface
                 addresses = [*seen.addresses, *addresses]
             services[info.key] = DnsSdService(

@@ -1,4 +1,4 @@
-"""What you can do about errors in announcing."""
+"""Suggests fixes for the OS errors that break mDNS."""
 
 from __future__ import annotations
 
@@ -6,23 +6,23 @@ import errno
 import sys
 
 PORT = 5353
-"""The UDP port of multicast DNS, which all programs of a machine share."""
-REMEDIES = {
-    errno.EADDRINUSE: f"a program keeps UDP port {PORT} to itself; for Avahi, set disallow-other-stacks=no",
+"""The mDNS UDP port, which all processes on a host share."""
+ERRNO_HINTS = {
+    errno.EADDRINUSE: f"another process has bound UDP port {PORT} exclusively; for Avahi, set disallow-other-stacks=no",
     errno.EAFNOSUPPORT: "for systemd, add AF_INET, AF_INET6 and AF_NETLINK to RestrictAddressFamilies=",
     **dict.fromkeys(
         (errno.EPERM, errno.EACCES),
-        f"let the firewall of this machine, or the sandbox of this program, pass packets to UDP port {PORT}",
+        f"allow packets to UDP port {PORT} in this host's firewall or this process's sandbox",
     ),
 }
-"""For errors of the operating system, by number, what to do."""
+"""Suggested fixes by errno."""
 if sys.platform == "darwin":
-    REMEDIES[errno.EHOSTUNREACH] = (
-        "let the app in which this runs use the local network: System Settings > Privacy & Security > Local Network"
+    ERRNO_HINTS[errno.EHOSTUNREACH] = (
+        "grant the parent app local network access in System Settings > Privacy & Security > Local Network"
     )
 
 
 def explain(exc: BaseException) -> str:
-    """Return the text of an error, and what to do about it."""
-    remedy = REMEDIES.get(exc.errno or 0) if isinstance(exc, OSError) else None
-    return (str(exc) or repr(exc)) + (f": {remedy}" if remedy else "")
+    """Return an exception's message, followed by the suggested fix if there is one."""
+    hint = ERRNO_HINTS.get(exc.errno or 0) if isinstance(exc, OSError) else None
+    return (str(exc) or repr(exc)) + (f": {hint}" if hint else "")

@@ -1,12 +1,11 @@
-"""The format of an announcement: the text of one DNS TXT record. Pure.
+"""Encodes and parses the TXT record of an announcement. Pure.
 
-Such a text is a sequence of strings `key=value`, each with its length in one byte before it. Keys that begin with an
-underscore belong to the beacon: the name of the announcement, which comes first, the addresses of the announcing
-machine, its period, and the number of the update.
+TXT data is a sequence of length-prefixed `key=value` strings. Keys that start with an underscore form the beacon's
+header: the announcement's name (always first), the host's addresses, the heartbeat period and the revision.
 
-An announcement has two names. Beacons identify it by the name in the text, which has a random part. The name of the DNS
-record is for people, who see it in a browser: `Stock on web1 (4711)` (see `instance`). Two cloned machines, or two
-containers, can have the same host name and process ids, and so the same record names. One of them is then renamed.
+An announcement has two names. Beacons identify it by the random name in the header. DNS-SD browsers show its instance
+name, such as `Stock on web1 (4711)`. Cloned hosts and containers can produce the same instance name, in which case one
+of them renames.
 """
 
 from __future__ import annotations
@@ -17,51 +16,47 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
-from discovery.beacon.timing import LONGEST, PERIOD, SHORTEST
+from discovery.beacon.timing import HEARTBEAT_SECONDS, MAX_HEARTBEAT_SECONDS, MIN_HEARTBEAT_SECONDS
 from discovery.errors import BadAnnouncement
 
-MAX_SIZE = 1100
-"""The most bytes of packed properties. Together with what the beacon adds, they fit into one packet."""
-MAX_HEAD = 242
-"""The most bytes that the beacon adds."""
+MAX_PROPERTIES_BYTES = 1100
+"""Maximum bytes of packed properties. With the header, they fit in one packet."""
+MAX_HEADER_BYTES = 242
 MAX_ADDRESSES = 8
-"""The most addresses in an announcement."""
-MAX_LABEL = 63
-"""The most bytes in one part of a DNS name."""
+MAX_LABEL_BYTES = 63
 SERVICE_TYPE = "_politics._tcp.local."
 """The DNS-SD service type of all announcements."""
 SIGNAL_TYPE = f"_to{SERVICE_TYPE}"
 """The type of beacon-to-beacon messages. Browsers of `SERVICE_TYPE` ignore it; older beacons only check the suffix."""
 
 Change = Literal["added", "changed", "removed"]
-"""What happened to an announcement."""
 _NAME = re.compile(rb"_id=(([a-z]{0,40})-[0-9a-f]{16})")
 _ID, _ADDRESSES, _PERIOD, _REVISION = "_id", "_at", "_every", "_rev"
 _ADDRESSES6 = "_at6"
-"""The key of the IPv6 addresses. Beacons of before ignore an announcement that has one among the others."""
+"""IPv6 addresses have a separate key, because older beacons ignore an announcement that has one under `_at`."""
 _GONE = b"\x04gone"
-"""This follows the name in a goodbye. It has no `=`, so it cannot be a property."""
+"""Follows the name in a goodbye. It has no `=`, so it cannot be mistaken for a property."""
 
 
 @dataclass(frozen=True)
 class Sighting:
-    """An announcement that was heard.
+    """A received announcement.
 
     Attributes:
-        kind: a word for what is announced.
-        name: the unique name of this announcement.
-        properties: the properties that were announced.
-        addresses: the addresses of the announcing machine, those of IPv4 first. There may be more than it could send.
-        period: seconds between two heartbeats of the announcing beacon.
-        source: the address from which it came, so one under which this machine reaches the other. If that begins with
-            `fe80:`, its zone follows, as in `fe80::1%eth0`. "": it came from this machine, or was made by hand.
+        kind: the kind that was passed to `Beacon.announce`.
+        name: the announcement's unique name.
+        properties: its properties.
+        addresses: the sending host's addresses, IPv4 first. The list is truncated to fit the packet.
+        period: seconds between the sender's heartbeats.
+        source: the packet's source address, which is known to be reachable. A link-local address includes its zone,
+            as in `fe80::1%eth0`. It may be empty if the sender is on this host.
     """
 
     kind: str
     name: str
     properties: Mapping[str, str]
     addresses: tuple[str, ...]
-    period: float = PERIOD
+    period: float = HEARTBEAT_SECONDS
     source: str = ""
 
 
@@ -88,65 +83,62 @@ def service_key(instance: str, service_type: str) -> str:
 
 
 def pack(properties: Mapping[str, str]) -> bytes:
-    """Return the properties as they are sent.
+    """Encode properties as TXT data.
 
     Raises:
-        BadAnnouncement: the properties cannot be sent. The message names the property or the limit.
+        BadAnnouncement: a property is invalid, or the properties are too large.
     """
     if reserved := [key for key in properties if isinstance(key, str) and key.startswith("_")]:
-        raise BadAnnouncement(f"keys that begin with an underscore are reserved: {reserved[0]!r}")
-    packed = _strings(properties.items())
-    if len(packed) > MAX_SIZE:
-        raise BadAnnouncement(f"properties have room for {MAX_SIZE} bytes together; these need {len(packed)}")
+        raise BadAnnouncement(f"Property key {reserved[0]!r} is reserved. Remove the leading underscore")
+    packed = _encode_pairs(properties.items())
+    if len(packed) > MAX_PROPERTIES_BYTES:
+        raise BadAnnouncement(f"The properties need {len(packed)} bytes. The limit is {MAX_PROPERTIES_BYTES}")
     return packed
 
 
 def txt_header(name: str, addresses: Sequence[str], period: float, revision: int) -> bytes:
-    """Return what the beacon sends before the properties: as many of the addresses, from the first on, as have room.
-
-    `revision` is the number of the update.
-    """
+    """Encode the header that precedes the properties. Addresses are dropped from the end until it fits."""
     for count in range(min(len(addresses), MAX_ADDRESSES), -1, -1):
         known = addresses[:count]
-        pairs = [(_ID, name), (_ADDRESSES, ",".join(each for each in known if ":" not in each))]
-        if newer := ",".join(each for each in known if ":" in each):
-            pairs.append((_ADDRESSES6, newer))
+        pairs = [(_ID, name), (_ADDRESSES, ",".join(ip for ip in known if ":" not in ip))]
+        if ipv6 := ",".join(ip for ip in known if ":" in ip):
+            pairs.append((_ADDRESSES6, ipv6))
         pairs += [(_PERIOD, f"{period:g}"), (_REVISION, str(revision))]
-        if sum(len(key) + len(value) + 2 for key, value in pairs) <= MAX_HEAD:
+        if sum(len(key) + len(value) + 2 for key, value in pairs) <= MAX_HEADER_BYTES:
             break
-    return _strings(pairs)
+    return _encode_pairs(pairs)
 
 
 def goodbye(name: str) -> bytes:
-    """Return the text that withdraws an announcement. It is sent with a lifetime of one second.
+    """Return the TXT data that withdraws an announcement. It is sent with a TTL of one second.
 
-    An ordinary DNS goodbye repeats the last text with a lifetime of 0. Beacons of before hear that only if they know
-    that very text. They do not if the last update was lost, or was never sent because the goodbye came first.
+    A standard goodbye repeats the last data with a TTL of 0. Older beacons only act on that if they have exactly that
+    data cached, and they don't if the last update was lost or overtaken by the goodbye.
     """
-    return _strings([(_ID, name)]) + _GONE
+    return _encode_pairs([(_ID, name)]) + _GONE
 
 
 def with_period(text: bytes, period: float) -> bytes:
-    """Return the same announcement with another period in its head."""
+    """Return the same TXT data with a different period in its header."""
     start, key = 0, f"{_PERIOD}=".encode()
     while start < len(text):
         end = start + 1 + text[start]
         if text[start + 1 : end].startswith(key):
-            return text[:start] + _strings([(_PERIOD, f"{period:g}")]) + text[end:]
+            return text[:start] + _encode_pairs([(_PERIOD, f"{period:g}")]) + text[end:]
         start = end
     return text
 
 
 def peek_name(text: bytes) -> str:
-    """Return the name of the announcement in a text, without reading the rest; "" if it is no announcement of ours."""
+    """Return the announcement's name without parsing the rest, or an empty string if the data is not a beacon's."""
     named = _NAME.fullmatch(text[1 : 1 + text[0]]) if text else None
     return named[1].decode() if named else ""
 
 
 def parse(text: bytes) -> Sighting | None:
-    """Return the announcement in a text, or None if it is no announcement of ours."""
+    """Parse TXT data. Return None if it is not a valid announcement."""
     name = peek_name(text)
-    if not name or len(text) > MAX_SIZE + MAX_HEAD:
+    if not name or len(text) > MAX_PROPERTIES_BYTES + MAX_HEADER_BYTES:
         return None
     found: dict[str, str] = {}
     while text:
@@ -160,12 +152,12 @@ def parse(text: bytes) -> Sighting | None:
             return None
         found[key] = value
     try:
-        period = float(found.get(_PERIOD, PERIOD))
+        period = float(found.get(_PERIOD, HEARTBEAT_SECONDS))
     except ValueError:
         return None
-    if not SHORTEST <= period <= LONGEST:
+    if not MIN_HEARTBEAT_SECONDS <= period <= MAX_HEARTBEAT_SECONDS:
         return None
-    addresses = [each for key in (_ADDRESSES, _ADDRESSES6) for each in found.get(key, "").split(",") if each]
+    addresses = [ip for key in (_ADDRESSES, _ADDRESSES6) for ip in found.get(key, "").split(",") if ip]
     if len(addresses) > MAX_ADDRESSES or not all(map(_is_address, addresses)):
         return None
     properties = {key: value for key, value in found.items() if not key.startswith("_")}
@@ -173,7 +165,7 @@ def parse(text: bytes) -> Sighting | None:
 
 
 def _is_address(text: str) -> bool:
-    """Return whether this is an address. A name is refused, since listeners would have to look it up."""
+    """Return whether this is an IP address. Host names are rejected, so that receivers never resolve them."""
     try:
         ipaddress.ip_address(text)
     except ValueError:
@@ -182,30 +174,23 @@ def _is_address(text: str) -> bool:
 
 
 def instance(subject: str, host: str, pid: int, number: int) -> str:
-    """Return the name of an announcement for people, such as `Stock on web1 (4711)`. It is one part of a DNS name.
-
-    Args:
-        subject: what is announced.
-        host: the name of the announcing machine.
-        pid: the announcing process.
-        number: 1, or more if the process already uses the name without a number.
-    """
-    tail = f" on {_part(host, 24)} ({pid})" + (f" {number}" if number > 1 else "")
-    return _part(subject, MAX_LABEL - len(tail.encode())) + tail
+    """Return a DNS-SD instance name such as `Stock on web1 (4711)`. A `number` above 1 is appended as a suffix."""
+    tail = f" on {_dns_label(host, 24)} ({pid})" + (f" {number}" if number > 1 else "")
+    return _dns_label(subject, MAX_LABEL_BYTES - len(tail.encode())) + tail
 
 
-def _part(text: str, size: int) -> str:
-    """Return a text in at most `size` bytes, without characters that cannot be in one part of a DNS name."""
+def _dns_label(text: str, size: int) -> str:
+    """Truncate to `size` bytes, and replace the characters that a DNS label cannot contain."""
     return re.sub(r"[.\x00-\x1f\x7f]", "_", text).encode(errors="replace")[:size].decode(errors="ignore")
 
 
-def _strings(pairs: Iterable[tuple[str, str]]) -> bytes:
+def _encode_pairs(pairs: Iterable[tuple[str, str]]) -> bytes:
     packed = b""
     for key, value in pairs:
         if not isinstance(key, str) or not isinstance(value, str) or not key or "=" in key:
-            raise BadAnnouncement(f"properties are texts, with no = in their keys; got {key!r}: {value!r}")
+            raise BadAnnouncement(f"Invalid property {key!r}: {value!r}. Use strings, and a non-empty key without '='")
         text = f"{key}={value}".encode()
         if len(text) > 255:
-            raise BadAnnouncement(f"key and value have room for 254 bytes together; {key!r} needs {len(text) - 1}")
+            raise BadAnnouncement(f"Property {key!r} needs {len(text) - 1} bytes. The limit for key and value is 254")
         packed += bytes([len(text)]) + text
     return packed

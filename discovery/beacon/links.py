@@ -6,16 +6,16 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Interface, IPv6Interface, ip_address
 from typing import NamedTuple
 
-from discovery.addresses import outside, to_tell
+from discovery.addresses import externally_usable, one_per_network
 from discovery.beacon.format import MAX_ADDRESSES
 from discovery.interfaces import Interface
 
 GROUPS = {4: "224.0.0.251", 6: "ff02::fb"}
-"""The addresses to which multicast DNS is sent, by the version of IP."""
+"""The mDNS multicast group of each IP version."""
 
 
-class Wire(NamedTuple):
-    """An interface with those of its addresses that are IPv4, or those that are IPv6."""
+class Link(NamedTuple):
+    """One interface with its addresses of one IP version. `number` is the interface index."""
 
     version: int
     name: str
@@ -24,68 +24,75 @@ class Wire(NamedTuple):
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine is behind it. In some data centres it has the address of the machine, too."""
-        return any(each.ip.is_loopback for each in self.addresses)
+        """Whether this is the loopback interface. In some data centres it also carries a routable address."""
+        return any(address.ip.is_loopback for address in self.addresses)
 
     @property
-    def voices(self) -> list[str]:
-        """The addresses from which to send: one of each network, since old beacons hear only their own networks.
+    def source_addresses(self) -> list[str]:
+        """The addresses to send from: one per network, because older beacons only accept senders on their networks.
 
-        An address that is alone in its network counts only if there is no other.
+        A host address (/32 or /128) is used only if there is no other.
         """
-        networks = {each.network: str(each.ip) for each in self.addresses if each.network.num_addresses > 1}
+        networks = {address.network: str(address.ip) for address in self.addresses if address.network.num_addresses > 1}
         return list(networks.values()) or [str(self.addresses[0].ip)]
 
-    def by_network(self) -> list[Wire]:
-        """Return one wire per IPv4 network, because zeroconf sends from only one address per interface."""
-        if self.version == 6 or len(self.voices) == 1:
+    def by_network(self) -> list[Link]:
+        """Return one link per IPv4 network, because zeroconf sends from only one address per interface."""
+        if self.version == 6 or len(self.source_addresses) == 1:
             return [self]
-        networks = [each.network for each in self.addresses if str(each.ip) in self.voices]
+        networks = [address.network for address in self.addresses if str(address.ip) in self.source_addresses]
         return [self._replace(addresses=tuple(a for a in self.addresses if a.network == net)) for net in networks]
 
     def is_on_link(self, address: str) -> bool:
-        """Return whether an address belongs to one of this wire's networks."""
+        """Return whether an address belongs to one of this link's networks."""
         ip = ip_address(address)
-        return any(ip in each.network for each in self.addresses) or (ip.version == 6 and ip.is_link_local)
+        return any(ip in address.network for address in self.addresses) or (ip.version == 6 and ip.is_link_local)
 
 
-def wires(found: Iterable[Interface], *, chosen: bool = False) -> list[Wire]:
-    """Return the wires to use: all if somebody has chosen them, otherwise those that matter.
+def select_links(found: Iterable[Interface], *, chosen: bool = False) -> list[Link]:
+    """Return the links to use: all of them if the user `chosen` the interfaces, otherwise only the useful ones.
 
-    IPv6 matters on an interface that has an address which does not begin with `fe80:`. Nearly every interface has one
-    that does, and a machine with containers has hundreds of interfaces with nothing else. They matter if there is no
-    better one. On the loopback, IPv4 is enough.
-
-    The loopback comes last, since listeners keep the address from which they hear something first.
+    IPv6 links with only link-local addresses are a fallback, because a container host has hundreds of them. On
+    loopback, IPv4 is enough. Loopback comes last, since receivers keep the first source address they see.
     """
-    made = [
-        Wire(version, each.name, each.number, addresses)
-        for each in found
+    candidates = [
+        Link(version, interface.name, interface.number, addresses)
+        for interface in found
         for version in (4, 6)
-        if (addresses := _distinct([address for address in each.addresses if address.version == version]))
+        if (
+            addresses := _without_extra_host_addresses(
+                [address for address in interface.addresses if address.version == version]
+            )
+        )
     ]
-    far, near = [each for each in made if not each.is_loopback], [each for each in made if each.is_loopback]
+    external, loopback = (
+        [link for link in candidates if not link.is_loopback],
+        [link for link in candidates if link.is_loopback],
+    )
     if chosen:
-        return far + near
-    better = [wire for wire in far if wire.version == 4 or not all(each.is_link_local for each in wire.addresses)]
-    return (better or far) + near[:1]
+        return external + loopback
+    preferred = [
+        link for link in external if link.version == 4 or not all(address.is_link_local for address in link.addresses)
+    ]
+    return (preferred or external) + loopback[:1]
 
 
-def _distinct(addresses: Sequence[IPv4Interface | IPv6Interface]) -> tuple[IPv4Interface | IPv6Interface, ...]:
-    """Leave out all but the first of those that are alone in their network.
+def _without_extra_host_addresses(
+    addresses: Sequence[IPv4Interface | IPv6Interface],
+) -> tuple[IPv4Interface | IPv6Interface, ...]:
+    """Drop all host addresses (/32 or /128) but the first.
 
-    A node of Kubernetes has one for each service. If these counted, it would announce everything anew, and ask all
-    others, whenever a service comes or goes.
+    A Kubernetes node has one per service. Counting them would re-announce everything whenever a service changes.
     """
-    alone = [each for each in addresses if each.network.num_addresses == 1]
-    return tuple(each for each in addresses if each not in alone[1:])
+    host_addresses = [address for address in addresses if address.network.num_addresses == 1]
+    return tuple(address for address in addresses if address not in host_addresses[1:])
 
 
-def announced(used: Sequence[Wire]) -> list[str]:
-    """Return the addresses to tell others: one of each network, IPv4 first, and the loopback only if nothing else.
+def advertised_addresses(used: Sequence[Link]) -> list[str]:
+    """Return the addresses to advertise: one per network, IPv4 first, and loopback only as a last resort.
 
-    What begins with `fe80:` has a meaning on this machine alone. Others see it when they hear us.
+    Link-local IPv6 addresses are omitted because they need a zone. Receivers get them from the packet's source.
     """
-    own = outside([each for wire in used for each in wire.addresses])
-    told = [each for each in own if each.version == 4 or not each.is_link_local]
-    return to_tell(sorted(told, key=lambda each: each.version))[:MAX_ADDRESSES]
+    usable = externally_usable([address for link in used for address in link.addresses])
+    advertised = [address for address in usable if address.version == 4 or not address.is_link_local]
+    return one_per_network(sorted(advertised, key=lambda address: address.version))[:MAX_ADDRESSES]

@@ -1,6 +1,6 @@
-"""The event loop of a beacon, on a thread of its own.
+"""Runs a beacon's event loop on a dedicated thread.
 
-It is not what `asyncio.new_event_loop` returns, since a program may have installed loops of another kind.
+It does not use `asyncio.new_event_loop`, because the application may have installed another loop, such as uvloop.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from typing import Any
 
 THREAD_NAME = "beacon"
-_PATIENCE = 10.0  # seconds that the end of the thread may take
+_JOIN_TIMEOUT_SECONDS = 10.0
 
 transport_factory = ContextVar[Callable[[socket.socket, Any], asyncio.DatagramTransport]]("transport_factory")
 """Makes the transports for the sockets that the current task, or a task it creates, opens."""
@@ -49,17 +49,17 @@ def running_loop() -> Iterator[BeaconLoop]:
     with contextlib.ExitStack() as spares:  # a loop needs three descriptors; without them it prints an error later
         for _ in range(3):
             spares.enter_context(socket.socket())
-    loop, begun = BeaconLoop(), Future[None]()
+    loop, started = BeaconLoop(), Future[None]()
 
     def run() -> None:
         with contextlib.closing(loop):
-            loop.call_soon(begun.set_result, None)
+            loop.call_soon(started.set_result, None)
             try:
                 loop.run_forever()
             except RuntimeError as exc:  # under gevent all threads are one thread, which can run only one loop
-                begun.set_exception(exc)
+                started.set_exception(exc)
             else:
-                if leftover := asyncio.all_tasks(loop):  # Ctrl-C came while the block began
+                if leftover := asyncio.all_tasks(loop):  # Ctrl-C interrupted start-up
                     for task in leftover:
                         task.cancel()
                     loop.run_until_complete(asyncio.wait(leftover))
@@ -71,9 +71,9 @@ def running_loop() -> Iterator[BeaconLoop]:
         except RuntimeError:  # no thread was started that would close the loop
             loop.close()
             raise
-        begun.result()
+        started.result()
         yield loop
     finally:
-        with contextlib.suppress(RuntimeError):  # the loop is closed, or Ctrl-C came while the thread began
+        with contextlib.suppress(RuntimeError):  # the loop is closed, or Ctrl-C interrupted the thread's start
             loop.call_soon_threadsafe(loop.stop)
-            thread.join(_PATIENCE)
+            thread.join(_JOIN_TIMEOUT_SECONDS)

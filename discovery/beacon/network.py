@@ -12,9 +12,9 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
-from discovery.beacon.error_hints import REMEDIES, explain
+from discovery.beacon.error_hints import ERRNO_HINTS, explain
 from discovery.beacon.format import ServiceRecords
-from discovery.beacon.links import Wire, announced, wires
+from discovery.beacon.links import Link, advertised_addresses, select_links
 from discovery.errors import MulticastUnavailable
 from discovery.interfaces import Interface, format_interfaces, interfaces
 
@@ -51,9 +51,9 @@ class MdnsNetwork:
     ) -> None:
         self._chosen = chosen
         self._on_text, self._on_conflict = on_text, on_conflict
-        self.responders: dict[Wire, Responder] = {}
+        self.responders: dict[Link, Responder] = {}
         self.addresses: list[str] = []  # of all interfaces, for the TXT record
-        self._link_addresses: dict[Wire, tuple[str, ...]] = {}  # of each interface, for the A and AAAA records
+        self._link_addresses: dict[Link, tuple[str, ...]] = {}  # of each interface, for the A and AAAA records
         self._opened_for: list[Interface] | None = None
         self._logged: set[int | None] = set()
 
@@ -71,18 +71,18 @@ class MdnsNetwork:
             OSError, ImportError: no interface is usable, or the interfaces cannot be listed.
         """
         self._opened_for, found = None, interfaces(self._chosen)
-        wanted = [part for wire in wires(found, chosen=self._chosen is not None) for part in wire.by_network()]
+        wanted = [part for link in select_links(found, chosen=self._chosen is not None) for part in link.by_network()]
         before = set(self.responders)
-        for wire in before.difference(wanted):
-            await self.responders.pop(wire).close()
-        self._link_addresses = {wire: _link_addresses(wire, wanted) for wire in wanted}
-        errors = {wire: error for wire in wanted if wire not in before and (error := await self._open(wire))}
-        self.responders = {wire: self.responders[wire] for wire in wanted if wire not in errors}
-        self.addresses = announced(list(self.responders))
+        for link in before.difference(wanted):
+            await self.responders.pop(link).close()
+        self._link_addresses = {link: _link_addresses(link, wanted) for link in wanted}
+        errors = {link: error for link in wanted if link not in before and (error := await self._open(link))}
+        self.responders = {link: self.responders[link] for link in wanted if link not in errors}
+        self.addresses = advertised_addresses(list(self.responders))
         if not self.responders:
             raise next(iter(errors.values()), OSError("no interface has an address"))
-        for wire, error in errors.items():
-            self._log_error(wire, error)
+        for link, error in errors.items():
+            self._log_error(link, error)
         self._opened_for = None if errors else found
         return before != set(self.responders)
 
@@ -93,8 +93,8 @@ class MdnsNetwork:
 
     def announce(self, services: Sequence[ServiceRecords]) -> None:
         """Register or repeat services. Those without addresses get the addresses of each interface."""
-        for wire, responder in self.responders.items():
-            local = self._link_addresses[wire]
+        for link, responder in self.responders.items():
+            local = self._link_addresses[link]
             responder.announce(service._replace(addresses=service.addresses or local) for service in services)
 
     def withdraw(self, key: str, *, goodbye: bool = True) -> None:
@@ -107,48 +107,48 @@ class MdnsNetwork:
         for responder in self.responders.values():
             responder.signal(texts, ttl)
 
-    async def _open(self, wire: Wire) -> OSError | None:
+    async def _open(self, link: Link) -> OSError | None:
         from discovery.beacon.responder import Responder  # raises the ImportError that was suppressed above
 
-        responder = Responder(wire, self._receive, self._on_conflict, self._log_error)
+        responder = Responder(link, self._receive, self._on_conflict, self._log_error)
         try:
             await responder.open()
         except OSError as exc:
             return exc.with_traceback(None)  # the traceback keeps zeroconf's sockets open
-        self.responders[wire] = responder
+        self.responders[link] = responder
         return None
 
-    def _receive(self, wire: Wire, sender: str, text: bytes, ended: bool) -> None:
+    def _receive(self, link: Link, sender: str, text: bytes, ended: bool) -> None:
         if sender.startswith("fe80:"):
-            sender = f"{sender.partition('%')[0]}%{wire.name}"
+            sender = f"{sender.partition('%')[0]}%{link.name}"
         elif sender in ("127.0.0.1", "::1") and len(self._link_addresses) > 1:
             sender = ""  # other hosts could not use this address
         self._on_text(text, sender, ended=ended)
 
-    def _log_error(self, wire: Wire, exc: OSError) -> None:
+    def _log_error(self, link: Link, exc: OSError) -> None:
         """Log each kind of error once. Some tunnels never carry multicast, so that alone is not a warning."""
         if exc.errno not in self._logged and exc.errno not in _TRANSIENT_ERRORS:
             self._logged.add(exc.errno)
-            level = logging.WARNING if exc.errno in REMEDIES or list(self.responders) == [wire] else logging.INFO
-            log.log(level, "mDNS is unavailable on %s: %s", wire.name, explain(exc))
+            level = logging.WARNING if exc.errno in ERRNO_HINTS or list(self.responders) == [link] else logging.INFO
+            log.log(level, "mDNS is unavailable on %s: %s", link.name, explain(exc))
 
 
 @contextlib.contextmanager
 def multicast_errors(chosen: Sequence[str] | None) -> Iterator[None]:
     """Check that the chosen interfaces exist, and convert any error in the block to `MulticastUnavailable`."""
     try:
-        if unknown := [each for each in chosen or () if not interfaces([each])]:
+        if unknown := [selector for selector in chosen or () if not interfaces([selector])]:
             has = format_interfaces(interfaces())
-            raise MulticastUnavailable(f"not an address of this machine: {', '.join(unknown)} (it has {has})")
+            raise MulticastUnavailable(f"Not an address of this host: {', '.join(unknown)}. Available: {has}")
         yield
     except MulticastUnavailable:
         raise
     except Exception as exc:
         where = "any interface" if chosen is None else ", ".join(chosen)
-        raise MulticastUnavailable(f"cannot use multicast on {where}: {explain(exc)}") from exc
+        raise MulticastUnavailable(f"Cannot use multicast on {where}: {explain(exc)}") from exc
 
 
-def _link_addresses(wire: Wire, used: Sequence[Wire]) -> tuple[str, ...]:
-    """Return the addresses to advertise on a wire. Over loopback, every address of the host is reachable."""
-    reachable = [each for each in used if each.number == wire.number or wire.is_loopback]
-    return tuple(announced(reachable)) or (str(wire.addresses[0].ip),)
+def _link_addresses(link: Link, used: Sequence[Link]) -> tuple[str, ...]:
+    """Return the addresses to advertise on a link. Over loopback, every address of the host is reachable."""
+    reachable = [other for other in used if other.number == link.number or link.is_loopback]
+    return tuple(advertised_addresses(reachable)) or (str(link.addresses[0].ip),)

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 from discovery.beacon.error_hints import PORT
-from discovery.beacon.links import GROUPS, Wire
+from discovery.beacon.links import GROUPS, Link
 
 MAX_PACKET_BYTES = 9000  # RFC 6762, section 17
 RECEIVE_BUFFER_BYTES = 1 << 20  # the kernel may grant less
@@ -42,37 +42,37 @@ class FilteredTransport(asyncio.DatagramTransport):
         self,
         sock: socket.socket,
         protocol: asyncio.DatagramProtocol,
-        wire: Wire,
+        link: Link,
         on_packet: Callable[[asyncio.DatagramProtocol, bytes, Any], object],
         on_error: Callable[[OSError], object],
     ) -> None:
         super().__init__({"socket": sock})
-        self._sock, self._protocol, self._wire = sock, protocol, wire
+        self._sock, self._protocol, self._link = sock, protocol, link
         self._on_packet, self._on_error = on_packet, on_error
         self._loop = asyncio.get_running_loop()
         self._reading = False
         self._window_ends, self._unicast_budget = 0.0, 0
-        group, index = socket.inet_pton(sock.family, GROUPS[wire.version]), struct.pack("@i", wire.number)
+        group, index = socket.inet_pton(sock.family, GROUPS[link.version]), struct.pack("@i", link.number)
         # The first and last field of the in_pktinfo or in6_pktinfo of a multicast packet on this interface.
-        self._pktinfo = (index, group) if wire.version == 4 else (group, index)
+        self._pktinfo = (index, group) if link.version == 4 else (group, index)
 
     def start(self) -> None:
         """Configure the socket and start reading. Raises `OSError`."""
         self._sock.setblocking(False)
         self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-        if self._wire.version == 4:  # RFC 6762, section 11; zeroconf only sets this for multicast
+        if self._link.version == 4:  # RFC 6762, section 11; zeroconf only sets this for multicast
             self._sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, 255)
         else:
             self._sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, 255)
         if _LINUX:
-            _pin_to_interface(self._sock, self._wire)
+            _pin_to_interface(self._sock, self._link)
         self._loop.add_reader(self._sock, self._read)
         self._reading = True
 
     def sendto(self, data: Any, addr: Any = None) -> None:
         """Send a packet to the mDNS group or, within the rate limit, to an on-link host."""
-        if addr[0] != GROUPS[self._wire.version]:
-            if not (self._wire.is_on_link(addr[0]) and self._can_unicast()):
+        if addr[0] != GROUPS[self._link.version]:
+            if not (self._link.is_on_link(addr[0]) and self._can_unicast()):
                 return
             self._unicast_budget -= 1
         try:
@@ -105,7 +105,7 @@ class FilteredTransport(asyncio.DatagramTransport):
         """Return a packet, its sender, and whether it was multicast on this interface."""
         if not _LINUX:
             data, sender = self._sock.recvfrom(MAX_PACKET_BYTES)
-            return data, sender, self._wire.is_on_link(sender[0])
+            return data, sender, self._link.is_on_link(sender[0])
         data, ancillary, _, sender = self._sock.recvmsg(MAX_PACKET_BYTES, 64)
         pktinfo = ancillary[0][2] if ancillary else b""
         return data, sender, pktinfo.startswith(self._pktinfo[0]) and pktinfo.endswith(self._pktinfo[1])
@@ -118,22 +118,22 @@ class FilteredTransport(asyncio.DatagramTransport):
             return is_multicast
         if sender[1] != PORT and not self._can_unicast():  # don't build a reply that would be dropped
             return False
-        return is_multicast or self._wire.is_on_link(sender[0])
+        return is_multicast or self._link.is_on_link(sender[0])
 
 
-def _pin_to_interface(sock: socket.socket, wire: Wire) -> None:
+def _pin_to_interface(sock: socket.socket, link: Link) -> None:
     """Make Linux report each packet's destination, and deliver only the packets of this interface."""
-    if wire.version == 6:
+    if link.version == 6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
     else:
         sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
     if sock.getsockname()[0] == "0.0.0.0":
         # zeroconf joins the group by address, which picks the wrong interface when two share one.
         with contextlib.suppress(OSError):  # normally already a member
-            membership = socket.inet_aton(GROUPS[4]) + struct.pack("@4xi", wire.number)
+            membership = socket.inet_aton(GROUPS[4]) + struct.pack("@4xi", link.number)
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
     # Never clear IP_MULTICAST_ALL on a socket that is not bound to a device: Linux would then hand its packets to any
     # socket in the SO_REUSEPORT group.
     with contextlib.suppress(OSError):  # needs CAP_NET_RAW before Linux 5.7
-        sock.setsockopt(socket.SOL_SOCKET, _SO_BINDTODEVICE, wire.name.encode())
+        sock.setsockopt(socket.SOL_SOCKET, _SO_BINDTODEVICE, link.name.encode())
         sock.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)

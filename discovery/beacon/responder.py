@@ -27,7 +27,7 @@ from zeroconf import (  # type: ignore[attr-defined]  # the DNS* classes are pub
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from discovery.beacon.format import SERVICE_TYPE, SIGNAL_TYPE, ServiceRecords
-from discovery.beacon.links import Wire
+from discovery.beacon.links import Link
 from discovery.beacon.loop import THREAD_NAME, transport_factory
 from discovery.beacon.packet_filter import FilteredTransport
 from discovery.beacon.timing import MAX_REPLY_DELAY_SECONDS
@@ -45,19 +45,19 @@ class Responder(RecordUpdateListener):
     """Registers services on one interface and reports the TXT records seen there. Runs on the beacon's loop.
 
     Args:
-        on_text: called with the wire, the sender, the data of a TXT record, and whether its TTL is 0.
+        on_text: called with the link, the sender, the data of a TXT record, and whether its TTL is 0.
         on_conflict: called with the key of a service that must be renamed because another host uses its name.
         on_error: called when a send fails.
     """
 
     def __init__(
         self,
-        wire: Wire,
-        on_text: Callable[[Wire, str, bytes, bool], object],
+        link: Link,
+        on_text: Callable[[Link, str, bytes, bool], object],
         on_conflict: Callable[[str], object],
-        on_error: Callable[[Wire, OSError], object],
+        on_error: Callable[[Link, OSError], object],
     ) -> None:
-        self.wire = wire
+        self.link = link
         self._on_text, self._on_conflict, self._on_error = on_text, on_conflict, on_error
         self._transports: list[FilteredTransport] = []
         self._services: dict[str, tuple[ServiceRecords, ServiceInfo]] = {}
@@ -73,7 +73,7 @@ class Responder(RecordUpdateListener):
         """
         transport_factory.set(self._make_transport)
         try:
-            self._aiozc = AsyncZeroconf(self.wire.voices if self.wire.version == 4 else [self.wire.number])
+            self._aiozc = AsyncZeroconf(self.link.source_addresses if self.link.version == 4 else [self.link.number])
         except RuntimeError as exc:  # the interface has just disappeared
             raise OSError(errno.ENODEV, str(exc)) from None
         self._zeroconf = self._aiozc.zeroconf
@@ -82,7 +82,7 @@ class Responder(RecordUpdateListener):
             if not self._transports:
                 raise OSError(errno.ENOTSUP, "this zeroconf version bypasses the packet filter: install an older one")
             if len(self._transports) == 1:  # only the listening socket: zeroconf logs this failure but doesn't raise
-                raise OSError(errno.EADDRNOTAVAIL, f"cannot join the mDNS group on {self.wire.name}")
+                raise OSError(errno.EADDRNOTAVAIL, f"cannot join the mDNS group on {self.link.name}")
             self._zeroconf.async_add_listener(self, None)
             for transport in self._transports:
                 transport.start()
@@ -157,7 +157,7 @@ class Responder(RecordUpdateListener):
                     self._on_conflict(record.key)
 
     def _make_transport(self, sock: socket.socket, protocol: asyncio.DatagramProtocol) -> FilteredTransport:
-        transport = FilteredTransport(sock, protocol, self.wire, self._receive, lambda e: self._on_error(self.wire, e))
+        transport = FilteredTransport(sock, protocol, self.link, self._receive, lambda e: self._on_error(self.link, e))
         self._transports.append(transport)
         return transport
 
@@ -177,7 +177,7 @@ class Responder(RecordUpdateListener):
         elif texts[0][0] in self._services:  # zeroconf rate-limits replies by when it last saw its own records
             self._parse(protocol, data, sender)
         for _, text, expired in texts:
-            self._on_text(self.wire, sender[0], text, expired)
+            self._on_text(self.link, sender[0], text, expired)
 
     def _parse(self, protocol: asyncio.DatagramProtocol, data: bytes, sender: Any) -> list[tuple[str, bytes, bool]]:
         self._texts = []

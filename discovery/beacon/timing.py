@@ -1,78 +1,72 @@
-"""The times of a beacon: how often it repeats what it announces, and how long others believe it. Pure.
+"""Computes heartbeat intervals, TTLs and reply delays. Pure.
 
-Each announcement that is heard costs a listener time. So where many are heard, each beacon repeats its own less often,
-and answers are spread. Every beacon decides this by itself. All beacons of a network hear the same announcements, so
-they come to about the same times.
+Every announcement costs every receiver CPU time, so on a large network beacons slow their heartbeats and spread their
+replies. Each beacon decides independently. They all see the same announcements, so they reach similar values.
 """
 
 from __future__ import annotations
 
 import math
 
-PERIOD = 3.0
-"""Seconds between two heartbeats, unless a beacon is given another period."""
-PERIODS = 3
-"""Periods without a heartbeat after which an announcement expires. So two heartbeats may be lost.
+HEARTBEAT_SECONDS = 3.0
+"""The default heartbeat period."""
+EXPIRY_HEARTBEATS = 3
+"""An announcement expires after this many periods without a heartbeat, so two heartbeats may be lost.
 
-Services in a ring live as long. docs/registry.md and docs/monitoring.md say this number, too."""
-LIFETIME = PERIODS * PERIOD
-"""Seconds after which an announcement with the default period expires. It may be one second more."""
-SHORTEST, LONGEST = 0.1, 60.0
-"""The limits of a period, in seconds."""
-CROWD = 40
-"""Announcements on the network up to which the period is the one that was set."""
-STEP = 1.5
-"""The factor by which the period grows at most, from one heartbeat to the next. So even if a heartbeat is lost
-meanwhile, the next one comes before the announcement expires."""
-KEPT = 1.25
-"""The period is not changed while it is within this factor of the ideal one: every listener has to parse a change."""
-PER_NAME, LONGEST_SPREAD = 0.0005, 0.5
-"""Seconds over which answers are spread, for each announcement that is heard, and at most."""
-LONGEST_REST = 0.3
-"""The most seconds between two answers of a beacon. A registry listens for 0.4 s before it takes a name."""
-ANSWERED = 0.9
-"""Seconds after which all beacons have answered a question."""
+Rings and boards use the same rule, and the docs quote the number."""
+EXPIRY_SECONDS = EXPIRY_HEARTBEATS * HEARTBEAT_SECONDS
+"""Expiry time at the default period. Detection can take up to a second longer."""
+MIN_HEARTBEAT_SECONDS, MAX_HEARTBEAT_SECONDS = 0.1, 60.0
+LARGE_NETWORK_ANNOUNCEMENTS = 40
+"""Heartbeats slow down above this many announcements."""
+MAX_GROWTH_FACTOR = 1.5
+"""Limits how much the period grows per heartbeat, so that an announcement survives a lost heartbeat meanwhile."""
+HYSTERESIS_FACTOR = 1.25
+"""The period stays unchanged within this factor of the ideal, because every receiver has to parse a change."""
+REPLY_SECONDS_PER_ANNOUNCEMENT, MAX_REPLY_WINDOW_SECONDS = 0.0005, 0.5
+MAX_REPLY_COOLDOWN_SECONDS = 0.3
+"""Must stay below the 0.4 s for which a registry listens before it claims a name."""
+QUERY_TIMEOUT_SECONDS = 0.9
+"""Every beacon replies to a query within this time."""
 MAX_REPLY_DELAY_SECONDS = 1.3
 """How long zeroconf may queue a reply (1.2 s, plus a margin). The reply carries the records from when it was queued."""
 
 
-def next_heartbeat_seconds(pace: float, period: float, heard: int) -> float:
+def next_heartbeat_seconds(pace: float, period: float, announcements: int) -> float:
     """Return the seconds until the next heartbeat.
 
-    They grow with the square root of the number of announcements: to twice the period at 160, to sixteen times at
-    10,000, and never to more than a minute. If they grew in proportion, listeners would always pay the same, but among
-    a thousand announcements a crash would be noticed only after minutes.
+    The interval grows with the square root of the number of announcements: 2 periods at 160, 16 at 10,000, and at most
+    a minute. Linear growth would keep the receivers' load constant, but delay crash detection by minutes.
 
     Args:
-        pace: the seconds between the last two heartbeats.
-        period: the period that was set. The result is never less.
-        heard: how many announcements are heard.
+        pace: the previous interval.
+        period: the configured period, which is the minimum.
+        announcements: how many announcements are known.
     """
-    wanted = max(period, min(LONGEST, period * math.sqrt(heard / CROWD)))
-    if pace / KEPT <= wanted <= pace * KEPT and wanted != period:
+    wanted = max(period, min(MAX_HEARTBEAT_SECONDS, period * math.sqrt(announcements / LARGE_NETWORK_ANNOUNCEMENTS)))
+    if pace / HYSTERESIS_FACTOR <= wanted <= pace * HYSTERESIS_FACTOR and wanted != period:
         return pace
-    return min(wanted, pace * STEP)
+    return min(wanted, pace * MAX_GROWTH_FACTOR)
 
 
 def record_ttl_seconds(period: float) -> int:
-    """Return the lifetime of a DNS record: whole seconds, and more than the 1 second of a goodbye."""
-    return max(2, math.ceil(PERIODS * period))
+    """Return a record's TTL in whole seconds. It is always longer than the 1 second of a goodbye."""
+    return max(2, math.ceil(EXPIRY_HEARTBEATS * period))
 
 
-def reply_window_seconds(heard: int) -> float:
-    """Return the seconds within which every beacon answers a question, each at a random moment.
+def reply_window_seconds(announcements: int) -> float:
+    """Return the window within which each beacon replies to a query, at a random moment.
 
-    An answer is a multicast packet, and serves all who have asked until then. If all answered at once, the buffer of a
-    listener would overflow: it may hold fewer than two hundred packets. An answer to the asker alone could not be
-    shared, and would need a port for each process, because all processes of a machine share 5353. And a stranger could
-    have it sent to a victim, by asking in the victim's name.
+    Simultaneous replies would overflow a receive buffer, which may hold fewer than 200 packets. Replies are multicast,
+    so one serves all pending queries. Unicast replies would need a port per process, since all processes on a host
+    share 5353, and a spoofed query could direct them at a victim.
     """
-    return min(LONGEST_SPREAD, max(0.03, PER_NAME * heard))
+    return min(MAX_REPLY_WINDOW_SECONDS, max(0.03, REPLY_SECONDS_PER_ANNOUNCEMENT * announcements))
 
 
-def rest(heard: int) -> float:
-    """Return the seconds for which a beacon that has answered does not answer again.
+def reply_cooldown_seconds(announcements: int) -> float:
+    """Return the minimum time between two replies of a beacon.
 
-    So if all machines start together, each answers a few times a second, and not once for each of the others.
+    When many hosts start together, each then replies a few times per second rather than once per query.
     """
-    return max(0.1, min(LONGEST_REST, 4 * PER_NAME * heard))
+    return max(0.1, min(MAX_REPLY_COOLDOWN_SECONDS, 4 * REPLY_SECONDS_PER_ANNOUNCEMENT * announcements))

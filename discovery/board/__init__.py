@@ -1,32 +1,27 @@
-"""A board: what processes announce in the store that keeps their leases, where no multicast reaches.
+"""Announcements in the lease store, for networks without multicast. Start at `join` and `Board`.
 
-The store has cells with compare-and-swap (`election.register`), and nothing else is asked of it. A board is made of
-three kinds of cells:
+A board needs only compare-and-swap keys (`election.register`). It uses three kinds:
 
-| cell | is written | has |
+| Key | Written | Contains |
 |---|---|---|
-| the *roster* | when a process comes, goes, or changes what it announces | the ids of all processes |
-| a *sheet* for each process | when it changes what it announces | all its announcements |
-| a *pulse* for each process | every heartbeat | the time |
+| the *roster* | when a process joins, leaves or changes its announcements | all process IDs |
+| one *sheet* per process | when its announcements change | all its announcements |
+| one *pulse* per process | every heartbeat | a timestamp |
 
-So a process writes one small cell a heartbeat, however much it announces. A process that announces nothing writes
-nothing. To notice a change, all ask for the version of the roster. Those that want to hear of everything then read the
-sheets that have changed. The others do so only when somebody asks.
+So a process writes one small key per heartbeat however much it announces, and none if it announces nothing. Readers
+poll the roster's version, and fetch the changed sheets either immediately or on demand.
 
-- **The dead are found by their neighbours.** Every heartbeat, each process looks at the pulses of the next few, in the
-  order of their ids. If one of these is silent, it looks at all, since a whole machine may have died. A process whose
-  pulse has not changed for three heartbeats, by the clock of the one that looks, is removed. So all learn of it, and a
-  look costs the same among ten processes and among a thousand.
-- **Lost cells come back.** The store may lose cells, and others may take us for dead if we were stopped. Then we write
-  the same again, and others notice nothing.
-- **While the store is silent, nobody is taken for dead.** Whoever calls a service that is gone learns of it at once.
-- **A new roster says nothing of those that it lacks.** They may not be back yet. So they are believed in for three
-  heartbeats.
-- **The dead from before our time.** A process that we see for the first time may have died long ago. We believe in it
-  if the time in its pulse is recent. If the wall clocks differ, we wait for its next heartbeat.
+- **Failure detection.** Process IDs form a ring, and every heartbeat each process checks the pulses of its next few
+  neighbours, so the cost is independent of the number of processes. If one is stale it checks them all, since a whole
+  host may be down. A process whose pulse is unchanged for three heartbeats on the observer's clock is removed.
+- **Lost keys.** A process rewrites its keys if the store lost them, or if it was removed while paused.
+- **Store outages.** No process is declared dead while the store is unreachable. Calls to a dead service fail anyway.
+- **A recreated roster** may lack processes that have not re-enrolled yet, so they are kept for three heartbeats.
+- **Stale entries.** A newly seen process may have died long ago. It counts as alive if its pulse has a recent
+  timestamp, and otherwise (the clocks may differ) from its next heartbeat.
 
-The names of the cells have a tab. No lease has such a name, so nothing lists them as leases. Those of the pulses begin
-with it, and the stores send no hints of these.
+All key names contain a tab, so they are never listed as leases. Pulse keys start with one, which suppresses the
+store's change notifications.
 """
 
 from __future__ import annotations
@@ -41,117 +36,119 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from discovery.board.cells import ROSTER, Notices, Properties, Sheet, pulse_of, sheet_of
-from discovery.board.reader import Others
-from discovery.board.writer import OwnCells
+from discovery.board.cells import ROSTER, Notices, Properties, Sheet, pulse_key, sheet_key
+from discovery.board.reader import BoardReader
+from discovery.board.writer import BoardWriter
 from election.clock import uptime
 from election.register import FullRegister, Hints, Register, with_default_methods
 from election.retries import retry_forever
 from election.runtime.greenlets import join_thread
 from election.stores import address_of
 
-__all__ = ["Board", "Notices", "Properties", "Voice", "join"]
+__all__ = ["Board", "BoardParticipant", "Notices", "Properties", "Voice", "join"]
 
 log = logging.getLogger("discovery")
 
-LOOKS = 12
-"""How often a board is looked at in a heartbeat where the store sends no hints. A standby polls its lease as often."""
-LATE = 2
-"""Heartbeats within which a process begins that is not in haste, at a random moment."""
-PATIENCE = 3
-"""After how many failures in a row the log says that the store does not answer: some tenths of a second."""
+POLLS_PER_HEARTBEAT = 12
+"""Used if the store has no change notifications. A standby polls its lease at the same rate."""
+LAZY_START_HEARTBEATS = 2
+"""A participant without `haste` starts at a random moment within this many heartbeats."""
+FAILURES_BEFORE_WARNING = 3
+"""Consecutive store failures before a warning is logged. They take a few tenths of a second."""
 EXIT_TIMEOUT_SECONDS = 1.0
 """How long interpreter exit waits for this process's announcements to be deleted."""
 
 
-_Hear: TypeAlias = Callable[[str, Properties | None], object]
+_Callback: TypeAlias = Callable[[str, Properties | None], object]
 _Key: TypeAlias = tuple[int, str | int, float]
 
 
 @dataclass(frozen=True, eq=False)
-class Voice:
-    """A part of this process that announces something, and hears what others announce.
+class BoardParticipant:
+    """A component of this process that publishes and receives announcements of one kind.
 
     Args:
-        kind: a word for what it announces, and wants to hear of.
-        store: a register for the store. The board uses that of any one of its voices.
-        says: returns what it announces now, by names that nobody else uses. The board asks this at each look.
-        heard: called with the name and the properties of each announcement, also of this process; None if it is gone.
-            Voices with the same function hear everything once.
-        closes: whether nobody needs the register when the voice has left.
-        haste: whether to be heard at once, and to hear of all changes. Otherwise it is heard after `LATE` heartbeats at
-            most, and hears of everything only when somebody asks (`Board.settle`). So hundreds of processes that are
-            started together do not keep the store from its leases.
+        kind: the kind of announcement.
+        store: a connection to the store. The board uses that of any one participant.
+        says: returns the current announcements, keyed by globally unique names. Called on every poll.
+        heard: called with each announcement's name and properties (None once it is gone), including this process's.
+            Participants that share a callback get each change once.
+        closes: close `store` after the participant has left.
+        haste: publish and receive changes immediately. If False, publish within two heartbeats and read all sheets
+            only on `Board.settle`, so that hundreds of processes starting together do not delay lease traffic.
     """
 
     kind: str
     store: Register
     says: Callable[[], Notices]
-    heard: _Hear
+    heard: _Callback
     closes: bool = False
     haste: bool = True
 
 
-def join(voice: Voice, period: float) -> Board:
-    """Have a voice heard from now on, every `period` seconds. Return the board, which all with this period share."""
-    where = address_of(voice.store)
-    shared = where and not where.startswith("memory:")  # there, each register is a store of its own
-    key = os.getpid(), where if shared else id(voice.store), period
+Voice = BoardParticipant  # its earlier name
+
+
+def join(voice: BoardParticipant, period: float) -> Board:
+    """Add a participant to this process's board for its store and heartbeat `period`, and return the board."""
+    address = address_of(voice.store)
+    shared = address and not address.startswith("memory:")  # each in-memory register is a separate store
+    key = os.getpid(), address if shared else id(voice.store), period
     while not (board := _boards.get(key) or _boards.setdefault(key, Board(key, period))).add(voice):
-        pass  # its last voice has left a moment ago
+        pass  # that board has just closed
     return board
 
 
 class Board:
-    """What one process announces and hears in one store, from its first voice to its last.
+    """One process's announcements in one store. It runs from when the first participant joins until the last leaves.
 
-    One thread does all reading and writing, and calls the voices. It does not end because of an error.
+    One thread does all store I/O and runs the participants' callbacks. It retries after any error.
     """
 
     def __init__(self, key: _Key, period: float) -> None:
         self.trouble = ""
-        """Why the store cannot be used; empty while it answers."""
+        """The last store error, or an empty string while the store is reachable."""
         self._key, self._period = key, period
-        self._voices: tuple[Voice, ...] = ()
-        self._store: Register | None = None  # that of one of the voices
-        self._left: list[Register] = []  # to be closed
-        self._says: Notices = {}  # all that our voices say, and what each function that hears was told
-        self._told: dict[tuple[str, _Hear], dict[str, Properties]] = {}
-        self._suspects: dict[tuple[str, _Hear, str], float] = {}  # what to tell again, and when
-        self._own = OwnCells(period)
-        self._others = Others(self._own)
-        self._due = uptime() + random.uniform(0, LATE * period)  # when our next heartbeat is due
-        self._silent = uptime()  # when the store last did not answer
-        self._warned = False  # whether the log says that the store does not answer
+        self._participants: tuple[BoardParticipant, ...] = ()
+        self._store: Register | None = None  # borrowed from a participant
+        self._stores_to_close: list[Register] = []
+        self._notices: Notices = {}
+        self._delivered: dict[tuple[str, _Callback], dict[str, Properties]] = {}
+        self._suspects: dict[tuple[str, _Callback, str], float] = {}  # when to redeliver each evicted announcement
+        self._writer = BoardWriter(period)
+        self._reader = BoardReader(self._writer)
+        self._due = uptime() + random.uniform(0, LAZY_START_HEARTBEATS * period)  # of our next heartbeat
+        self._last_failure = uptime()
+        self._warned = False  # whether the current outage has been logged
         self._hints: Hints | None = None
-        self._waiting: deque[threading.Event] = deque()  # for the end of a look
+        self._waiting: deque[threading.Event] = deque()  # set when the next poll completes
         self._lock, self._ended, self._wake = threading.Lock(), threading.Event(), threading.Event()
         self._thread = threading.Thread(target=self._run, name="board", daemon=True)
 
-    def add(self, voice: Voice) -> bool:
-        """Add a voice, and begin with the first. Return False if the last one has left."""
+    def add(self, voice: BoardParticipant) -> bool:
+        """Add a participant, starting the thread for the first one. Return False if the board has closed."""
         with self._lock:
             if self._ended.is_set():
                 return False
-            self._voices = (*self._voices, voice)
-            if len(self._voices) == 1:
+            self._participants = (*self._participants, voice)
+            if len(self._participants) == 1:
                 try:
                     self._thread.start()
-                except RuntimeError:  # the machine has no thread for us
-                    self._voices = ()
+                except RuntimeError:  # out of threads
+                    self._participants = ()
                     raise
         if voice.haste:
             self._wake.set()
         return True
 
-    def leave(self, voice: Voice, wait: float = 0.0) -> None:
-        """Withdraw what a voice has said. Wait for that at most so many seconds."""
+    def leave(self, voice: BoardParticipant, wait: float = 0.0) -> None:
+        """Remove a participant, and wait up to `wait` seconds for its announcements to be withdrawn."""
         with self._lock:
-            if voice in self._voices:
-                self._voices = tuple(each for each in self._voices if each is not voice)
-                self._left += [voice.store] if voice.closes else []
-            if not self._voices and not self._ended.is_set():
-                _boards.pop(self._key, None)  # the next voice begins another board
+            if voice in self._participants:
+                self._participants = tuple(other for other in self._participants if other is not voice)
+                self._stores_to_close += [voice.store] if voice.closes else []
+            if not self._participants and not self._ended.is_set():
+                _boards.pop(self._key, None)  # the next participant gets a new board
                 _closing[self._thread] = os.getpid()
                 self._ended.set()
         self._wake.set()
@@ -161,140 +158,136 @@ class Board:
             self.settle(wait)
 
     def change(self) -> None:
-        """Look soon, since a voice says something new. Return at once."""
+        """Trigger a poll because a participant's announcements have changed. Does not block."""
         self._wake.set()
 
     def settle(self, wait: float) -> None:
-        """Return when others can hear what our voices say, and ours have heard what others say.
-
-        Return, too, if the store does not answer, or after so many seconds.
-        """
+        """Wait up to `wait` seconds for a complete write and read. Return early if the store is unreachable."""
         if not self.trouble:
             done = threading.Event()
             self._waiting.append(done)
             self._wake.set()
             done.wait(wait)
 
-    def suspect(self, voice: Voice, name: str) -> None:
-        """Note that a voice has forgotten an announcement. It is told again after the time in which the dead expire."""
-        self._suspects[voice.kind, voice.heard, name] = uptime() + self._others.lifetime(self._period) + self._period
+    def suspect(self, voice: BoardParticipant, name: str) -> None:
+        """Redeliver an announcement that a participant has evicted, if it outlives the expiry time."""
+        self._suspects[voice.kind, voice.heard, name] = uptime() + self._reader.lifetime(self._period) + self._period
 
-    def check(self, voice: Voice, says: Notices) -> None:
-        """Raise `BadAnnouncement` if there is no room for all this beside what our other voices say."""
-        Sheet(0, self._period, {**self._says, **_named(voice.kind, says)}).encode()
+    def check(self, voice: BoardParticipant, says: Notices) -> None:
+        """Raise `BadAnnouncement` if these announcements do not fit on this process's sheet beside the others."""
+        Sheet(0, self._period, {**self._notices, **_with_kind_prefix(voice.kind, says)}).encode()
 
     def _run(self) -> None:
         while not self._ended.is_set():
-            self._wake.wait(self._pause())
+            self._wake.wait(self._seconds_until_poll())
             self._wake.clear()
-            first = 0.02 if self._is_hasty() else self._period  # a busy store has leases to keep
-            retry_forever(self._ended, first=first, longest=self._period, failed=self._failed)(self._look)
+            first = 0.02 if self._is_eager() else self._period  # on a busy store, leases come first
+            retry_forever(self._ended, first=first, longest=self._period, failed=self._on_failure)(self._poll)
         if self._hints:
             self._hints.close()
         try:
-            if self._own.are_there:
-                self._own.remove(self._board())
-        except Exception as exc:  # noqa: BLE001 - the store is away, or was closed
+            if self._writer.may_have_keys:
+                self._writer.remove(self._register())
+        except Exception as exc:  # noqa: BLE001 - the store is down, or was closed
             log.info("leaving our announcements for another process to delete: %s", exc)
-        for store in self._left:
+        for store in self._stores_to_close:
             store.close()
         _closing.pop(self._thread, None)
 
-    def _pause(self) -> float:
-        """Return the seconds until the next look."""
-        polls = self._is_hasty() and not (self._hints and self._hints.live)
-        return max(0.0, min(self._others.pace / (LOOKS if polls else 1), self._due - uptime()))
+    def _seconds_until_poll(self) -> float:
+        """Return the seconds until the next poll."""
+        polls = self._is_eager() and not (self._hints and self._hints.live)
+        return max(0.0, min(self._reader.pace / (POLLS_PER_HEARTBEAT if polls else 1), self._due - uptime()))
 
-    def _is_hasty(self) -> bool:
-        return any(voice.haste for voice in self._voices)
+    def _is_eager(self) -> bool:
+        return any(voice.haste for voice in self._participants)
 
-    def _failed(self, error: BaseException, attempt: int) -> None:
-        """Note that the store does not answer."""
-        self.trouble, self._silent = str(error) or type(error).__name__, uptime()
-        if attempt == PATIENCE and self._says:  # if we only read, the reader says that it finds nothing
+    def _on_failure(self, error: BaseException, attempt: int) -> None:
+        self.trouble, self._last_failure = str(error) or type(error).__name__, uptime()
+        if attempt == FAILURES_BEFORE_WARNING and self._notices:  # a read-only caller reports the failure itself
             self._warned = True
-            log.warning("nothing new is announced or found until the store answers: %s", error)
+            log.warning("discovery is suspended until the store is reachable: %s", error)
         while self._waiting:
             self._waiting.popleft().set()
 
-    def _tell(self) -> None:
-        """Tell our voices what is new to them."""
-        known = [self._says, *self._others.notices()]
-        for (kind, heard, name), due in list(self._suspects.items()):
+    def _deliver(self) -> None:
+        """Deliver changes to the participants' callbacks."""
+        known = [self._notices, *self._reader.notices()]
+        for (kind, callback, name), due in list(self._suspects.items()):
             if due <= uptime():
-                del self._suspects[kind, heard, name]
-                self._told.get((kind, heard), {}).pop(name, None)
-        hearing = {(voice.kind, voice.heard) for voice in self._voices}
-        self._told = {each: self._told.get(each, {}) for each in hearing}
-        for (kind, heard), before in self._told.items():
-            named = len(kind) + 1
-            now = {name[named:]: each[name] for each in known for name in each if name.startswith(f"{kind} ")}
-            self._told[kind, heard] = now
-            gone = dict.fromkeys(before.keys() - now.keys())
-            for name, properties in {**gone, **now}.items():
+                del self._suspects[kind, callback, name]
+                self._delivered.get((kind, callback), {}).pop(name, None)
+        subscribers = {(voice.kind, voice.heard) for voice in self._participants}
+        self._delivered = {subscriber: self._delivered.get(subscriber, {}) for subscriber in subscribers}
+        for (kind, callback), before in self._delivered.items():
+            prefix_length = len(kind) + 1
+            current = {
+                name[prefix_length:]: notices[name]
+                for notices in known
+                for name in notices
+                if name.startswith(f"{kind} ")
+            }
+            self._delivered[kind, callback] = current
+            gone = dict.fromkeys(before.keys() - current.keys())
+            for name, properties in {**gone, **current}.items():
                 if before.get(name) != properties:
                     try:
-                        heard(name, properties)
-                    except Exception:  # the others are heard all the same
-                        log.exception("cannot take in %s", name)
+                        callback(name, properties)
+                    except Exception:  # one bad announcement must not hide the others
+                        log.exception("cannot process announcement %s", name)
 
-    # What follows asks the store. If it fails in the middle, the next look does the rest.
+    # The methods below access the store. If one fails partway, the next poll finishes the work.
 
-    def _board(self) -> FullRegister:
-        """Return the register that keeps the board: of several servers, one has all of it."""
-        voices = self._voices
-        store = voices[0].store if voices else self._store
+    def _register(self) -> FullRegister:
+        """Return the register that holds the board. With several servers, the whole board is on one of them."""
+        participants = self._participants
+        store = participants[0].store if participants else self._store
         assert store
         if store is not self._store:
             self._store, self._hints = store, None
-        for left in [left for left in self._left if left is not store]:
-            self._left.remove(left)
-            left.close()  # its user may have done so, but our last look has opened it again
+        for unused in [unused for unused in self._stores_to_close if unused is not store]:
+            self._stores_to_close.remove(unused)
+            unused.close()  # our last poll may have reopened it after its owner closed it
         return with_default_methods(store.shard(ROSTER))
 
-    def _look(self) -> None:
-        """Read what has changed, write what is new, and do what is due every heartbeat."""
+    def _poll(self) -> None:
+        """Read changes, write our announcements, and send a heartbeat and check pulses if that is due."""
         if self._ended.is_set():
             return
-        own, others, waiting, store, due = (
-            self._own,
-            self._others,
-            len(self._waiting),
-            self._board(),
-            uptime() >= self._due,
-        )
-        if (hasty := self._is_hasty()) and self._hints is None:
+        writer, reader, store = self._writer, self._reader, self._register()
+        waiting, due = len(self._waiting), uptime() >= self._due
+        if (eager := self._is_eager()) and self._hints is None:
             self._hints = store.watch(ROSTER, self._wake.set)
-        watched = others.watched() if due else {}
-        names = [ROSTER, sheet_of(own.id), *map(pulse_of, watched)]
+        watched = reader.watched() if due else {}
+        names = [ROSTER, sheet_key(writer.id), *map(pulse_key, watched)]
         version, written, *pulses = store.versions(names)
-        everything = hasty or waiting > 0
-        if changed := version is None or version != others.version or everything > others.complete:
-            others.read(store, everything=everything)
-        says: dict[str, Properties] = {}
-        for voice in self._voices:
-            says |= _named(voice.kind, voice.says())
-        self._says = says
-        if says:
-            own.write(store, says, written, others.roster, due=due)
+        everything = eager or waiting > 0
+        if changed := version is None or version != reader.version or everything > reader.complete:
+            reader.read(store, everything=everything)
+        notices: dict[str, Properties] = {}
+        for voice in self._participants:
+            notices |= _with_kind_prefix(voice.kind, voice.says())
+        self._notices = notices
+        if notices:
+            writer.write(store, notices, written, reader.roster, due=due)
         else:
-            own.remove(store)
+            writer.remove(store)
         if due:
-            self._due = uptime() + others.pace
-            dead = others.judge(watched, pulses, self._silent)
-            if dead and says:  # those who only read leave them there
-                others.remove(store, dead)
+            self._due = uptime() + reader.pace
+            dead = reader.find_dead(watched, pulses, self._last_failure)
+            if dead and notices:  # a read-only process never writes
+                reader.remove(store, dead)
         if changed or due or waiting:
-            self._tell()
+            self._deliver()
         if self._warned:
-            log.info("the store answers again")
+            log.info("the store is reachable again")
         self.trouble, self._warned = "", False
         for _ in range(waiting):
             self._waiting.popleft().set()
 
 
 _boards: dict[_Key, Board] = {}
-"""By pid, since a forked child has none of its parent's threads; by store; and by the seconds of a heartbeat."""
+"""Keyed by PID (a forked child has none of its parent's threads), store and heartbeat period."""
 _closing: dict[threading.Thread, int] = {}
 """Threads that are deleting their board's keys, with their process ID."""
 
@@ -307,6 +300,6 @@ def _wait_for_closing_boards() -> None:
             join_thread(thread, max(0.0, deadline - uptime()))
 
 
-def _named(kind: str, notices: Notices) -> dict[str, Properties]:
-    """Return notices by the names that they have on a sheet, which has those of all kinds."""
+def _with_kind_prefix(kind: str, notices: Notices) -> dict[str, Properties]:
+    """Prefix each name with its kind, because one sheet holds announcements of all kinds."""
     return {f"{kind} {name}": properties for name, properties in notices.items()}

@@ -1,6 +1,6 @@
-"""What is in the cells of a board, and how long it is believed. Pure.
+"""The names, formats and expiry rules of a board's keys. Pure.
 
-A strange cell counts as an empty one. If what it holds is ever to change its form, give the cells other names.
+A malformed value is treated as empty. If a format ever changes, use new key names.
 """
 
 from __future__ import annotations
@@ -12,117 +12,116 @@ import zlib
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from discovery.beacon.timing import CROWD, LONGEST, PERIODS
+from discovery.beacon.timing import EXPIRY_HEARTBEATS, LARGE_NETWORK_ANNOUNCEMENTS, MAX_HEARTBEAT_SECONDS
 from discovery.errors import BadAnnouncement
 from election.record import MAX_CELL_BYTES
 
 Properties = Mapping[str, str]
 Notices = Mapping[str, Properties]
-"""What a process announces: the properties of each announcement, by its name."""
+"""A process's announcements: name -> properties."""
 
 ROSTER = "board\t"
-"""The name of the cell with the roster, with which those of the sheets begin."""
-ID = "[0-9a-f]{16}"
-"""What the id of a process looks like."""
-MAX_TEXT = 4_000_000
-"""The most bytes of a sheet when it is unpacked. So nobody can fill our memory with a small cell."""
+"""The roster's key, and the prefix of the sheet keys."""
+PROCESS_ID_PATTERN = "[0-9a-f]{16}"
+MAX_DECOMPRESSED_BYTES = 4_000_000
+"""Guards against decompression bombs."""
 
 
 class Roster(NamedTuple):
-    """The ids of the processes that announce something, each with the number of the last change of its sheet.
+    """The ID and sheet revision of every process that announces something.
 
-    `life` is a random name, which is new if the store has lost them.
+    `epoch` is a random ID, which changes when the store loses the roster and it is recreated.
     """
 
-    life: str
+    epoch: str
     revisions: Mapping[str, int]
 
     def encode(self) -> bytes:
-        """Return the data of the cell.
-
-        Raises:
-            BadAnnouncement: there is no room for one more.
-        """
+        """Serialize the roster. Raise `BadAnnouncement` if it is full."""
         data = json.dumps(self, separators=(",", ":")).encode()
         if len(data) > MAX_CELL_BYTES:
-            raise BadAnnouncement(f"{len(self.revisions)} processes announce something in this store: it has no room")
+            raise BadAnnouncement(f"This store has no room for announcements from {len(self.revisions)} processes")
         return data
 
 
 class Sheet(NamedTuple):
-    """What one process announces, and the seconds between two of its heartbeats."""
+    """One process's announcements and heartbeat period."""
 
     revision: int
     period: float
     notices: Notices
 
     def encode(self) -> bytes:
-        """Return the data of the cell.
-
-        Raises:
-            BadAnnouncement: they are too long.
-        """
+        """Serialize and compress the sheet. Raise `BadAnnouncement` if it is too large."""
         text = json.dumps(self, separators=(",", ":")).encode()
         data = zlib.compress(text, 1)
-        if len(data) > MAX_CELL_BYTES or len(text) > MAX_TEXT:
+        if len(data) > MAX_CELL_BYTES or len(text) > MAX_DECOMPRESSED_BYTES:
             raise BadAnnouncement(
-                f"a process can announce {MAX_CELL_BYTES} bytes in a store, "
-                f"and these {len(self.notices)} announcements need "
-                f"{len(data)}: shorten the descriptions, or use a process more"
+                f"{len(self.notices)} announcements need {len(data)} bytes, but a store holds {MAX_CELL_BYTES} per "
+                "process. Shorten the descriptions, or spread the services over more processes"
             )
         return data
 
 
-def sheet_of(key: str) -> str:
-    """Return the name of the cell with the sheet of a process."""
-    return f"{ROSTER}{key}"
+def sheet_key(process_id: str) -> str:
+    """Return the key of a process's sheet."""
+    return f"{ROSTER}{process_id}"
 
 
-def pulse_of(key: str) -> str:
-    """Return the name of the cell with the pulse of a process."""
-    return f"\tpulse {key}"
+def pulse_key(process_id: str) -> str:
+    """Return the key of a process's pulse."""
+    return f"\tpulse {process_id}"
 
 
 def read_roster(data: bytes) -> Roster:
-    """Return the roster in a cell."""
+    """Parse a roster. Malformed data gives an empty one."""
     try:
-        life, revisions = json.loads(data)
-        return Roster(str(life), {key: int(revision) for key, revision in revisions.items() if re.fullmatch(ID, key)})
+        epoch, revisions = json.loads(data)
+        return Roster(
+            str(epoch),
+            {
+                process_id: int(revision)
+                for process_id, revision in revisions.items()
+                if re.fullmatch(PROCESS_ID_PATTERN, process_id)
+            },
+        )
     except (ValueError, TypeError, AttributeError, RecursionError):
         return Roster("", {})
 
 
 def read_sheet(data: bytes) -> Sheet | None:
-    """Return the sheet in a cell; None if there is none."""
+    """Parse a sheet. Return None if it is malformed."""
     try:
-        unpacker = zlib.decompressobj()
-        text = unpacker.decompress(data, MAX_TEXT)
+        decompressor = zlib.decompressobj()
+        text = decompressor.decompress(data, MAX_DECOMPRESSED_BYTES)
         revision, period, notices = json.loads(text)
         sheet = Sheet(int(revision), float(period), notices)
     except (zlib.error, ValueError, TypeError, OverflowError, RecursionError):
         return None
-    each = list(notices.values()) if isinstance(notices, dict) else [None]
-    texts = all(isinstance(pairs, dict) and all(isinstance(text, str) for text in pairs.values()) for pairs in each)
-    return sheet if texts and 0 < sheet.period <= LONGEST else None
+    entries = list(notices.values()) if isinstance(notices, dict) else [None]
+    all_strings = all(
+        isinstance(pairs, dict) and all(isinstance(text, str) for text in pairs.values()) for pairs in entries
+    )
+    return sheet if all_strings and 0 < sheet.period <= MAX_HEARTBEAT_SECONDS else None
 
 
 def pace(period: float, processes: int) -> float:
-    """Return the seconds between two heartbeats of a process that has this `period`.
+    """Return the heartbeat interval in seconds for a configured `period`.
 
-    They grow with the number of processes as those of a beacon, since each process asks for the heartbeats of all.
+    Like a beacon's, it grows with the number of processes, which limits the load on the store.
     """
-    return max(period, min(LONGEST, period * math.sqrt(processes / CROWD)))
+    return max(period, min(MAX_HEARTBEAT_SECONDS, period * math.sqrt(processes / LARGE_NETWORK_ANNOUNCEMENTS)))
 
 
 def lifetime(period: float, processes: int) -> float:
-    """Return for how many seconds a process is believed in after its last heartbeat."""
-    return PERIODS * pace(period, processes)
+    """Return how many seconds a process counts as alive after its last heartbeat."""
+    return EXPIRY_HEARTBEATS * pace(period, processes)
 
 
 def is_recent(pulse: bytes, now: float, lifetime: float) -> bool:
-    """Return whether a pulse was written less than a lifetime ago, by the wall clocks of both machines.
+    """Return whether a pulse's wall-clock timestamp is less than `lifetime` seconds old.
 
-    If it is from the future, the clocks differ, and that says nothing of its process. So believe in it.
+    A future timestamp only shows that the clocks differ, so it counts as recent.
     """
     try:
         return now - float(pulse.split()[0]) < lifetime

@@ -1,4 +1,4 @@
-"""What this process reads on a board: which others there are, what they announce, and which of them live."""
+"""Reads a board: which other processes exist, what they announce, and which of them are alive."""
 
 from __future__ import annotations
 
@@ -15,120 +15,122 @@ from discovery.board.cells import (
     is_recent,
     lifetime,
     pace,
-    pulse_of,
+    pulse_key,
     read_roster,
     read_sheet,
-    sheet_of,
+    sheet_key,
 )
-from discovery.board.writer import OwnCells, remove
+from discovery.board.writer import BoardWriter, remove
 from election.clock import uptime
 from election.register import Cell, FullRegister
 
-NEAR = 8
-"""How many neighbours a process looks at."""
+MONITORED_NEIGHBOURS = 8
+"""How many neighbours each process monitors."""
 
 
 @dataclass
-class Other:
+class RemoteProcess:
     """Another process on the board."""
 
-    life: str  # of the last roster that had it
+    epoch: str  # of the last roster that listed it
     sheet: Sheet
-    pulse: Any  # the version of its pulse
-    since: float  # when that was new, or when we began to watch it
-    lives: bool  # whether we believe in it, and in what it announces
-    watched: bool = True  # whether we have looked at its pulse in the last heartbeat
+    pulse: Any  # the version of its pulse key
+    since: float  # when the pulse last changed, or when monitoring started
+    alive: bool
+    watched: bool = True  # whether its pulse was checked in the last heartbeat
 
 
-class Others:
-    """The other processes on a board.
+class BoardReader:
+    """Tracks the other processes on a board. The ID of `writer` is our position in the ring of neighbours."""
 
-    Args:
-        own: our cells, which say where in the ring our place is.
-    """
-
-    def __init__(self, own: OwnCells) -> None:
-        self.known: dict[str, Other] = {}
-        self.roster, self.version = Roster("", {}), None  # the roster as it was last, and its version
+    def __init__(self, writer: BoardWriter) -> None:
+        self.known: dict[str, RemoteProcess] = {}
+        self.roster, self.version = Roster("", {}), None  # as last read
         self.complete = False
-        """Whether we have read all sheets of this roster, and not only those of our neighbours."""
-        self._own, self._period = own, own.sheet.period
+        """Whether all sheets of this roster have been read, not just the neighbours'."""
+        self._writer, self._period = writer, writer.sheet.period
 
     @property
     def pace(self) -> float:
-        """Seconds between two heartbeats among so many processes."""
+        """The heartbeat interval in seconds for the current number of processes."""
         return pace(self._period, len(self.roster.revisions))
 
     def lifetime(self, period: float) -> float:
-        """Return for how many seconds a process with that period is believed in."""
+        """Return how many seconds a process with this period counts as alive after a heartbeat."""
         return lifetime(period, len(self.roster.revisions))
 
     def notices(self) -> list[Notices]:
-        """Return what the living announce."""
-        return [other.sheet.notices for other in self.known.values() if other.lives]
+        """Return the announcements of the live processes."""
+        return [process.sheet.notices for process in self.known.values() if process.alive]
 
     def read(self, store: FullRegister, *, everything: bool) -> None:
-        """Read the roster, and the sheets that have changed: all, or those of our neighbours."""
-        cell, own = store.read(ROSTER), self._own
+        """Read the roster and the changed sheets, of either all processes or just the neighbours."""
+        cell, writer = store.read(ROSTER), self._writer
         roster = read_roster(cell.data if cell else b"")
-        known = {key: other.sheet.revision for key, other in self.known.items()} | {own.id: own.sheet.revision}
-        around = self._around(roster.revisions)[: None if everything else NEAR]
-        news = [key for key in around if known.get(key) != roster.revisions[key]]
-        sheets, pulses = store.read_many([*map(sheet_of, news)]), store.read_many([*map(pulse_of, news)])
-        for key, sheet, pulse in zip(news, sheets, pulses, strict=True):
-            self._take(key, sheet, pulse)
-        for key, other in list(self.known.items()):
+        known = {key: process.sheet.revision for key, process in self.known.items()} | {
+            writer.id: writer.sheet.revision
+        }
+        ring = self._ring_order(roster.revisions)[: None if everything else MONITORED_NEIGHBOURS]
+        changed = [key for key in ring if known.get(key) != roster.revisions[key]]
+        sheets, pulses = store.read_many([*map(sheet_key, changed)]), store.read_many([*map(pulse_key, changed)])
+        for key, sheet, pulse in zip(changed, sheets, pulses, strict=True):
+            self._record(key, sheet, pulse)
+        for key, process in list(self.known.items()):
             if key in roster.revisions:
-                other.life = roster.life
-            elif other.life == roster.life:
+                process.epoch = roster.epoch
+            elif process.epoch == roster.epoch:
                 del self.known[key]
         self.roster, self.version, self.complete = roster, cell.version if cell else None, everything
 
-    def watched(self) -> dict[str, Other]:
-        """Return the processes at whose pulses to look now: our neighbours, and those that may be gone."""
-        around = {key: self.known[key] for key in self._around(self.known)}
-        near, silent = dict([*around.items()][:NEAR]), uptime() - 2 * self.pace
-        if any(other.watched and other.since < silent for other in near.values()):
-            return around
-        return near | {key: other for key, other in around.items() if not other.lives or other.life != self.roster.life}
+    def watched(self) -> dict[str, RemoteProcess]:
+        """Return the processes whose pulses to check now: the neighbours, and any that may be dead."""
+        ring = {key: self.known[key] for key in self._ring_order(self.known)}
+        neighbours, stale_before = dict([*ring.items()][:MONITORED_NEIGHBOURS]), uptime() - 2 * self.pace
+        if any(process.watched and process.since < stale_before for process in neighbours.values()):
+            return ring
+        return neighbours | {
+            key: process for key, process in ring.items() if not process.alive or process.epoch != self.roster.epoch
+        }
 
-    def judge(self, watched: Mapping[str, Other], pulses: Sequence[Any], silent: float) -> dict[str, Other]:
-        """Find out from their pulses which processes live, and return the dead.
+    def find_dead(
+        self, watched: Mapping[str, RemoteProcess], pulses: Sequence[Any], last_failure: float
+    ) -> dict[str, RemoteProcess]:
+        """Update each process's liveness from its pulse, and return the dead ones.
 
         Args:
-            watched: what `watched` has returned.
-            pulses: the versions of their pulses.
-            silent: when the store last did not answer.
+            watched: the result of `watched()`.
+            pulses: the versions of their pulse keys.
+            last_failure: when a store request last failed.
         """
-        now, dead = uptime(), dict[str, Other]()
-        for (key, other), pulse in zip(watched.items(), pulses, strict=True):
-            if not other.watched:
-                other.pulse, other.since = pulse, now
-            elif pulse not in (None, other.pulse):
-                other.pulse, other.since, other.lives = pulse, now, True
-            elif now - max(other.since, silent) > self.lifetime(other.sheet.period):
-                other.lives, dead[key] = False, other
-        for key, other in self.known.items():
-            other.watched = key in watched
+        now, dead = uptime(), dict[str, RemoteProcess]()
+        for (key, process), pulse in zip(watched.items(), pulses, strict=True):
+            if not process.watched:
+                process.pulse, process.since = pulse, now
+            elif pulse not in (None, process.pulse):
+                process.pulse, process.since, process.alive = pulse, now, True
+            elif now - max(process.since, last_failure) > self.lifetime(process.sheet.period):
+                process.alive, dead[key] = False, process
+        for key, process in self.known.items():
+            process.watched = key in watched
         return dead
 
-    def remove(self, store: FullRegister, dead: Mapping[str, Other]) -> None:
-        """Remove the dead from the board."""
+    def remove(self, store: FullRegister, dead: Mapping[str, RemoteProcess]) -> None:
+        """Delete dead processes from the board."""
         remove(store, dead.keys())
         for key in dead:
             self.known.pop(key, None)
 
-    def _around(self, keys: Iterable[str]) -> list[str]:
-        """Return the ids of the others, in the order of a ring that begins with our neighbours."""
-        return sorted(set(keys) - {self._own.id}, key=lambda key: (key < self._own.id, key))
+    def _ring_order(self, keys: Iterable[str]) -> list[str]:
+        """Return the other processes' IDs in ring order, starting after ours."""
+        return sorted(set(keys) - {self._writer.id}, key=lambda key: (key < self._writer.id, key))
 
-    def _take(self, key: str, cell: Cell | None, pulse: Cell | None) -> None:
-        """Take in the sheet of a process that is new here, or announces something new."""
+    def _record(self, key: str, cell: Cell | None, pulse: Cell | None) -> None:
+        """Record the sheet of a new or changed process."""
         sheet = read_sheet(cell.data) if cell else None
         if key not in self.known:
-            sheet = sheet or Sheet(-1, self._period, {})  # it is lost, and written again if its process lives
-            lives = is_recent(pulse.data if pulse else b"", time.time(), self.lifetime(sheet.period))
-            self.known[key] = Other("", sheet, pulse and pulse.version, uptime(), lives)
+            sheet = sheet or Sheet(-1, self._period, {})  # lost; a live process will rewrite it
+            alive = is_recent(pulse.data if pulse else b"", time.time(), self.lifetime(sheet.period))
+            self.known[key] = RemoteProcess("", sheet, pulse and pulse.version, uptime(), alive)
         elif sheet:
-            other = self.known[key]
-            other.sheet, other.since, other.lives = sheet, uptime(), True
+            process = self.known[key]
+            process.sheet, process.since, process.alive = sheet, uptime(), True

@@ -1,7 +1,7 @@
-"""Register services, and find them by URL, call them and borrow them, without a server to run.
+"""A service registry without a server: register services, then look them up, call them or borrow them by URL.
 
-Every process announces the services that it offers, and remembers those that it hears of. So a lookup asks nobody. The
-ideas are Distribunaut's, on the tuples of Rinda.
+Each process announces its services and caches all announcements, so a lookup is a local read. The design follows
+Ruby's Distribunaut. Start at `Registry`, in `registry.py`.
 """
 
 from discovery.beacon.dnssd import DnsSdService

@@ -1,7 +1,4 @@
-"""The short form of a registry: `Distributed.User("bob")` finds the class that is marked `@distributable`.
-
-The idea is Distribunaut's.
-"""
+"""Shorthand for a process-wide registry: `Distributed.User("bob")` calls the class decorated with `@distributable`."""
 
 from __future__ import annotations
 
@@ -13,34 +10,34 @@ from election.runtime.forks import call_after_fork
 
 T = TypeVar("T", bound=type)
 _registry: Registry | None = None
-_waiting: list[tuple[type, str]] = []  # classes to register as soon as there is a registry, with their descriptions
+_pending: list[tuple[type, str]] = []  # (class, description) pairs that await a default registry
 _lock = threading.Lock()
 
 
 def use_registry(registry: Registry) -> Registry:
-    """Make a registry the default of this process, register all `distributable` classes in it, and return it.
+    """Make `registry` the process's default, register pending `distributable` classes in it, and return it.
 
     Raises:
-        ServiceTaken: another process offers a class of that name. `Registry.register` says what else may be raised.
+        ServiceTaken: another process has registered one of the names. See `Registry.register` for other errors.
     """
     global _registry
     with _lock:
         _registry = registry
     while True:
         with _lock:
-            if not _waiting:
+            if not _pending:
                 return registry
-            cls, description = _waiting.pop(0)
+            cls, description = _pending.pop(0)
         try:
-            registry.register(cls.__name__, cls, description)  # without the lock, because this listens for a while
+            registry.register(cls.__name__, cls, description)  # blocks, so don't hold the lock
         except BaseException:
             with _lock:
-                _waiting.insert(0, (cls, description))
+                _pending.insert(0, (cls, description))
             raise
 
 
 def default_registry() -> Registry:
-    """Return the registry that `Distributed` uses: the one of `use_registry`, or a new one with default settings."""
+    """Return the registry that `Distributed` uses. Creates one with default settings unless `use_registry` set one."""
     global _registry
     with _lock:
         if _registry is not None:
@@ -50,16 +47,15 @@ def default_registry() -> Registry:
 
 
 def distributable(cls: T) -> T:
-    """Register a class under its name, with the first line of its docstring as description. Return the class.
+    """Class decorator that registers a class under its name, with its docstring's first line as the description.
 
-    If there is no default registry yet, the class is registered as soon as there is one. So importing a module does not
-    use the network.
+    Registration is deferred until there is a default registry, so importing the module does not touch the network.
     """
     description = (cls.__doc__ or "").strip().partition("\n")[0][:200]
     with _lock:
         registry = _registry
         if registry is None:
-            _waiting.append((cls, description))
+            _pending.append((cls, description))
     if registry is not None:
         registry.register(cls.__name__, cls, description)
     return cls
@@ -68,19 +64,18 @@ def distributable(cls: T) -> T:
 class _Distributed:
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
-            raise AttributeError(f"no service has a name like {name!r}")
+            raise AttributeError(f"Cannot look up the private name {name!r}")
         return default_registry().find(name)
 
     def __repr__(self) -> str:
         return f"<Distributed, by {_registry!r}>"
 
 
-def _forked() -> None:
+def _reset_lock() -> None:
     global _lock
     _lock = threading.Lock()
 
 
 Distributed = _Distributed()
-"""`Distributed.User` is `default_registry().find("User")`: the service `User` of any app. If there are several, you get
-each in turn."""
-call_after_fork(_forked)
+"""`Distributed.User` is short for `default_registry().find("User")`."""
+call_after_fork(_reset_lock)

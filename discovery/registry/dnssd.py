@@ -33,7 +33,7 @@ class StandardPublisher:
         addresses = _addresses(host)
         with self._starting:
             if self._closed:
-                raise DiscoveryError("the registry is closed")
+                raise DiscoveryError("The registry is closed")
             self._beacon.start()
         return partial(self._beacon.publish, type_, name, port, {"path": path} if path else {}, addresses=addresses)
 
@@ -60,7 +60,5 @@ def _addresses(host: str) -> list[str]:
     try:
         found = [str(info[4][0]) for info in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
     except (OSError, UnicodeError) as exc:
-        raise BadAnnouncement(f"cannot resolve {host!r} ({exc}): use an IP address in url") from exc
-    return [
-        each for each in dict.fromkeys(found) if not (ip_address(each).is_loopback or ip_address(each).is_unspecified)
-    ]
+        raise BadAnnouncement(f"Cannot resolve {host!r} ({exc}). Use an IP address in url") from exc
+    return [ip for ip in dict.fromkeys(found) if not (ip_address(ip).is_loopback or ip_address(ip).is_unspecified)]

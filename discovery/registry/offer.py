@@ -1,4 +1,4 @@
-"""The announcement of a service: its properties, its signature, and whether to believe it. The time is an argument."""
+"""An offer is the announcement of one service by one provider. This module encodes, signs and validates offers."""
 
 from __future__ import annotations
 
@@ -12,26 +12,24 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from discovery.addresses import Interface, to_call
-from discovery.beacon import MAX_SIZE, pack
+from discovery.addresses import Interface, dial_order
+from discovery.beacon import MAX_PROPERTIES_BYTES, pack
 from discovery.errors import BadAddress, BadAnnouncement, BadURL
-from discovery.registry import url
+from discovery.registry.url import check_name
 from discovery.remote.address import SCHEME, Address
 
 ANNOUNCEMENT_KIND = "service"
-"""The kind of these announcements."""
-SKEW = 300.0
-"""The most seconds between the time in a signature and our wall clock. So clocks may differ by that much."""
-MORE = 5
-"""The most addresses of a provider in an announcement, beside the one in its url."""
-RESERVED = 80
-"""Bytes of an announcement that these addresses leave free for the signature."""
-RESIGN = 60.0
-"""Seconds after which an announcement is signed again, with the present time."""
+MAX_CLOCK_SKEW_SECONDS = 300.0
+"""A signature is valid while its timestamp is within this distance of our wall clock."""
+MAX_EXTRA_ADDRESSES = 5
+"""How many addresses an offer carries besides the one in its URL."""
+SIGNATURE_RESERVE_BYTES = 80
+"""Space that the extra addresses must leave for the signature."""
+SIGNATURE_REFRESH_SECONDS = 60.0
 
 
 class Service(NamedTuple):
-    """A service, as `Registry.services` lists it. The template of `Registry.watch` matches these four fields."""
+    """A service, as listed by `Registry.services`. Templates match these four fields."""
 
     app: str
     service: str
@@ -41,15 +39,15 @@ class Service(NamedTuple):
 
 @dataclass(frozen=True)
 class Offer:
-    """A service that one provider offers.
+    """One provider's announcement of a service.
 
     Attributes:
-        name: the name of the announcement.
+        name: the announcement's unique name.
         service: the service.
         lender: the address of the provider's `LoanQueue`.
-        hosts: under which others reach that server, the most likely one first.
-        on_loan: whether somebody has borrowed the service.
-        revision: the number of the change, which the provider counts.
+        on_loan: whether the service is borrowed.
+        revision: incremented by the provider on every change.
+        hosts: the provider's addresses, best first.
         unique: the provider registered without `shared`. Older releases do not announce this.
     """
 
@@ -63,34 +61,34 @@ class Offer:
 
     @property
     def server(self) -> tuple[str, int] | None:
-        """The host and the port of the provider; None if neither the service nor the lender can be called."""
+        """The provider's host and port, or None if it has no callable address."""
         address = remote_address(self.service.url) or remote_address(self.lender)
         return address[1:] if address is not None else None
 
-    def seen(self, source: str, own: Sequence[Interface], ways: Sequence[str]) -> Offer | None:
-        """Return this offer with the addresses at which to call its provider, see `to_call`; None if there are none."""
+    def resolved(self, source: str, local: Sequence[Interface], routed: Sequence[str]) -> Offer | None:
+        """Return this offer with its addresses in dial order for this host, or None if none is usable."""
         if not self.hosts:
             return self
-        hosts = to_call(self.hosts, source, own, ways)
-        return replace(self.at(hosts[0]), hosts=tuple(hosts)) if hosts else None
+        hosts = dial_order(self.hosts, source, local, routed)
+        return replace(self.with_host(hosts[0]), hosts=tuple(hosts)) if hosts else None
 
-    def at(self, host: str) -> Offer:
-        """Return this offer with another host of its provider."""
+    def with_host(self, host: str) -> Offer:
+        """Return this offer with the provider's host replaced."""
         lender, address = remote_address(self.lender), remote_address(self.service.url)
         if lender is None or lender.host == host:
             return self
         service = self.service
-        if address is not None and address[1:] == lender[1:]:  # otherwise it is somebody else's object
+        if address is not None and address[1:] == lender[1:]:  # otherwise another process serves the object
             service = service._replace(url=str(address._replace(host=host)))
         return replace(self, lender=str(lender._replace(host=host)), service=service)
 
-    def has_owner(self, other: Offer) -> bool:
-        """Return whether both offers are of one registry, whose machine may have another address by now."""
+    def has_same_owner(self, other: Offer) -> bool:
+        """Return whether both offers come from the same registry, even if its address has changed."""
         return self.lender.rpartition("/")[2] == other.lender.rpartition("/")[2]
 
     @property
-    def places(self) -> list[tuple[str, int]]:
-        """The hosts and the port at which to call the provider, the most likely one first."""
+    def endpoints(self) -> list[tuple[str, int]]:
+        """The provider's (host, port) pairs, best first."""
         lender = remote_address(self.lender)
         return [(host, lender.port) for host in self.hosts] if lender else []
 
@@ -98,100 +96,99 @@ class Offer:
         """Return the next revision of this offer."""
         return replace(self, on_loan=on_loan, revision=self.revision + 1)
 
-    def forges(self, mine: Offer) -> bool:
-        """Return whether somebody else announced this under the name of our offer `mine`.
+    def is_forgery_of(self, mine: Offer) -> bool:
+        """Return whether this offer, received under the name of our offer `mine`, is forged.
 
-        An older revision of the same service is no forgery: it may be an announcement of ours that was under way.
+        An older revision of the same service is not a forgery: it may be one of our own announcements, delayed.
         """
         same = (self.service, self.lender) == (mine.service, mine.lender)
         return not same or self.revision > mine.revision or (self.revision == mine.revision and self != mine)
 
     def properties(self, secret: bytes, now: float) -> dict[str, str]:
-        """Return the properties to announce. If there is a `secret`, sign them with the time `now` of the wall clock.
+        """Return the properties to announce. With a `secret`, they are signed at wall-clock time `now`.
 
         Raises:
-            BadAnnouncement: a text cannot be printed. Others would ignore such an announcement.
+            BadAnnouncement: a value contains unprintable characters, so receivers would reject it.
         """
-        app, service, where, description = self.service
-        found = {"app": app, "name": service, "url": where, "lender": self.lender, "n": str(self.revision)}
-        found |= {"loan": "1"} if self.on_loan else {}
-        found |= {"unique": "1"} if self.unique else {}
-        found |= {"text": description} if description else {}
-        more = ",".join(self.hosts[1 : 1 + MORE])
-        if more and len(pack(found)) + len(more) < MAX_SIZE - RESERVED:
-            found["at"] = more
+        app, service, endpoint, description = self.service
+        properties = {"app": app, "name": service, "url": endpoint, "lender": self.lender, "n": str(self.revision)}
+        properties |= {"loan": "1"} if self.on_loan else {}
+        properties |= {"unique": "1"} if self.unique else {}
+        properties |= {"text": description} if description else {}
+        extra_hosts = ",".join(self.hosts[1 : 1 + MAX_EXTRA_ADDRESSES])
+        if extra_hosts and len(pack(properties)) + len(extra_hosts) < MAX_PROPERTIES_BYTES - SIGNATURE_RESERVE_BYTES:
+            properties["at"] = extra_hosts
         if secret:
-            found["time"] = str(int(now))
-            found["mac"] = _signature(secret, self.name, found)
-        _refuse_unprintable(found)
-        return found
+            properties["time"] = str(int(now))
+            properties["mac"] = _signature(secret, self.name, properties)
+        _check_printable(properties)
+        return properties
 
 
-class Refused(Exception):
-    """An announcement is not believed. The message says why."""
+class InvalidOffer(Exception):
+    """Raised when a received announcement is malformed or fails authentication."""
 
 
 def parse(name: str, properties: Mapping[str, str], secret: bytes, now: float) -> Offer:
-    """Return the offer in an announcement.
+    """Parse and authenticate an announcement.
 
     Raises:
-        Refused: the announcement is malformed, or not signed with our `secret` at about the time `now`.
+        Refused: it is malformed, or lacks a recent signature made with `secret`.
     """
     try:
-        pack(properties)  # strangers can write things into a ring that a beacon would refuse to send
-        _refuse_unprintable(properties)
+        pack(properties)  # untrusted clients can write data into a ring that a beacon would never send
+        _check_printable(properties)
         if secret:
             _verify(name, properties, secret, now)
         service = Service(
-            url.name(properties["app"], "an app"), url.name(properties["name"], "a service"), properties["url"],
+            check_name(properties["app"], "app"), check_name(properties["name"], "service"), properties["url"],
             properties.get("text", ""),
         )  # fmt: skip
-        revision, lender = _number(properties["n"]), properties.get("lender", "")
+        revision, lender = _parse_number(properties["n"]), properties.get("lender", "")
         remote_address(service.url)
         address = remote_address(lender)
-        more = [str(ip_address(text)) for text in properties.get("at", "").split(",") if text]
+        extra_hosts = [str(ip_address(text)) for text in properties.get("at", "").split(",") if text]
     except (KeyError, ValueError, BadURL, BadAddress, BadAnnouncement) as exc:
-        raise Refused(f"malformed: {repr(exc)[:200]}") from exc
-    hosts = () if address is None else (address.host, *more)
+        raise InvalidOffer(f"malformed: {repr(exc)[:200]}") from exc
+    hosts = () if address is None else (address.host, *extra_hosts)
     return Offer(name, service, lender, "loan" in properties, revision, hosts, "unique" in properties)
 
 
 @functools.lru_cache(4096)
 def remote_address(text: str) -> Address | None:
-    """Return the address of an object that can be called; None if the text is another kind of URL.
+    """Parse a remote object address. Return None for any other kind of URL.
 
     Raises:
-        BadAddress: the text begins like the address of an object, but is not one.
+        BadAddress: the scheme is `remote://`, but the rest is malformed.
     """
     return Address.parse(text) if text.startswith(SCHEME) else None
 
 
-def _number(text: str) -> int:
+def _parse_number(text: str) -> int:
     if not re.fullmatch("[0-9]{1,12}", text):
-        raise ValueError(f"no number of at most twelve digits: {text!r:.100}")
+        raise ValueError(f"Expected a number of at most 12 digits, not {text!r:.100}")
     return int(text)
 
 
-def _refuse_unprintable(properties: Mapping[str, str]) -> None:
+def _check_printable(properties: Mapping[str, str]) -> None:
     for key, value in properties.items():
         if not value.isprintable():
-            raise BadAnnouncement(f"{key} would confuse a terminal: {value!r}")
+            raise BadAnnouncement(f"{key} contains unprintable characters: {value!r}")
 
 
 def _verify(name: str, properties: Mapping[str, str], secret: bytes, now: float) -> None:
-    """Check the signature of an announcement.
+    """Verify an announcement's signature.
 
-    It covers the name and all properties, so a stranger can only repeat the announcement unchanged. These include the
-    time, so an old announcement is not believed.
+    It covers the name, all properties and a timestamp, so an attacker can only replay a recent announcement unchanged.
     """
     signed = dict(properties)
     mac = signed.pop("mac", "")
     if not mac:
-        raise Refused("unsigned")
+        raise InvalidOffer("unsigned")
     if not hmac.compare_digest(mac.encode(), _signature(secret, name, signed).encode()):
-        raise Refused("forged, or signed with another secret")
-    if not abs(now - _number(signed.get("time", "0"))) <= SKEW:
-        raise Refused(f"signed more than {SKEW:g} s ago, or the clocks differ by that much")
+        raise InvalidOffer("forged, or signed with another secret")
+    if not abs(now - _parse_number(signed.get("time", "0"))) <= MAX_CLOCK_SKEW_SECONDS:
+        raise InvalidOffer(f"signed more than {MAX_CLOCK_SKEW_SECONDS:g} s ago, or the clocks differ by that much")
 
 
 def _signature(secret: bytes, name: str, properties: Mapping[str, str]) -> str:

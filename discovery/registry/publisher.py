@@ -1,7 +1,7 @@
-"""The services that this process offers: how their names are claimed, and how they are announced and withdrawn.
+"""The provider side of a registry: claims service names, and announces and withdraws offers.
 
-No lock is held while a registry listens whether a name is free. The name is first claimed within the process, so if two
-threads register the same name, one gets its error at once.
+No lock is held while waiting to see whether a name is free. The name is first reserved within the process, so a second
+thread that registers it fails immediately.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 from discovery import beacon
 from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry.loan import Lendable, LoanQueue
-from discovery.registry.offer import ANNOUNCEMENT_KIND, RESIGN, Offer, Service
+from discovery.registry.offer import ANNOUNCEMENT_KIND, SIGNATURE_REFRESH_SECONDS, Offer, Service
 from discovery.registry.transport import Transport
 from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceView
@@ -29,29 +29,29 @@ from discovery.tuples.requests import EventStream
 from discovery.tuples.space import TupleSpace
 from election.clock import uptime
 
-LISTEN = 0.4
-"""Seconds for which a registry listens before it takes a name that seems to be free."""
-MANY = 200
-"""If as many announcements are heard within that time, the registry listens until all beacons have answered."""
-CONTEST = 0.05
-"""Seconds for which a registry then listens for others that have taken the same name at the same moment.
+LISTEN_SECONDS = 0.4
+"""How long a new registry collects announcements before it claims a name."""
+SLOW_REPLY_ANNOUNCEMENTS = 200
+"""With this many announcements on the network, the registry waits for the full reply window instead."""
+RIVAL_WAIT_SECONDS = 0.05
+"""How long a registry waits, after announcing a name, for a rival that claimed it concurrently.
 
-Of two such rivals, the one whose announcement has the smaller name keeps what it has taken. So there is nothing to
-listen for if that is certainly ours. A registry chooses such a name while it has an offer for which it has listened,
-and nobody else offers anything under its app. Whoever begins at this moment has to listen, and hears it.
+The smaller announcement name wins a tie. A registry skips the wait by choosing a name that sorts first. It only does so
+while an earlier offer of its own has passed the wait and it is the only provider in its app. A rival that starts now
+must still listen first, and will see the claim.
 """
-PAUSE = 0.0007
-"""Seconds from one such name to the next, so that no announcement waits in a queue while others listen for it."""
+FAST_CLAIM_GAP_SECONDS = 0.0007
+"""Paces claims that skip the wait, so that no announcement sits in a send queue while a rival is listening."""
 log = logging.getLogger("discovery")
 
 
-class Offering:
-    """The services that one registry offers. You can use it from any thread.
+class Publisher:
+    """Publishes the services of one registry. Thread-safe.
 
     Args:
-        closed: set when the registry is closed. This ends every wait.
-        heartbeat: seconds after which to look whether this machine has other addresses.
-        listen: see `LISTEN`.
+        closed: set when the registry closes. It interrupts every wait.
+        heartbeat: seconds between checks for address changes and duplicate providers.
+        listen: seconds to collect announcements before the first claim.
     """
 
     def __init__(
@@ -62,62 +62,71 @@ class Offering:
         secret: bytes,
         closed: threading.Event,
         heartbeat: float = inf,
-        listen: float = LISTEN,
+        listen: float = LISTEN_SECONDS,
     ) -> None:
-        self.offers: dict[str, Offer] = {}  # by the name of the service
+        self.offers: dict[str, Offer] = {}  # by service name
         self.announced: set[str] = set()  # the names of their announcements
-        self._mine: Offer | None = None  # the last one that was added
+        self._latest: Offer | None = None  # the most recently added offer
         self.loans = LoanQueue(server)
-        self.listen, self.contest = listen, CONTEST
+        self.listen, self.rival_wait = listen, RIVAL_WAIT_SECONDS
         self._view, self._server, self._transport, self._secret = view, server, transport, secret
         self._closed, self._since, self._heartbeat = closed, 0.0, heartbeat
-        self._contested = ""  # the name of an announcement after which it has listened for rivals
-        self._turn = 0.0  # when the last name was taken without listening
+        self._contested = ""  # the last announcement that passed the wait for rivals
+        self._turn = 0.0  # time of the last claim that skipped the wait
         self._claimed: set[str] = set()  # names that are being registered now
         self._served: dict[str, Address | None] = {}
         self._cleanups: dict[str, Callable[[], object]] = {}
-        self._unique: set[str] = set()  # names of services that nobody else should offer
+        self._unique: set[str] = set()  # services registered without `shared`
         self._expiring: TupleSpace | None = None
-        # Locks for adding and removing offers, and for announcing. If you need several, take `_lock` first, then that
-        # of `loans`, and `_announcing` last.
+        # `_lock` guards adding and removing offers. Lock order: `_lock`, the lock of `loans`, `_announcing`.
         self._lock, self._announcing = threading.Lock(), threading.Lock()
 
-    def begin(self) -> None:
-        """Note that the registry listens from now on, and begin to keep what is announced true."""
+    def start(self) -> None:
+        """Record that the registry has started listening, and start the maintenance thread."""
         self._since = uptime()
         if self._heartbeat < inf:
-            threading.Thread(target=self._keep_true, name="registry keeper", daemon=True).start()
+            threading.Thread(target=self._maintain, name="registry keeper", daemon=True).start()
 
-    def made(self, heard: Offer) -> bool:
-        """Return whether an offer is ours, or one that we have withdrawn."""
-        return heard.name in self.announced or (self._mine is not None and heard.has_owner(self._mine))
+    def is_own(self, received: Offer) -> bool:
+        """Return whether an offer came from this registry, even if it has since been withdrawn."""
+        return received.name in self.announced or (self._latest is not None and received.has_same_owner(self._latest))
 
     def add(
-        self, where: ServiceURL, target: Any, endpoint: str | None, description: str, expires: Expiry, shared: bool
+        self,
+        service_url: ServiceURL,
+        target: Any,
+        endpoint: str | None,
+        description: str,
+        expires: Expiry,
+        shared: bool,
     ) -> None:
-        """Offer a service; see `Registry.register`."""
-        with self._claim(where):
-            self._discover_providers(where, shared)
-            if not shared or any(other.unique for other in self._view.providers(where)):
-                self._refuse_if_taken(where, "")
-            wins = not shared and self._contested in self.announced and self._view.count(where.app) <= len(self.offers)
-            mine = self._publish(where, target, endpoint, description, wins=wins, unique=not shared)
+        """Claim a name and publish a service. See `Registry.register`."""
+        with self._claim(service_url):
+            self._discover_providers(service_url, shared)
+            if not shared or any(other.unique for other in self._view.providers(service_url)):
+                self._check_name_free(service_url, "")
+            skip_wait = (
+                not shared
+                and self._contested in self.announced
+                and self._view.count(service_url.app) <= len(self.offers)
+            )
+            mine = self._publish(service_url, target, endpoint, description, skip_wait=skip_wait, unique=not shared)
             try:
-                if wins:
+                if skip_wait:
                     with self._lock:
-                        self._turn = turn = max(self._turn + PAUSE, uptime())
-                    self._wait(turn - uptime(), where)
+                        self._turn = turn = max(self._turn + FAST_CLAIM_GAP_SECONDS, uptime())
+                    self._wait(turn - uptime(), service_url)
                 elif not shared:
-                    begun = uptime()
+                    started = uptime()
                     self._transport.settle()
-                    self._wait(max(self.contest, 2 * (uptime() - begun)), where)  # a rival may be as slow
+                    self._wait(max(self.rival_wait, 2 * (uptime() - started)), service_url)  # a rival may be as slow
                     self._transport.settle()
-                    self._refuse_if_taken(where, mine.name)
+                    self._check_name_free(service_url, mine.name)
                     self._contested = mine.name
                 if not self._is_offered(mine):
-                    raise ServiceNotFound(f"{where} was unregistered while it was being registered")
+                    raise ServiceNotFound(f"{service_url} was unregistered while it was being registered")
                 if not shared:
-                    self._unique.add(where.service)
+                    self._unique.add(service_url.service)
                 if expires is not None:
                     self._expire(mine, expires)
             except BaseException:
@@ -137,22 +146,22 @@ class Offering:
                 return
         cleanup()
 
-    def hear(self, heard: Offer) -> None:
-        """Take in an announcement under the name of one of our offers. If it is a forgery, announce our offer again.
+    def receive(self, received: Offer) -> None:
+        """Handle a received copy of one of our offers. If it is forged, re-announce the real one.
 
-        Others believe the last announcement. So they believe the forgery only until they hear ours.
+        Receivers trust the latest announcement, so the forgery only lasts until ours arrives.
         """
         with self._announcing:
-            mine = next((mine for mine in self.offers.values() if mine.name == heard.name), None)
+            mine = next((mine for mine in self.offers.values() if mine.name == received.name), None)
             if mine is None:
                 return
-            if heard.forges(mine):
+            if received.is_forgery_of(mine):
                 self._announce(mine.changed(mine.on_loan))
             else:
-                self._view.put(mine)  # it was forgotten if a call to it has failed
+                self._view.put(mine)  # a failed call may have evicted it
 
     def close(self) -> None:
-        """Withdraw all services, once `closed` is set."""
+        """Withdraw all services. `closed` must already be set."""
         with self._lock:  # after this, no service is added
             offers = list(self.offers.values())
             if self._expiring is not None:
@@ -161,87 +170,93 @@ class Offering:
             self._remove(mine)
 
     @contextlib.contextmanager
-    def _claim(self, where: ServiceURL) -> Iterator[None]:
-        """Within the block, let no other thread of this process register the same name."""
+    def _claim(self, service_url: ServiceURL) -> Iterator[None]:
+        """Keep other threads from registering the same name during the block."""
         with self._lock:
-            if where.service in self.offers or where.service in self._claimed:
-                raise ServiceTaken(f"{where} is offered by this registry already")
-            self._claimed.add(where.service)
+            if service_url.service in self.offers or service_url.service in self._claimed:
+                raise ServiceTaken(f"{service_url} is already registered by this registry")
+            self._claimed.add(service_url.service)
         try:
             yield
         finally:
             with self._lock:
-                self._claimed.discard(where.service)
+                self._claimed.discard(service_url.service)
 
-    def _wait(self, seconds: float, where: ServiceURL) -> None:
+    def _wait(self, seconds: float, service_url: ServiceURL) -> None:
         if self._closed.wait(max(0.0, seconds)):
-            raise _closed(where)
+            raise _closed_error(service_url)
 
-    def _discover_providers(self, where: ServiceURL, shared: bool) -> None:
+    def _discover_providers(self, service_url: ServiceURL, shared: bool) -> None:
         """Wait until the view has the other providers of a name. For shared names, only the first one waits."""
-        if shared and self._mine is not None:
+        if shared and self._latest is not None:
             return
-        self._wait(self._since + (min(self.listen, LISTEN) if shared else self.listen) - uptime(), where)
-        if self._transport.heard - len(self.offers) >= MANY:
-            self._wait(self._since + beacon.ANSWERED - uptime(), where)
+        self._wait(self._since + (min(self.listen, LISTEN_SECONDS) if shared else self.listen) - uptime(), service_url)
+        if self._transport.announcement_count - len(self.offers) >= SLOW_REPLY_ANNOUNCEMENTS:
+            self._wait(self._since + beacon.QUERY_TIMEOUT_SECONDS - uptime(), service_url)
         self._transport.settle()
 
-    def _refuse_if_taken(self, where: ServiceURL, mine: str) -> None:
-        """Raise `ServiceTaken` if another process offers this name.
+    def _check_name_free(self, service_url: ServiceURL, mine: str) -> None:
+        """Raise `ServiceTaken` if another process provides this service.
 
-        `mine` is the name of our announcement, if there is one already. Of two that were made at the same moment, the
-        smaller name wins.
+        `mine` is our announcement's name, or empty if we have none yet. The smaller name wins a tie.
         """
-        for other in self._view.providers(where):
+        for other in self._view.providers(service_url):
             if other.name != mine and (not mine or other.name < mine):
                 host = other.server[0] if other.server else "another host"
                 raise ServiceTaken(
-                    f"{where} is already registered by a process on {host}. Use another app or name, or register it "
-                    "with shared=True in every provider"
+                    f"{service_url} is already registered by a process on {host}. Use another app or name, or "
+                    "register it with shared=True in every provider"
                 )
 
     def _publish(
-        self, where: ServiceURL, target: Any, endpoint: str | None, description: str, *, wins: bool, unique: bool
+        self,
+        service_url: ServiceURL,
+        target: Any,
+        endpoint: str | None,
+        description: str,
+        *,
+        skip_wait: bool,
+        unique: bool,
     ) -> Offer:
         with self._lock:
             if self._closed.is_set():
-                raise _closed(where)
+                raise _closed_error(service_url)
             self._server.start()
             address = None if target is None else Address.parse(self._server.serve(target))
             lender = str(self._server.lend(self.loans, keep=inf))
-            service = Service(where.app, where.service, endpoint or str(address), description)
+            service = Service(service_url.app, service_url.service, endpoint or str(address), description)
             name = beacon.new_name(ANNOUNCEMENT_KIND)
-            if wins:
+            if skip_wait:
                 name = f"{ANNOUNCEMENT_KIND}-0000{name[-12:]}"
-            mine = self._mine = Offer(name, service, lender, unique=unique)
-            self._served[where.service] = address
+            mine = self._latest = Offer(name, service, lender, unique=unique)
+            self._served[service_url.service] = address
             lent = endpoint if target is None else target
-            self.loans._add(  # first, since somebody may wait to borrow it
-                Lendable(where.service, lent, address, lambda on_loan: self._change(where.service, on_loan))
+            self.loans._add(  # before announcing, since a borrower may call immediately
+                Lendable(service_url.service, lent, address, lambda on_loan: self._change(service_url.service, on_loan))
             )
             try:
                 with self._announcing:
                     self._announce(mine)
             except DiscoveryError:
-                self.loans._remove(where.service)
-                if (served := self._served.pop(where.service)) is not None:
+                self.loans._remove(service_url.service)
+                if (served := self._served.pop(service_url.service)) is not None:
                     self._server.unserve_address(served)
                 raise
             return mine
 
     def _announce(self, mine: Offer) -> None:
-        """Announce an offer, or its next revision, at the addresses of now. `_announcing` is held."""
+        """Announce an offer with this host's current addresses. The caller holds `_announcing`."""
         hosts = self._server.hosts
-        mine = replace(mine.at(hosts[0]), hosts=tuple(hosts))
+        mine = replace(mine.with_host(hosts[0]), hosts=tuple(hosts))
         self._transport.publish(mine.name, mine.properties(self._secret, time.time()))
         self.offers[mine.service.service] = mine
         self.announced.add(mine.name)
         self._view.put(mine)
 
     def _change(self, name: str, on_loan: bool | None) -> int:
-        """Announce whether a service is on loan; None: announce the same again.
+        """Announce a new revision of an offer. An `on_loan` of None keeps the loan state.
 
-        Return the revision, or 0 if the service was withdrawn.
+        Returns the revision, or 0 if the service was withdrawn.
         """
         with self._announcing:
             if (offer := self.offers.get(name)) is None:
@@ -277,45 +292,47 @@ class Offering:
     def _expire(self, mine: Offer, expires: Expiry) -> None:
         with self._lock:
             if self._closed.is_set():
-                raise DiscoveryError("the registry was closed")
+                raise DiscoveryError("The registry was closed")
             if self._expiring is None:
                 expiring = TupleSpace()
                 events, name = expiring.notify("delete", (str, str)), "registry expiry"
-                threading.Thread(target=self._end_the_expired, args=(events,), name=name, daemon=True).start()
+                threading.Thread(target=self._withdraw_expired, args=(events,), name=name, daemon=True).start()
                 self._expiring = expiring
-        self._expiring.write((mine.service.service, mine.name), expires)  # without the lock: this may ask a renewer
+        self._expiring.write((mine.service.service, mine.name), expires)  # unlocked: may call a user's renewer
 
-    def _end_the_expired(self, events: EventStream) -> None:
+    def _withdraw_expired(self, events: EventStream) -> None:
         for event in events:
             if event.kind == "delete":
                 name, announced = event.tuple
                 offer = self.offers.get(name)
                 if offer is not None and offer.name == announced:
-                    with _logged(f"cannot withdraw {name}, whose time is up"):
+                    with _logged(f"cannot withdraw expired service {name}"):
                         self._remove(offer)
 
     def _rivals(self) -> set[tuple[ServiceURL, str]]:
-        """Return who else offers what is ours alone: the URL of the service, and the other address.
+        """Return (service URL, other provider's URL) for each unshared service that has a second provider.
 
-        This happens if a provider was paused, or cut off, for so long that another one could take the name.
+        This happens when a provider was paused or partitioned for long enough that another one claimed the name.
         """
         ours = [(ServiceURL(*mine.service[:2]), mine) for name, mine in [*self.offers.items()] if name in self._unique]
         found = ((url, other) for url, mine in ours for other in self._view.providers(url) if other.name != mine.name)
         return {(url, other.service.url) for url, other in found}
 
-    def _keep_true(self) -> None:
-        """Announce our offers anew when this machine gets other addresses, and sign them again from time to time.
+    def _maintain(self) -> None:
+        """Re-announce offers when this host's addresses change or their signatures age, and warn of rivals.
 
-        Complain of a rival that is still there after a heartbeat, and so has not lost the name.
+        A rival is only reported if it outlasts a heartbeat, since the loser of a tie withdraws by itself.
         """
         hosts, signed = self._server.hosts, uptime()
-        before, told = set[tuple[ServiceURL, str]](), set[tuple[ServiceURL, str]]()
-        while not self._closed.wait(min(self._heartbeat, RESIGN)):
+        before, reported = set[tuple[ServiceURL, str]](), set[tuple[ServiceURL, str]]()
+        while not self._closed.wait(min(self._heartbeat, SIGNATURE_REFRESH_SECONDS)):
             rivals = self._rivals()
-            for url, place in (rivals & before) - told:
-                log.warning("%s is offered at %s, too, and callers get both in turn: end one of the two", url, place)
-            before, told = rivals, rivals & (told | before)
-            if (now := self._server.hosts) != hosts or (self._secret and uptime() - signed >= RESIGN):
+            for url, endpoint in (rivals & before) - reported:
+                log.warning("%s is also provided at %s, so callers alternate between both; stop one", url, endpoint)
+            before, reported = rivals, rivals & (reported | before)
+            if (now := self._server.hosts) != hosts or (
+                self._secret and uptime() - signed >= SIGNATURE_REFRESH_SECONDS
+            ):
                 hosts, signed = now, uptime()
                 for name in list(self.offers):
                     with _logged(f"cannot announce {name} again"):
@@ -324,12 +341,12 @@ class Offering:
 
 @contextlib.contextmanager
 def _logged(what: str) -> Iterator[None]:
-    """Log an exception of the block, so that the thread goes on."""
+    """Log and suppress exceptions, so that a background thread survives them."""
     try:
         yield
     except Exception:
         log.exception("%s", what)
 
 
-def _closed(where: ServiceURL) -> DiscoveryError:
-    return DiscoveryError(f"the registry was closed while {where} was being registered")
+def _closed_error(service_url: ServiceURL) -> DiscoveryError:
+    return DiscoveryError(f"The registry was closed while {service_url} was being registered")

@@ -1,4 +1,4 @@
-"""The transport of offers through a ring: each is a tuple that its provider renews, and that all others read."""
+"""Carries offers through a ring. Each offer is a tuple that its provider renews and all other registries read."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from math import inf
 from typing import Any
 
 from discovery.addresses import store_hosts
-from discovery.beacon import PERIODS, checked_period, pack
+from discovery.beacon import EXPIRY_HEARTBEATS, checked_period, pack
 from discovery.errors import BadMessage, DiscoveryError, RequestExpired
-from discovery.registry.offer import ANNOUNCEMENT_KIND, Offer, Refused, parse
-from discovery.registry.transport import Heard, Properties, is_for_others
+from discovery.registry.offer import ANNOUNCEMENT_KIND, InvalidOffer, Offer, parse
+from discovery.registry.transport import AnnouncementHandler, Properties, is_reachable_by_peers
 from discovery.remote.client import Client
 from discovery.rings.finder import RingFinger, Stop
 from discovery.rings.space import RemoteEntry, RemoteEvents, RemoteSpace
@@ -21,34 +21,32 @@ from election.clock import uptime
 from election.retries import retry_forever
 
 TEMPLATE = (ANNOUNCEMENT_KIND, str, dict)
-LOOKUP = 2.0
-"""Seconds after which one attempt to find the ring fails."""
+CONNECT_TIMEOUT_SECONDS = 2.0
 log = logging.getLogger("discovery")
 
 
 class RingTransport:
-    """Offers as tuples `("service", name, properties)` in a ring.
+    """A `Transport` that stores offers as `("service", name, properties)` tuples in a ring.
 
-    The provider renews its tuples every heartbeat, so that they live for three heartbeats more. Two threads do all the
-    work, so no other waits for the network: `_Writer` alone writes, and `_Listener` follows what is there. If two
-    threads wrote, a tuple could be in the ring twice.
+    A provider renews its tuples every heartbeat, each time for three heartbeats. `_Writer` and `_Listener` do all
+    network I/O on their own threads, so callers never block. A single writer ensures that no tuple is written twice.
     """
 
-    def __init__(self, ring: str, client: Client, heard: Heard, heartbeat: float) -> None:
+    def __init__(self, ring: str, client: Client, on_announcement: AnnouncementHandler, heartbeat: float) -> None:
         where, self.hosts = f"the ring {ring}", store_hosts(f"ring://{ring}")
         self._client, self._ended, heartbeat = client, Stop(), checked_period(heartbeat)
         self._writer = _Writer(where, self._ended, heartbeat)
         finger = RingFinger([ring], client=client)
-        self._listener = _Listener(where, self._ended, heartbeat, finger, heard, self._writer.enter)
+        self._listener = _Listener(where, self._ended, heartbeat, finger, on_announcement, self._writer.use_ring)
 
     @property
     def where(self) -> str:
-        away = self._listener.lost and self._listener._followed is None
-        return f"{self._listener.where}{', which does not answer' if away else ''}"
+        down = self._listener.lost and self._listener._followed is None
+        return f"{self._listener.where}{', which is unreachable' if down else ''}"
 
     @property
-    def heard(self) -> int:
-        return 0  # a ring answers at once, however many offers it has
+    def announcement_count(self) -> int:
+        return 0  # a ring's response time does not depend on the number of offers
 
     def settle(self) -> None:
         pass
@@ -58,8 +56,8 @@ class RingTransport:
         self._writer.start()
 
     def publish(self, name: str, properties: Properties) -> None:
-        pack(properties)  # refuse whatever is too long for multicast, so that you can change to that
-        self._writer.change(name, properties if is_for_others(properties, self.hosts) else None)
+        pack(properties)  # apply the mDNS size limit, so that transports stay interchangeable
+        self._writer.change(name, properties if is_reachable_by_peers(properties, self.hosts) else None)
 
     def withdraw(self, name: str) -> None:
         self._writer.change(name, None)
@@ -69,21 +67,21 @@ class RingTransport:
 
     def close(self) -> None:
         self._ended.set()
-        self._writer.end()
-        self._listener.end()
+        self._writer.stop()
+        self._listener.stop()
         self._client.close()
 
 
 class _Writer:
-    """Makes the tuples in the ring equal to our offers. So a change that could not be written is written later.
+    """Reconciles the ring's tuples with our offers, so a failed write is retried with the latest state.
 
-    It writes changes at once, renews the tuples every heartbeat, and writes all offers again when a ring is found.
+    It writes changes immediately, renews tuples every heartbeat, and rewrites all offers after a reconnect.
     """
 
     def __init__(self, where: str, ended: threading.Event, heartbeat: float) -> None:
         self._where, self._ended, self._heartbeat = where, ended, heartbeat
         self._wanted: dict[str, Properties] = {}
-        self._written: dict[str, tuple[Properties, RemoteEntry]] = {}  # only for the thread
+        self._written: dict[str, tuple[Properties, RemoteEntry]] = {}  # writer thread only
         self._ring: RemoteSpace | None = None
         self._renewed: RemoteSpace | None = None  # the ring of the last renewal
         self._due = 0.0  # when the next renewal is due
@@ -94,7 +92,7 @@ class _Writer:
         self._thread.start()
 
     def change(self, name: str, properties: Properties | None) -> None:
-        """Write these properties soon; None: delete the tuple."""
+        """Queue an offer for writing, or for deletion if `properties` is None."""
         with self._lock:
             if properties is None:
                 self._wanted.pop(name, None)
@@ -102,68 +100,68 @@ class _Writer:
                 self._wanted[name] = properties
         self._wake.set()
 
-    def enter(self, ring: RemoteSpace | None) -> None:
-        """Write into this ring from now on; None: the ring is lost."""
+    def use_ring(self, ring: RemoteSpace | None) -> None:
+        """Switch to this ring. None means that the connection is lost."""
         self._ring = ring
         self._wake.set()
 
-    def end(self) -> None:
-        """Delete our tuples and stop, once `ended` is set. A ring that hangs is given three seconds."""
+    def stop(self) -> None:
+        """Delete our tuples and stop, waiting up to three seconds. `ended` must already be set."""
         self._wake.set()
         if self._thread.ident is not None:
             self._thread.join(3.0)
 
     def _run(self) -> None:
         while not self._ended.is_set():
-            retry_forever(self._ended, longest=self._heartbeat, failed=self._failed)(self._write)
+            retry_forever(self._ended, longest=self._heartbeat, failed=self._on_failure)(self._write)
             self._wake.wait(max(0.0, self._due - uptime()) if self._ring else None)
             self._wake.clear()
         for name, (_, entry) in self._written.items():
-            if not self._deleted(name, entry):
+            if not self._try_delete(name, entry):
                 return
 
     def _write(self) -> None:
-        """Write, renew and delete tuples, as far as that is due."""
+        """Perform the writes, renewals and deletions that are due."""
         ring = self._ring
         if ring is None or self._ended.is_set():
             return
         with self._lock:
             wanted = dict(self._wanted)
         for name in self._written.keys() - wanted.keys():
-            self._deleted(name, self._written.pop(name)[1])
+            self._try_delete(name, self._written.pop(name)[1])
         renew = ring is not self._renewed or uptime() >= self._due
         for name, properties in wanted.items():
             written, entry = self._written.get(name, (None, None))
-            there = entry is not None and (not renew or entry.renew(PERIODS * self._heartbeat))
-            if written == properties and there:
+            present = entry is not None and (not renew or entry.renew(EXPIRY_HEARTBEATS * self._heartbeat))
+            if written == properties and present:
                 continue
-            added = ring.write((ANNOUNCEMENT_KIND, name, dict(properties)), PERIODS * self._heartbeat)
+            added = ring.write((ANNOUNCEMENT_KIND, name, dict(properties)), EXPIRY_HEARTBEATS * self._heartbeat)
             self._written[name] = properties, added
-            if entry is not None and there:
+            if entry is not None and present:
                 entry.cancel()
         if renew:
             self._renewed, self._due = ring, uptime() + self._heartbeat
 
-    def _deleted(self, name: str, entry: RemoteEntry) -> bool:
+    def _try_delete(self, name: str, entry: RemoteEntry) -> bool:
         try:
             entry.cancel()
-        except Exception as exc:  # noqa: BLE001 - a hostile ring may answer with any error
+        except Exception as exc:  # noqa: BLE001 - an untrusted ring can raise any error
             log.info("%s is left to expire in %s: %s", name, self._where, exc)
             return False
         return True
 
-    def _failed(self, error: BaseException, attempt: int) -> None:
-        if attempt == 2:  # the first failure may be the end of the ring, which the listener logs
-            log.warning("cannot announce in %s, and will try again until it works: %s", self._where, error)
+    def _on_failure(self, error: BaseException, attempt: int) -> None:
+        if attempt == 2:  # the first failure may be a lost connection, which the listener logs
+            log.warning("cannot announce in %s, retrying: %s", self._where, error)
 
 
 class _Listener:
-    """Reads the offers in the ring, then follows its events, and finds the ring again when it is lost.
+    """Reads the offers in the ring, follows its events, and reconnects when the connection is lost.
 
-    While the ring is away, what it had is believed. Once it is found, each provider has three heartbeats to come back.
+    Known offers stay valid during an outage. After a reconnect, each provider has three heartbeats to reappear.
 
-    The ring is looked for with random pauses, which grow up to a heartbeat. The loss counts as the first failure. So
-    many processes that have lost a ring do not come back at the same moment.
+    Reconnects use jittered backoff of up to a heartbeat. The loss counts as the first failure, so that processes do not
+    all reconnect at the same moment.
     """
 
     def __init__(
@@ -172,37 +170,37 @@ class _Listener:
         ended: Stop,
         heartbeat: float,
         finger: RingFinger,
-        heard: Heard,
-        entered: Callable[[RemoteSpace | None], object],
+        on_announcement: AnnouncementHandler,
+        on_ring: Callable[[RemoteSpace | None], object],
     ) -> None:
         self.where, self._ended, self._heartbeat = where, ended, heartbeat
-        self.lost = False  # whether the ring is lost, and that was logged
-        self._finger, self._heard, self._entered = finger, heard, entered
+        self.lost = False  # whether an outage has been logged and is ongoing
+        self._finger, self._on_announcement, self._on_ring = finger, on_announcement, on_ring
         self._known: dict[str, Properties] = {}
-        self._unconfirmed: dict[str, float] = {}  # the names that were known before the ring was found, and their ends
-        self._suspects: dict[str, float] = {}  # the names of suspects, and when to look for them in the ring
-        self._lock = threading.Lock()  # held while `heard` is called, so that it gets the changes in their order
+        self._unconfirmed: dict[str, float] = {}  # expiry of each offer not seen since the reconnect
+        self._suspects: dict[str, float] = {}  # when to recheck each evicted offer
+        self._lock = threading.Lock()  # held while `on_announcement` is called, to keep changes in order
         self._followed: tuple[RemoteSpace, RemoteEvents] | None = None
         self._thread = threading.Thread(target=self._run, name="registry listener", daemon=True)
 
     def start(self) -> None:
-        """Read the ring if it is there, so that the first lookup knows its offers. Otherwise go on looking for it."""
+        """Read the ring now if it is up, so that the first lookup sees its offers, then follow it in the background."""
         try:
-            self._enter(self._finger.lookup_ring_any(LOOKUP, stop=self._ended))
+            self._subscribe(self._finger.lookup_ring_any(CONNECT_TIMEOUT_SECONDS, stop=self._ended))
         except Exception as exc:  # noqa: BLE001 - the same as when the ring is lost later
-            self._failed(exc, 1)
+            self._on_failure(exc, 1)
         self._thread.start()
 
     def suspect(self, name: str) -> None:
-        """Forget an offer. Look for it again when the tuple of a dead provider would have expired.
+        """Evict an offer, and recheck it once a dead provider's tuple would have expired.
 
-        With multicast its next heartbeat would bring it back, but a ring has no events for renewals.
+        Unlike an mDNS heartbeat, a renewal in a ring produces no event that would bring the offer back.
         """
-        self._suspects[name] = uptime() + (PERIODS + 1) * self._heartbeat
-        self._gone(name)
+        self._suspects[name] = uptime() + (EXPIRY_HEARTBEATS + 1) * self._heartbeat
+        self._on_removed(name)
 
-    def end(self) -> None:
-        """Stop, once `ended` is set."""
+    def stop(self) -> None:
+        """Stop the thread. `ended` must already be set."""
         if (followed := self._followed) is not None:
             followed[1].cancel()
         if self._thread.ident is not None:
@@ -210,16 +208,16 @@ class _Listener:
 
     def _run(self) -> None:
         while not self._ended.is_set():
-            retry_forever(self._ended, longest=self._heartbeat, failed=self._failed)(self._step)
+            retry_forever(self._ended, longest=self._heartbeat, failed=self._on_failure)(self._step)
 
     def _step(self) -> None:
-        """Find the ring, and follow it for a heartbeat. In the next steps, follow it until it is lost."""
+        """Connect and follow the ring for one heartbeat or, if already connected, until the connection is lost."""
         if self._ended.is_set():
             return
         until = inf
         if self._followed is None:
-            self._enter(self._finger.lookup_ring_any(timeout=LOOKUP, stop=self._ended))
-            until = uptime() + self._heartbeat  # a ring that is lost before counts as not found, so the pauses grow
+            self._subscribe(self._finger.lookup_ring_any(timeout=CONNECT_TIMEOUT_SECONDS, stop=self._ended))
+            until = uptime() + self._heartbeat  # an earlier loss counts as a failed attempt, so the backoff grows
         assert self._followed is not None
         ring, events = self._followed
         followed = False
@@ -227,34 +225,34 @@ class _Listener:
             followed = self._follow(ring, events, until)
         finally:
             if not followed:
-                self._entered(None)
+                self._on_ring(None)
                 self._followed = None
                 events.drop()
         if followed and self.lost:
-            log.info("found %s again", self.where)
+            log.info("reconnected to %s", self.where)
             self.lost = False
 
-    def _enter(self, ring: RemoteSpace) -> None:
+    def _subscribe(self, ring: RemoteSpace) -> None:
         events = ring.notify(None, TEMPLATE)  # before the read, to miss no event
         with self._lock:
-            self._unconfirmed = dict.fromkeys(self._known, uptime() + PERIODS * self._heartbeat)
+            self._unconfirmed = dict.fromkeys(self._known, uptime() + EXPIRY_HEARTBEATS * self._heartbeat)
         try:
             for found in ring.read_all(TEMPLATE, skip=True):
-                self._here(*_offered(found))
+                self._on_present(*_unpack_offer(found))
         except BaseException:
             events.drop()
             raise
         self._followed = ring, events
         if self._ended.is_set():
             events.cancel()
-        self._entered(ring)
+        self._on_ring(ring)
 
     def _follow(self, ring: RemoteSpace, events: RemoteEvents, until: float) -> bool:
-        """Follow the ring. Return True at the time `until`, and False at the end. Raise if the ring is lost."""
+        """Process events. Return True at time `until` and False on shutdown. Raise if the connection is lost."""
         while not self._ended.is_set():
             if uptime() >= until:
                 return True
-            self._look_for_suspects(ring)
+            self._recheck_suspects(ring)
             self._expire()
             try:
                 event = events.get(min(self._heartbeat, max(0.01, until - uptime())))
@@ -264,67 +262,67 @@ class _Listener:
                 if not self._ended.is_set():
                     raise DiscoveryError(f"missed {event.missed} events" if event.missed else "the ring was closed")
                 continue
-            name, properties = _offered(event.tuple)
+            name, properties = _unpack_offer(event.tuple)
             if event.kind == "write":
-                self._here(name, properties)
+                self._on_present(name, properties)
             elif self._known.get(name) == properties:
-                self._look(ring, name)
+                self._recheck(ring, name)
         return False
 
-    def _look(self, ring: RemoteSpace, name: str) -> None:
-        """Look for an offer in the ring. After a deletion it may still be there: the tuple may have been one of two."""
+    def _recheck(self, ring: RemoteSpace, name: str) -> None:
+        """Re-read one offer. It can survive a delete event, because the ring may have held two copies."""
         found = ring.read_all((ANNOUNCEMENT_KIND, name, dict), skip=True)
         if found:
-            self._here(*_offered(found[-1]))
+            self._on_present(*_unpack_offer(found[-1]))
         else:
-            self._gone(name)
+            self._on_removed(name)
 
-    def _look_for_suspects(self, ring: RemoteSpace) -> None:
+    def _recheck_suspects(self, ring: RemoteSpace) -> None:
         for name, due in list(self._suspects.items()):
             if due <= uptime():
                 self._suspects.pop(name, None)
-                self._look(ring, name)
+                self._recheck(ring, name)
 
     def _expire(self) -> None:
-        """Forget the offers that have not come back with the ring."""
+        """Evict the offers that did not reappear after a reconnect."""
         for name, expiry in list(self._unconfirmed.items()):
             if expiry <= uptime():
-                self._gone(name)
+                self._on_removed(name)
 
-    def _here(self, name: str, properties: Properties) -> None:
+    def _on_present(self, name: str, properties: Properties) -> None:
         with self._lock:
             self._suspects.pop(name, None)
             self._unconfirmed.pop(name, None)
             self._known[name] = properties
-            self._heard(name, properties)
+            self._on_announcement(name, properties)
 
-    def _gone(self, name: str) -> None:
+    def _on_removed(self, name: str) -> None:
         with self._lock:
             self._unconfirmed.pop(name, None)
             if self._known.pop(name, None) is not None:
-                self._heard(name, None)
+                self._on_announcement(name, None)
 
-    def _failed(self, error: BaseException, attempt: int) -> None:
+    def _on_failure(self, error: BaseException, attempt: int) -> None:
         if attempt == 1 and not self.lost and not self._ended.is_set():
             self.lost = True
-            log.warning("%s is not there, and will be looked for until it is: %s", self.where, error)
+            log.warning("%s is unreachable, retrying: %s", self.where, error)
 
 
 def offers_in(ring: RemoteSpace) -> list[Offer]:
-    """Return the offers in a ring, signed or not, without those that are malformed."""
+    """Return the well-formed offers in a ring, without verifying signatures."""
     found = []
-    for one in ring.read_all(TEMPLATE, skip=True):
-        with contextlib.suppress(Refused):
-            found.append(parse(*_offered(one), b"", 0.0))
+    for fields in ring.read_all(TEMPLATE, skip=True):
+        with contextlib.suppress(InvalidOffer):
+            found.append(parse(*_unpack_offer(fields), b"", 0.0))
     return found
 
 
-def _offered(found: Any) -> tuple[str, Properties]:
-    """Return the name and the properties in a tuple that a ring has returned for `TEMPLATE`.
+def _unpack_offer(found: Any) -> tuple[str, Properties]:
+    """Return the name and properties in a tuple that the ring returned for `TEMPLATE`.
 
     Raises:
-        BadMessage: the tuple does not match, so the server is not a ring of this project.
+        BadMessage: the tuple does not match the template, so the server is not a genuine ring.
     """
     if not isinstance(found, tuple) or [type(field) for field in found] != [str, str, dict]:
-        raise BadMessage(f"no offer of a service: {found!r:.100}")
+        raise BadMessage(f"Invalid service offer: {found!r:.100}")
     return found[1], found[2]

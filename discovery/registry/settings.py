@@ -5,10 +5,10 @@ import os
 import re
 
 from discovery.errors import BadURL
+from election.variables import OBVIOUS_VARIABLE
 
 log = logging.getLogger("discovery")
 
-_VARIABLE = re.compile(r"\$\{\w[^{}]*\}|\$\([A-Z_]\w*\)|\$[A-Z_][A-Z0-9_]+\b|%[A-Z_]{3,}[A-Z0-9_]*%|\{\{[^{}]*\}\}")
 _URL = re.compile(r"(?P<scheme>[\w+.:-]+://)?(?:.*@)?(?P<authority>[^/?#]*)(?P<rest>.*)", re.DOTALL)
 _PERCENT_ENCODED = re.compile("%[0-9A-F]{2}")
 _SCHEMES_WITH_HOST = {"http://", "https://", "ws://", "wss://", "tcp://", "grpc://"}
@@ -16,8 +16,8 @@ _SCHEMES_WITH_HOST = {"http://", "https://", "ws://", "wss://", "tcp://", "grpc:
 
 def reject_unexpanded(text: str, setting: str) -> None:
     """Raise `BadURL` if `text` contains a variable such as `$HOST` or `${HOST}`."""
-    if found := _VARIABLE.search(text):
-        raise BadURL(f"{setting} contains the unexpanded variable {found[0]}: expand it, e.g. with os.environ")
+    if found := OBVIOUS_VARIABLE.search(text):
+        raise BadURL(f"{setting} contains the unexpanded variable {found[0]}. Expand it, e.g. with os.environ")
 
 
 def check_endpoint(url: str, service: str) -> None:
@@ -28,18 +28,18 @@ def check_endpoint(url: str, service: str) -> None:
     Raises:
         BadURL: the URL, its host or its port is empty, or it contains an unexpanded variable.
     """
-    setting = f"the url of {service}"
+    setting = f"url= of {service}"
     parts = _URL.fullmatch(url.strip())
     assert parts is not None  # every group is optional
     scheme, authority, rest = parts["scheme"], parts["authority"], parts["rest"]
     if not url.strip():
-        raise BadURL(f"{setting} is empty: is an environment variable unset?")
+        raise BadURL(f"{setting} is empty. Check for an unset environment variable")
     reject_unexpanded(authority, setting)
     host, colon, port = authority.rpartition(":") if ":" in authority else (authority, "", "")
     is_network_address = scheme in _SCHEMES_WITH_HOST or (colon and (port.isdigit() or port == "None"))
     if is_network_address and (host in ("", "None") or (colon and port in ("", "None"))):
-        raise BadURL(f"{setting} has no host or no port in {authority!r}: is an environment variable unset?")
-    for variable in _VARIABLE.findall(_PERCENT_ENCODED.sub("", rest)):
+        raise BadURL(f"{setting} has no host or no port in {authority!r}. Check for an unset variable")
+    for variable in OBVIOUS_VARIABLE.findall(_PERCENT_ENCODED.sub("", rest)):
         name = variable.strip("$%{}()")
         if name in os.environ or (name.isupper() and variable != f"${name}"):
             reject_unexpanded(variable, setting)
@@ -47,11 +47,11 @@ def check_endpoint(url: str, service: str) -> None:
 
 
 def signing_secret(secret: str | bytes | None) -> bytes:
-    """Return the key that signs announcements: `secret`, or `$POLITICS_SECRET` if that is None. Empty: unsigned."""
+    """Return the signing key: `secret`, or `$POLITICS_SECRET` if that is None. An empty key disables signing."""
     if secret is None:
         secret = os.environ.get("POLITICS_SECRET")
         if secret == "":
             log.warning("$POLITICS_SECRET is set but empty, so announcements are neither signed nor verified")
-        elif secret and _VARIABLE.fullmatch(secret):
+        elif secret and OBVIOUS_VARIABLE.fullmatch(secret):
             log.warning("$POLITICS_SECRET looks like an unexpanded variable, and is used literally")
     return secret.encode(errors="surrogateescape") if isinstance(secret, str) else secret or b""

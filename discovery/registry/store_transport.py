@@ -1,55 +1,53 @@
-"""The transport of offers through the store that keeps the leases. `discovery/board` says how they are kept there."""
+"""Carries offers through the lease store. See `discovery.board` for how they are stored."""
 
 from __future__ import annotations
 
 from discovery.addresses import store_hosts
 from discovery.beacon import checked_period, pack
-from discovery.board import Board, Voice, join
+from discovery.board import Board, BoardParticipant, join
 from discovery.registry.offer import ANNOUNCEMENT_KIND
-from discovery.registry.transport import Heard, Properties, is_for_others
+from discovery.registry.transport import AnnouncementHandler, Properties, is_reachable_by_peers
 from election.register import Register
 from election.stores import address_of, open_register
 
-WAIT = 2.0
-"""Seconds for which a registry waits for the store at most: when it starts, when it takes a name, and when it ends."""
+STORE_TIMEOUT_SECONDS = 2.0
+"""How long start-up, claiming a name and shutdown each wait for the store."""
 
 
 class StoreTransport:
-    """Offers on a board in a store.
+    """A `Transport` over a board. `store` is a URL, or a `Register` that the caller closes."""
 
-    Args:
-        store: its URL, or a `Register`, which is not closed at the end.
-    """
+    announcement_count = 0  # a store's response time does not depend on the number of offers
 
-    heard = 0  # a store answers at once, however many offers it has
-
-    def __init__(self, store: str | Register, heard: Heard, heartbeat: float) -> None:
+    def __init__(self, store: str | Register, on_announcement: AnnouncementHandler, heartbeat: float) -> None:
         register = open_register(store) if isinstance(store, str) else store
         self._address = address_of(register)
         self.hosts = store_hosts(self._address)
-        self._offers: dict[str, Properties] = {}  # replaced and never changed, since the thread of the board reads it
-        self._voice = Voice(ANNOUNCEMENT_KIND, register, lambda: self._offers, heard, closes=isinstance(store, str))
+        self._offers: dict[str, Properties] = {}  # copy-on-write, because the board's thread reads it
+        self._participant = BoardParticipant(
+            ANNOUNCEMENT_KIND, register, lambda: self._offers, on_announcement, closes=isinstance(store, str)
+        )
         self._period = checked_period(heartbeat)
         self._board: Board | None = None
 
     @property
     def where(self) -> str:
-        away = self._board and self._board.trouble
-        return f"the store {self._address or repr(self._voice.store)}{', which does not answer' if away else ''}"
+        down = self._board and self._board.trouble
+        return f"the store {self._address or repr(self._participant.store)}{', which is unreachable' if down else ''}"
 
     def start(self) -> None:
-        self._board = join(self._voice, self._period)
-        self._board.settle(WAIT)  # so that the first lookup knows what is there
+        self._board = join(self._participant, self._period)
+        self._board.settle(STORE_TIMEOUT_SECONDS)  # so that the first lookup sees existing services
 
     def settle(self) -> None:
-        self._started.settle(WAIT)
+        self._started.settle(STORE_TIMEOUT_SECONDS)
 
     def publish(self, name: str, properties: Properties) -> None:
-        pack(properties)  # refuse whatever is too long for multicast, so that you can change to that
+        pack(properties)  # apply the mDNS size limit, so that transports stay interchangeable
         offers = {**self._offers, name: dict(properties)}
-        if not is_for_others(properties, self.hosts):
+        if not is_reachable_by_peers(properties, self.hosts):
             del offers[name]
-        self._started.check(self._voice, offers)  # refuse one offer too many here, where somebody hears of it
+        self._started.check(self._participant, offers)  # fail in the caller, not on the board's thread
         self._offers = offers
         self._started.change()
 
@@ -58,10 +56,10 @@ class StoreTransport:
         self._started.change()
 
     def suspect(self, name: str) -> None:
-        self._started.suspect(self._voice, name)
+        self._started.suspect(self._participant, name)
 
     def close(self) -> None:
-        self._started.leave(self._voice, WAIT)
+        self._started.leave(self._participant, STORE_TIMEOUT_SECONDS)
 
     @property
     def _started(self) -> Board:

@@ -1,6 +1,6 @@
-"""How offers travel between processes: the `Transport` port, and its adapter for multicast.
+"""The `Transport` port, which carries offers between processes, and its mDNS adapter.
 
-`ring_transport.py` has the adapter for rings, and `store_transport.py` that for stores.
+The other adapters are in `ring_transport.py` and `store_transport.py`.
 """
 
 from __future__ import annotations
@@ -17,24 +17,24 @@ from discovery.registry.offer import ANNOUNCEMENT_KIND, remote_address
 from discovery.remote.listener import RareWarnings
 
 Properties = Mapping[str, str]
-Heard = Callable[..., object]
-"""Takes in an announcement: its name, its properties (None if it is gone), and the address from which it came. The
-address is left out if a ring or a store has passed it on. It must not block."""
+AnnouncementHandler = Callable[..., object]
+"""Receives an announcement's name, its properties (None once it is gone) and, for mDNS only, its source address. It
+must not block."""
 
 
 _warn = RareWarnings(logging.getLogger("discovery"))
 
 
-def is_for_others(properties: Properties, place: Sequence[str]) -> bool:
-    """Return whether to announce an offer in a ring or a store on these hosts, which others use, too.
+def is_reachable_by_peers(properties: Properties, hosts: Sequence[str]) -> bool:
+    """Return whether to publish an offer in a ring or store that runs on the hosts in `hosts`.
 
-    It is not if they may be on other machines, and this one is called at 127.0.0.1 alone. The registry announces the
-    offer again when this machine gets a network.
+    A loopback-only offer is held back from a remote ring or store, whose other users could not reach it. The registry
+    re-announces it when this host gets a network address.
     """
     lender = remote_address(properties["lender"])
-    if lender is None or not _is_loopback(lender.host) or all(map(_is_loopback, place)):
+    if lender is None or not _is_loopback(lender.host) or all(map(_is_loopback, hosts)):
         return True
-    _warn("loopback", "%s is not announced until this machine has an address that others can call", properties["name"])
+    _warn("loopback", "%s is not announced until this host has a non-loopback address", properties["name"])
     return False
 
 
@@ -43,54 +43,49 @@ def _is_loopback(host: str) -> bool:
 
 
 class Transport(Protocol):
-    """Announces offers, and passes on the announcements of others, from `start` to `close`. For any thread."""
+    """Publishes offers and delivers received ones, between `start` and `close`. Thread-safe."""
 
     @property
     def where(self) -> str:
-        """The network, the ring or the store, for messages."""
+        """A description of the network, ring or store, for messages."""
 
     @property
     def hosts(self) -> Sequence[str]:
-        """The hosts of the ring or the store, which all its users reach."""
+        """The hosts of the ring or store, which all its users can reach."""
 
     @property
-    def heard(self) -> int:
-        """How many announcements of any kind are heard. The more there are, the longer others take to answer."""
+    def announcement_count(self) -> int:
+        """The number of known announcements of any kind. Replies take longer as it grows."""
 
     def start(self) -> None:
-        """Begin to listen. Raises `MulticastUnavailable`. A ring or a store may come later."""
+        """Start listening. Raises `MulticastUnavailable`. A ring or store does not have to be up yet."""
 
     def settle(self) -> None:
-        """Return when others can hear what is announced here, and what they have announced is heard.
-
-        Multicast cannot tell, and a ring neither: they return at once.
-        """
+        """Wait until our offers are visible and current offers have been read. Only a store can; the others return."""
 
     def publish(self, name: str, properties: Properties) -> None:
-        """Announce something under a name, or replace what was announced under it. Return at once.
-
-        Raises:
-            BadAnnouncement: the properties cannot be sent.
-        """
+        """Publish or replace an announcement without blocking. Raise `BadAnnouncement` if it is invalid."""
 
     def withdraw(self, name: str) -> None:
-        """Withdraw an announcement. Return at once."""
+        """Withdraw an announcement without blocking."""
 
     def suspect(self, name: str) -> None:
-        """Forget an announcement until it is heard again, because a call to its provider has failed."""
+        """Evict an announcement after a failed call, until it proves to be alive."""
 
     def close(self) -> None:
         """Withdraw everything, and stop."""
 
 
 class MulticastTransport:
-    """Offers as announcements of a beacon."""
+    """A `Transport` over mDNS."""
 
     hosts = ()
 
-    def __init__(self, interfaces: Sequence[str] | None, heard: Heard, heartbeat: float) -> None:
+    def __init__(
+        self, interfaces: Sequence[str] | None, on_announcement: AnnouncementHandler, heartbeat: float
+    ) -> None:
         self._network = "the local network" if interfaces is None else f"the network of {', '.join(interfaces)}"
-        self._beacon, self._tell = Beacon(interfaces, period=heartbeat), heard
+        self._beacon, self._on_announcement = Beacon(interfaces, period=heartbeat), on_announcement
         self._announced: dict[str, Announcement] = {}
 
     def start(self) -> None:
@@ -98,18 +93,18 @@ class MulticastTransport:
             self._beacon.start().browse(ANNOUNCEMENT_KIND, self._on_change)
         except MulticastUnavailable as exc:
             raise MulticastUnavailable(
-                f"{exc}; where multicast does not reach, name the store that keeps your leases: Registry(store='…'). "
-                "Without one, run `politics ring` on a host that all can reach, and name it: Registry(ring='host:port')"
+                f"{exc}. Without multicast, use your lease store, Registry(store='…'), or run `politics ring` on a "
+                "reachable host and use Registry(ring='host:port')"
             ) from exc
 
     @property
     def where(self) -> str:
-        silent = ", where nobody is heard: name the store if it has the services, or ask `politics doctor`"
-        return self._network + ("" if self.heard else silent)
+        hint = ", where nothing was discovered (set the store if the services use one, or run `politics doctor`)"
+        return self._network + ("" if self.announcement_count else hint)
 
     @property
-    def heard(self) -> int:
-        return self._beacon.heard
+    def announcement_count(self) -> int:
+        return self._beacon.announcement_count
 
     def settle(self) -> None:
         pass
@@ -135,4 +130,4 @@ class MulticastTransport:
         self._beacon.close()
 
     def _on_change(self, change: Change, sighting: Sighting) -> None:
-        self._tell(sighting.name, None if change == "removed" else sighting.properties, sighting.source)
+        self._on_announcement(sighting.name, None if change == "removed" else sighting.properties, sighting.source)

@@ -1,4 +1,4 @@
-"""The URL of a service: `distributed://app/Service`. Pure. The form is Distribunaut's."""
+"""Parses and validates service URLs, `distributed://app/Service`. Pure."""
 
 import re
 from typing import Any, NamedTuple
@@ -10,7 +10,7 @@ _NAME = re.compile(r"[^\s/?#\x00-\x1f\x7f]{1,64}")
 
 
 class ServiceURL(NamedTuple):
-    """The URL of a service. `str` writes it, and `parse` reads it."""
+    """A service URL, `distributed://app/Service`. `str()` formats it."""
 
     app: str
     service: str
@@ -20,20 +20,20 @@ class ServiceURL(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> "ServiceURL":
-        """Read a URL. Raise `BadURL` if it is not one; the message shows the text."""
+        """Parse a service URL, or raise `BadURL`."""
         scheme, separator, rest = text.partition("://") if isinstance(text, str) else ("", "", "")
         app, slash, service = rest.partition("/")
         if scheme != SCHEME or not separator or not slash:
-            hint = "; find takes a name alone" if isinstance(text, str) and _NAME.fullmatch(text) else ""
-            raise BadURL(f"not of the form {SCHEME}://app/Service: {text!r}{hint}")
-        return cls(name(app, "app", text), name(service, "service", text))
+            hint = ", or pass a bare name to find()" if isinstance(text, str) and _NAME.fullmatch(text) else ""
+            raise BadURL(f"Invalid service URL {text!r}. Use {SCHEME}://app/Service{hint}")
+        return cls(check_name(app, "app", text), check_name(service, "service", text))
 
 
-def name(value: Any, what: str, within: object = None) -> str:
-    """Return `value` if it can be the name of an app or a service. Raise `BadURL` otherwise."""
+def check_name(value: Any, what: str, within: object = None) -> str:
+    """Return `value` if it is a valid app or service name, or raise `BadURL`. `within` is the URL it came from."""
     if isinstance(value, str) and _NAME.fullmatch(value):
         return value
     where = "" if within is None else f" in {within!r}"
-    if within is None and isinstance(value, str) and "/" in value:
-        where = f"; a URL, as lookup takes it, is {SCHEME}://app/Service"
-    raise BadURL(f"the name of {what} has 1 to 64 characters, no blanks and none of / ? #; got {value!r}{where}")
+    is_url = within is None and isinstance(value, str) and "/" in value
+    hint = f", or pass {SCHEME}://app/Service to lookup()" if is_url else ""
+    raise BadURL(f"Invalid {what} name {value!r}{where}. Use 1 to 64 characters without whitespace, /, ? or #{hint}")

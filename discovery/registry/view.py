@@ -1,11 +1,10 @@
-"""The services that this process has heard of. A lookup reads them here, and asks nobody.
+"""This process's cache of all known offers. Lookups read it without any network request.
 
-An offer is in the view until one of these happens:
+An offer stays in the view until:
 
-- Its provider was not heard for three heartbeats, because it was killed, say. `discovery/beacon/cache.py` decides this,
-  and for a ring `ring_transport.py`.
-- Its provider withdraws it.
-- A call to its provider fails, see `Finder.lost`.
+- its provider misses three heartbeats, which the transport detects;
+- its provider withdraws it; or
+- a call to its provider fails (`Finder.lost`).
 """
 
 from __future__ import annotations
@@ -28,25 +27,26 @@ from discovery.tuples.template import Fields, Template
 from election.durations import Duration
 
 log = logging.getLogger("discovery")
-PENDING = 10_000
-"""The most changes that wait in a watch. If there are more, the oldest are dropped."""
+MAX_QUEUED_CHANGES = 10_000
+"""A watch drops its oldest changes beyond this number."""
 
-SIMILAR = 50
-"""The most names that are compared in detail with one that was not found: those with the most common pairs of letters.
-"""
+MAX_SUGGESTION_CANDIDATES = 50
+"""How many names, preselected by shared bigrams, are compared in full for a "did you mean" suggestion."""
 
 Wanted = tuple[str | None, str]
-"""The app (None: any) and the name of the service that a lookup is for."""
+"""The app (None for any) and the service name to look up."""
 ChangeKind = Literal["added", "changed", "removed"]
 
 
 class ServiceChange(NamedTuple):
-    """A change of a service. It is `changed` when somebody borrows it, and when it is given back.
+    """An event from a `Watch`.
 
-    Other processes may hear only one change or none of a loan that ends within milliseconds, because changes are sent
-    together.
-
-    `missed` says how many changes before this one were dropped, because you fetched too slowly.
+    Attributes:
+        kind: `added`, `removed`, or `changed` when the service is borrowed or returned. Changes are batched, so a loan
+            that lasts only milliseconds may produce one event or none.
+        service: the service.
+        on_loan: whether it is borrowed.
+        missed: how many earlier events were dropped because the consumer was too slow.
     """
 
     kind: ChangeKind
@@ -56,22 +56,22 @@ class ServiceChange(NamedTuple):
 
 
 class Watch(BoundedStream[ServiceChange]):
-    """The changes of services that match a template. It begins with an `added` for each service that is known already.
+    """A stream of changes to the services that match a template, starting with an `added` for each known service.
 
-    `BoundedStream` says how to fetch them, and what happens if you do not. If the template raises, the watch ends.
+    Iterate over it or call `get`. The watch closes if its template raises.
     """
 
     def __init__(self, template: Fields, drop: Callable[[Watch], object]) -> None:
-        super().__init__(PENDING)
+        super().__init__(MAX_QUEUED_CHANGES)
         self._template, self._drop = Template(template), drop
 
     def close(self) -> None:
-        """End the watch. You can still fetch the changes that wait. After that, `get` raises `RequestCanceled`."""
+        """Close the watch. Queued changes can still be read, after which `get` raises `RequestCanceled`."""
         self.end()
         self._drop(self)
 
     def tell(self, change: ServiceChange) -> None:
-        """Add a change, if the service matches."""
+        """Queue a change if its service matches the template."""
         if self._template.matches(change.service):
             self.put(change)
 
@@ -80,10 +80,9 @@ class Watch(BoundedStream[ServiceChange]):
 
 
 class _Providers:
-    """Offers by app and name, and by name alone.
+    """Indexes offers by (app, name) and by name alone.
 
-    The tuples in the dictionary are replaced and never changed, so a lookup needs no lock. It takes 2 µs; in a tuple
-    space it would take 13.
+    The values are immutable tuples, so lookups need no lock. One takes 2 µs, against 13 µs in a tuple space.
     """
 
     def __init__(self) -> None:
@@ -99,7 +98,7 @@ class _Providers:
         return next(turns) if turns else 0
 
     def replace(self, old: Offer | None, new: Offer | None) -> None:
-        """Remove `old` and add `new`. The lock of the view is held."""
+        """Remove `old` and add `new`. The caller holds the view's lock."""
         for offer in filter(None, (old, new)):
             for wanted in ((offer.service.app, offer.service.service), (None, offer.service.service)):
                 kept = tuple(other for other in self.get(wanted) if other is not old)
@@ -115,68 +114,71 @@ class _Providers:
 
 
 class ServiceView:
-    """All offers that are known. You can use it from any thread."""
+    """All known offers. Thread-safe."""
 
     def __init__(self) -> None:
         self._offers: dict[str, Offer] = {}
-        self._all, self._free = _Providers(), _Providers()  # `_free`: those that are not on loan
-        self._certain: set[str] = set()  # the names of offers whose last change certainly came from their owner
-        self._counts: Counter[tuple[str, int] | str | None] = Counter()  # the offers of each server, and of each app
+        self._all, self._free = _Providers(), _Providers()  # `_free`: not on loan
+        self._verified: set[str] = set()  # offers whose latest state is known to come from the owner
+        self._counts: Counter[tuple[str, int] | str | None] = Counter()  # offers per server and per app
         self._watches: list[Watch] = []
-        self._news: deque[tuple[list[Watch], ServiceChange]] = deque()  # changes that watches do not have yet
-        self._telling = False  # whether a thread passes them on now
+        self._undelivered: deque[tuple[list[Watch], ServiceChange]] = deque()  # undelivered changes
+        self._delivering = False  # whether a thread is delivering them
         self._closed = False
         self._lock = threading.Lock()
         self._freed = threading.Condition(self._lock)
 
-    def put(self, offer: Offer, certain: bool = False) -> None:
-        """Add or replace an offer that was announced.
+    def put(self, offer: Offer, verified: bool = False) -> None:
+        """Add or replace an announced offer.
 
-        The last announcement is believed, and not the one with the highest revision. So a forged announcement is
-        believed only until the owner's next one. With the highest revision a forged one could be believed for ever, and
-        the owner's heartbeats would keep it alive. A limit to how far a revision may jump would not help, since a small
-        jump is enough.
+        The latest announcement wins, not the highest revision, so a forgery only lasts until the owner's next
+        announcement. If the highest revision won, a forgery could last forever, kept alive by the owner's heartbeats.
+        Limiting revision jumps would not help, since a small jump is enough.
 
-        A change is `certain` if the owner has signed it, or has told us in a call. An older revision does not undo it:
-        the announcement may have been under way, or a stranger may have repeated it.
+        `verified` means that the owner signed this state or returned it from a call. An older revision, which may be
+        delayed or replayed, never overrides such a state.
         """
-        self._take(offer, certain)
+        self._store(offer, verified)
 
-    def correct(self, offer: Offer) -> None:
-        """Replace an offer by the one that its owner has told us in a call.
+    def update_from_owner(self, offer: Offer) -> None:
+        """Update an offer with the state that its owner returned from a call.
 
-        An offer that is not in the view is not added: if its owner is not heard, nobody would notice its end.
+        An unknown offer is not added, because without heartbeats it would never expire.
         """
-        self._take(offer, certain=True, only_known=True)
+        self._store(offer, verified=True, only_known=True)
 
-    def _take(self, offer: Offer, certain: bool, only_known: bool = False) -> None:
+    def _store(self, offer: Offer, verified: bool, only_known: bool = False) -> None:
         with self._lock:
             known = self._offers.get(offer.name)
-            late = known is not None and offer.has_owner(known) and offer.revision < known.revision
-            if offer == known or (late and (certain or offer.name in self._certain)) or (only_known and known is None):
+            late = known is not None and offer.has_same_owner(known) and offer.revision < known.revision
+            if (
+                offer == known
+                or (late and (verified or offer.name in self._verified))
+                or (only_known and known is None)
+            ):
                 return
-            (self._certain.add if certain else self._certain.discard)(offer.name)
+            (self._verified.add if verified else self._verified.discard)(offer.name)
             self._offers[offer.name] = offer
-            self._note(known, offer)
-            self._news.append((self._watches, ServiceChange("changed" if known else "added", *_state(offer))))
-        self._tell()
+            self._reindex(known, offer)
+            self._undelivered.append((self._watches, ServiceChange("changed" if known else "added", *_state(offer))))
+        self._deliver()
 
     def drop(self, name: str) -> Offer | None:
-        """Remove an offer, and return it; None if it is not known."""
+        """Remove and return an offer, or return None if it is unknown."""
         with self._lock:
             offer = self._offers.pop(name, None)
-            self._certain.discard(name)
+            self._verified.discard(name)
             if offer is not None:
-                self._note(offer, None)
-                self._news.append((self._watches, ServiceChange("removed", *_state(offer))))
-        self._tell()
+                self._reindex(offer, None)
+                self._undelivered.append((self._watches, ServiceChange("removed", *_state(offer))))
+        self._deliver()
         return offer
 
     def pick(self, wanted: Wanted, timeout: Duration | None) -> Service:
-        """Return a service that is not on loan; if there are several, each in turn. Wait up to `timeout` seconds.
+        """Return a service that is not on loan, round-robin among providers. Wait up to `timeout` seconds for one.
 
         Raises:
-            RequestExpired: there was none in time.
+            RequestExpired: none became available in time.
             RequestCanceled: the view was closed.
         """
         found = self._free.get(wanted)
@@ -186,19 +188,19 @@ class ServiceView:
                 self._freed.wait_for(lambda: self._closed or self._free.get(wanted), seconds)
                 found = self._free.get(wanted)
             if not found:
-                raise RequestCanceled("the registry was closed") if self._closed else RequestExpired(f"no {wanted}")
+                raise RequestCanceled("The registry was closed") if self._closed else RequestExpired(f"no {wanted}")
         return found[self._free.next_turn(wanted) % len(found)].service
 
     def get(self, name: str) -> Offer | None:
-        """Return the offer with that name of its announcement; None if it is not known."""
+        """Return the offer with this announcement name, or None."""
         return self._offers.get(name)
 
     def providers(self, wanted: Wanted) -> tuple[Offer, ...]:
-        """Return all offers of that name, including those on loan."""
+        """Return all offers of a service, including those on loan."""
         return self._all.get(wanted)
 
-    def hears(self, server: tuple[str, int]) -> bool:
-        """Return whether any offer of the server with that host and port is known."""
+    def knows_server(self, server: tuple[str, int]) -> bool:
+        """Return whether the server at this host and port has any known offer."""
         return server in self._counts
 
     def count(self, app: str) -> int:
@@ -216,16 +218,18 @@ class ServiceView:
         """Return a watch of the services that match."""
         watch = Watch(template, self._unwatch)
         with self._lock:
-            self._news.extend(([watch], ServiceChange("added", *_state(offer))) for offer in self._offers.values())
+            self._undelivered.extend(
+                ([watch], ServiceChange("added", *_state(offer))) for offer in self._offers.values()
+            )
             if self._closed:
                 watch.end()
             else:
                 self._watches = [*self._watches, watch]
-        self._tell()
+        self._deliver()
         return watch
 
     def close(self) -> None:
-        """End all watches and all lookups that wait."""
+        """End all watches and wake all waiting lookups."""
         with self._lock:
             self._closed = True
             watches, self._watches = self._watches, []
@@ -233,28 +237,30 @@ class ServiceView:
         for watch in watches:
             watch.end()
 
-    def missing(self, wanted: Wanted, asked: str, where: str) -> ServiceNotFound:
+    def not_found_error(self, wanted: Wanted, requested: str, where: str) -> ServiceNotFound:
         """Return the error for a lookup that found nothing."""
         if self.providers(wanted):
-            return ServiceOnLoan(f"{asked} is on loan")
+            return ServiceOnLoan(f"{requested} is on loan")
         offers = self.offers()
         known = {(offer.service.app, offer.service.service) for offer in offers}
         app, service = wanted
         if app is None:
-            near = _similar(service, {name for _, name in known})
+            similar = _similar_names(service, {name for _, name in known})
         else:
-            near = [f"distributed://{text}" for text in _similar(f"{app}/{service}", {"/".join(one) for one in known})]
-        hint = f"; did you mean {' or '.join(near)}?" if near else ""
-        return ServiceNotFound(f"no {asked} among the {len(known)} services that are known from {where}{hint}")
+            similar = [
+                f"distributed://{text}" for text in _similar_names(f"{app}/{service}", {"/".join(one) for one in known})
+            ]
+        hint = f". Did you mean {' or '.join(similar)}?" if similar else ""
+        return ServiceNotFound(f"No {requested} among the {len(known)} services known from {where}{hint}")
 
-    def _note(self, old: Offer | None, new: Offer | None) -> None:
-        """Remove `old` from the indexes, and add `new`. The lock is held."""
+    def _reindex(self, old: Offer | None, new: Offer | None) -> None:
+        """Replace `old` with `new` in the indexes. The caller holds the lock."""
         self._all.replace(old, new)
         for offer, change in ((old, -1), (new, 1)):
-            for whose in (offer.server, offer.service.app) if offer else ():
-                self._counts[whose] += change
-                if not self._counts[whose]:
-                    del self._counts[whose]
+            for owner in (offer.server, offer.service.app) if offer else ():
+                self._counts[owner] += change
+                if not self._counts[owner]:
+                    del self._counts[owner]
         free = new if new is not None and not new.on_loan else None
         self._free.replace(old, free)
         if free is not None:
@@ -264,33 +270,33 @@ class ServiceView:
         with self._lock:
             self._watches = [other for other in self._watches if other is not watch]
 
-    def _tell(self) -> None:
-        """Pass new changes on to the watches.
+    def _deliver(self) -> None:
+        """Deliver queued changes to the watches.
 
-        No lock is held, because the template of a watch may have code of its user, who may call the registry there.
-        Only one thread does this at a time, so that each watch gets the changes in their order.
+        No lock is held, because a template can run user code that calls the registry. Only one thread delivers at a
+        time, which keeps the changes in order.
         """
-        mine = False
+        is_deliverer = False
         while True:
             with self._lock:
-                if (self._telling and not mine) or not self._news:
-                    self._telling = self._telling and not mine
+                if (self._delivering and not is_deliverer) or not self._undelivered:
+                    self._delivering = self._delivering and not is_deliverer
                     return
-                self._telling = mine = True
-                watches, change = self._news.popleft()
+                self._delivering = is_deliverer = True
+                watches, change = self._undelivered.popleft()
             try:
                 for watch in watches:
-                    self._tell_one(watch, change)
+                    self._deliver_to(watch, change)
             except BaseException:  # Ctrl-C in a user's `matches`
                 with self._lock:
-                    self._telling = False
+                    self._delivering = False
                 raise
 
-    def _tell_one(self, watch: Watch, change: ServiceChange) -> None:
+    def _deliver_to(self, watch: Watch, change: ServiceChange) -> None:
         try:
             if not watch.closed:
                 watch.tell(change)
-        except BadTemplate as exc:  # only this watch ends, and the others get the change
+        except BadTemplate as exc:  # only this watch ends, the others still get the change
             log.warning("%r is closed: %s", watch, exc)
             watch.close()
 
@@ -299,11 +305,13 @@ def _state(offer: Offer) -> tuple[Service, bool]:
     return offer.service, offer.on_loan
 
 
-def _similar(asked: str, names: Iterable[str]) -> list[str]:
-    """Return at most three names that may have been meant. The time is linear in the number of names."""
-    asked, small = asked.casefold(), {name: name.casefold() for name in sorted(names)}
-    pairs = {asked[i : i + 2] for i in range(len(asked) - 1)}
-    nearest = heapq.nlargest(SIMILAR, small, key=lambda name: sum(pair in small[name] for pair in pairs))
-    known = dict.fromkeys(small[name] for name in nearest)
-    found = difflib.get_close_matches(asked, known, 3, 0.6) or difflib.get_close_matches(asked, known, 3, 0.4)
-    return [name for each in found for name in nearest if small[name] == each][:3]
+def _similar_names(requested: str, names: Iterable[str]) -> list[str]:
+    """Return up to three similar names, in time linear in the number of names."""
+    requested, folded = requested.casefold(), {name: name.casefold() for name in sorted(names)}
+    pairs = {requested[i : i + 2] for i in range(len(requested) - 1)}
+    nearest = heapq.nlargest(
+        MAX_SUGGESTION_CANDIDATES, folded, key=lambda name: sum(pair in folded[name] for pair in pairs)
+    )
+    known = dict.fromkeys(folded[name] for name in nearest)
+    found = difflib.get_close_matches(requested, known, 3, 0.6) or difflib.get_close_matches(requested, known, 3, 0.4)
+    return [name for match in found for name in nearest if folded[name] == match][:3]

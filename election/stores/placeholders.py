@@ -6,13 +6,10 @@ import os
 import re
 
 from election.stores.passwords import redacted
+from election.variables import POSSIBLE_VARIABLE
 
 log = logging.getLogger("election")
 
-_PLACEHOLDER = re.compile(
-    r"\$(?:\{[^{}]*\}|\([^()]*\)|[A-Za-z_]\w*)|\{\{[^{}]*\}\}|\{[A-Za-z_]\w*\}|<[\w -]+>|%[A-Za-z]\w*%(?![\w%])"
-)
-"""`$NAME`, `${NAME}`, `$(NAME)`, `{{ name }}`, `{name}`, `<name>` or `%NAME%`."""
 _EMPTY_PARTS = {
     "host": re.compile(r"(?:://|@):\d+(?:[/?]|$)"),
     "port": re.compile(r"://(?:[^@/]*@)?[^@/?]*(?<!unix):(?:/(?!/)|[?,]|$)"),
@@ -34,7 +31,7 @@ def warn_of_placeholders(url: str) -> None:
     This is not an error: a database or key prefix with that very name may already hold data.
     """
     shown = str(redacted(url))
-    if found := _PLACEHOLDER.search(shown):
+    if found := POSSIBLE_VARIABLE.search(shown):
         warn_once(f"Store URL {shown!r} contains the unexpanded variable {found[0]}, which is used literally")
     empty = [part for part, pattern in _EMPTY_PARTS.items() if pattern.search(shown)]
     for part in empty + [f"option {name}" for name in _EMPTY_OPTION.findall(shown)]:
@@ -43,7 +40,7 @@ def warn_of_placeholders(url: str) -> None:
 
 def check_path(path: str) -> None:
     """Raise ValueError if a file path contains an unexpanded variable. Only warn if that name exists on disk."""
-    for found in _PLACEHOLDER.finditer(path):
+    for found in POSSIBLE_VARIABLE.finditer(path):
         literal = path[: found.end()] + re.split(r"[/\\]", path[found.end() :])[0]
         if not os.path.exists(os.path.expanduser(literal)):
             raise ValueError(

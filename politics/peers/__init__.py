@@ -1,10 +1,10 @@
-"""Peers: how the members of a group hear of each other on the network.
+"""Peer discovery: how the workers of a group find each other. Start at `membership.py`.
 
-Each worker announces its group, id, host and pid, the identity of its store, and its fence while it leads. All of this
-is a hint. It only decides when a standby looks at the store, and what is logged.
+Each worker announces its group, ID, host, PID and store identity, and its fencing token while it leads. Announcements
+are only hints: they affect when a standby polls the store and what is logged, never who leads.
 
-Workers do this by default. It finds a common mistake: several machines that each use a store on their own `localhost`.
-Nobody who makes this mistake would have turned on a check for it.
+Announcing is on by default because it detects a common mistake, several hosts that each use a store on their own
+`localhost`. Users who make that mistake would not have opted in to a check.
 """
 
 from politics.peers.peer import Peer

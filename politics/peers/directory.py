@@ -1,4 +1,4 @@
-"""The peers on the network. All workers of a process share one beacon and one thread, for which no election waits."""
+"""Announces this process's workers and tracks their peers, on one shared thread that never blocks an election."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import Protocol
 
 from discovery.beacon import Announcement, Beacon, Change, Sighting
 from discovery.beacon.error_hints import explain
-from discovery.board import Board, Notices, Properties, Voice, join
+from discovery.board import Board, BoardParticipant, Notices, Properties, join
 from discovery.errors import MulticastUnavailable
 from election import Register
 from election.clock import SystemClock
@@ -23,13 +23,13 @@ from election.runtime.greenlets import join_thread
 from election.stores import address_of
 from politics.peers.peer import (
     ANNOUNCEMENT_KIND,
-    LISTEN,
+    DISCOVERY_SECONDS,
     DiscoveredPeers,
     Peer,
-    heard_all_at,
-    looks,
+    listen_deadline,
     may_be_free,
     parse,
+    should_poll,
     union,
 )
 from politics.settings import heartbeat, interfaces
@@ -37,9 +37,9 @@ from politics.settings import heartbeat, interfaces
 log = logging.getLogger("politics")
 
 MULTICAST_RETRY_SECONDS = 30.0
-"""Seconds after which multicast is tried again. It may have failed because the machine boots before its network."""
-LAST_WORD = 1.0
-"""Seconds for which the end of the process waits for the goodbyes, and that of a worker whose store others close."""
+"""Multicast is retried, because the process may have started before the network was up."""
+GOODBYE_TIMEOUT_SECONDS = 1.0
+"""How long to wait for goodbyes at exit, and when a worker with an application-owned register stops."""
 
 now = SystemClock().now
 
@@ -55,7 +55,7 @@ class AnnouncedMember(Protocol):
     def leads(self) -> bool: ...
     def nudge(self) -> None: ...
     def update(self, beacon: Beacon) -> Announcement: ...
-    def says(self) -> Notices: ...
+    def store_notices(self) -> Notices: ...
     @property
     def register(self) -> Register: ...
     @property
@@ -63,152 +63,152 @@ class AnnouncedMember(Protocol):
 
 
 class PeerDirectory:
-    """The members of this process, and the peers that it hears. It has a thread while there are members.
+    """This process's group members and the peers it has discovered. Its thread runs while there are members.
 
-    Members are also announced in the store of their leases, if several machines can reach it, for those that multicast
-    does not reach. They read there what others announce only when somebody asks: a standby that polls its lease finds
-    it free before others could tell.
+    Members are also announced in their lease store if it is a network store, for peers beyond multicast range. Those
+    announcements are only read on demand, since a standby's own poll finds a free lease sooner than they could.
     """
 
     def __init__(self) -> None:
         self.forked = fork_detector()
         self.members: tuple[AnnouncedMember, ...] = ()
-        self.heard, self.noted = DiscoveredPeers(), DiscoveredPeers()  # by multicast, and in stores
-        self._voices: dict[AnnouncedMember, tuple[Board, Voice]] = {}
+        self.mdns_peers, self.store_peers = DiscoveredPeers(), DiscoveredPeers()
+        self._participants: dict[AnnouncedMember, tuple[Board, BoardParticipant]] = {}
         self.wake = threading.Event()
         self.watchers = set[threading.Event]()  # set when a peer of any member joins or leaves over mDNS
-        self._lock = threading.Lock()  # never held while anything waits
+        self._lock = threading.Lock()  # never held while blocking
         self._thread: threading.Thread | None = None
         self._serving = False
-        self._said = set[type[Exception]]()
+        self._logged_errors = set[type[Exception]]()
         atexit.register(self.close)
 
     def add(self, member: AnnouncedMember) -> None:
-        """Announce a member from now on."""
+        """Start announcing a member."""
         with self._lock:
             self.members = (*self.members, member)
         if is_shared(member.register):
-            voice = Voice(
-                ANNOUNCEMENT_KIND, member.register, member.says, self._note, closes=member.closes, haste=False
+            participant = BoardParticipant(
+                ANNOUNCEMENT_KIND,
+                member.register,
+                member.store_notices,
+                self._on_store_announcement,
+                closes=member.closes,
+                haste=False,
             )
             try:
-                self._voices[member] = join(voice, heartbeat()), voice
-            except RuntimeError as exc:  # there is no thread for it
-                self._complain(exc)
-        self.look()
+                self._participants[member] = join(participant, heartbeat()), participant
+            except RuntimeError as exc:  # out of threads
+                self._log_unavailable(exc)
+        self.notify()
 
-    def look(self) -> None:
-        """Wake the thread, since a member has news. Start it if there is none, as after a start that failed."""
+    def notify(self) -> None:
+        """Wake the thread because a member has changed. Start it if it is not running, as after a failed start."""
         with self._lock:
             if self.members and not self._serving:
-                self.heard = DiscoveredPeers()
-                thread = threading.Thread(target=self._run, args=(self.heard,), name="politics-peers", daemon=True)
+                self.mdns_peers = DiscoveredPeers()
+                thread = threading.Thread(target=self._run, args=(self.mdns_peers,), name="politics-peers", daemon=True)
                 try:
                     thread.start()
                     self._thread, self._serving = thread, True
                 except RuntimeError as exc:
-                    self._complain(MulticastUnavailable(str(exc)))
+                    self._log_unavailable(MulticastUnavailable(str(exc)))
         self.wake.set()
 
     def remove(self, member: AnnouncedMember) -> None:
         """Stop announcing a member.
 
-        This waits for its goodbye in the store only if the program may close the register next. Writing there later
-        would open it again. If a goodbye is lost, the other members believe in this one for three more heartbeats.
+        This only waits for the goodbye in the store if the application owns the register and may close it next, since a
+        later write would reopen it. If a goodbye is lost, peers expire the member after three heartbeats.
         """
         with self._lock:
-            self.members = tuple(each for each in self.members if each is not member)
+            self.members = tuple(other for other in self.members if other is not member)
         self.wake.set()
-        if noted := self._voices.pop(member, None):
-            board, voice = noted
-            board.leave(voice, 0.0 if member.closes else LAST_WORD)
+        if store_peers := self._participants.pop(member, None):
+            board, participant = store_peers
+            board.leave(participant, 0.0 if member.closes else GOODBYE_TIMEOUT_SECONDS)
 
-    def heard_of(self, group: str) -> list[Peer]:
-        """Return the peers of a group. What multicast says of a peer is newer than what the store says."""
-        return union(self.noted.of(group), self.heard.of(group))
+    def peers_of(self, group: str) -> list[Peer]:
+        """Return a group's peers. mDNS data is fresher, so it takes precedence over the store's."""
+        return union(self.store_peers.of(group), self.mdns_peers.of(group))
 
     def refresh(self, member: AnnouncedMember) -> None:
-        """Read what is announced in the store of a member. This waits for `LISTEN` seconds at most."""
-        if noted := self._voices.get(member):
-            noted[0].settle(LISTEN)
+        """Read the announcements in a member's store, waiting up to a second."""
+        if store_peers := self._participants.get(member):
+            store_peers[0].settle(DISCOVERY_SECONDS)
 
     def close(self) -> None:
-        """Let the thread say goodbye for all members, and wait for that at most `LAST_WORD` seconds.
-
-        The interpreter calls this when it ends. A forked child has no such thread, and does nothing.
-        """
+        """Withdraw all members and wait briefly for the goodbyes. Runs at exit, and does nothing in a forked child."""
         if self.forked():
             return
         thread, self.members = self._thread, ()
         self.wake.set()
-        voices, self._voices = [*self._voices.values()], {}
-        for board, voice in voices:
-            board.leave(voice)
-        for board, voice in dict(voices).items():
-            board.leave(voice, LAST_WORD)
+        participants, self._participants = [*self._participants.values()], {}
+        for board, participant in participants:
+            board.leave(participant)
+        for board, participant in dict(participants).items():
+            board.leave(participant, GOODBYE_TIMEOUT_SECONDS)
         if thread:
-            join_thread(thread, LAST_WORD)
+            join_thread(thread, GOODBYE_TIMEOUT_SECONDS)
 
-    def _note(self, name: str, properties: Properties | None) -> None:
-        """Record what a store says of a member. The thread of its board calls this."""
+    def _on_store_announcement(self, name: str, properties: Properties | None) -> None:
+        """Record a peer that is announced in a store. Called on the board's thread."""
         with self._lock:
-            self.noted.take(name, None if properties is None else parse(properties))
+            self.store_peers.update_peer(name, None if properties is None else parse(properties))
 
-    def _run(self, heard: DiscoveredPeers) -> None:
-        """Serve while there are members. After any error, even a bug of ours, begin again in
-        `MULTICAST_RETRY_SECONDS` seconds."""
+    def _run(self, mdns_peers: DiscoveredPeers) -> None:
+        """Serve while there are members. After any error, including a bug, wait and start over."""
         while True:
             try:
                 with Beacon(interfaces(), period=heartbeat()) as beacon:
-                    beacon.browse(ANNOUNCEMENT_KIND, partial(self._hear, heard), hurry=False)
+                    beacon.browse(ANNOUNCEMENT_KIND, partial(self._on_sighting, mdns_peers), hurry=False)
                     self._serve(beacon)
                 return
-            except Exception as exc:  # noqa: BLE001 - no election may end because of it
-                self._complain(exc)
+            except Exception as exc:  # noqa: BLE001 - discovery must never break an election
+                self._log_unavailable(exc)
             finally:
-                heard.clear()
-            until = now() + MULTICAST_RETRY_SECONDS
-            while (remaining := until - now()) > 0:
-                self.wake.clear()  # before we look for members, so that we miss no news
+                mdns_peers.clear()
+            retry_at = now() + MULTICAST_RETRY_SECONDS
+            while (remaining := retry_at - now()) > 0:
+                self.wake.clear()  # before reading the members, so that no wake-up is lost
                 if not self._current():
                     return
                 self.wake.wait(remaining)
 
-    def _complain(self, exc: Exception) -> None:
-        """Log why no peers are heard, once for each class of error. For a bug of ours, add the traceback."""
-        if type(exc) not in self._said:
-            self._said.add(type(exc))
+    def _log_unavailable(self, exc: Exception) -> None:
+        """Log why discovery is unavailable, once per exception class. Unexpected errors include the traceback."""
+        if type(exc) not in self._logged_errors:
+            self._logged_errors.add(type(exc))
             expected = isinstance(exc, MulticastUnavailable)
-            if expected and self._voices:
-                log.info("peers are heard through the store alone: %s", explain(exc))
+            if expected and self._participants:
+                log.info("discovering peers through the store only: %s", explain(exc))
                 return
-            text = "peers are not heard; elections work without them: %s (announce=False turns announcing off)"
+            text = "peer discovery is unavailable, but elections still work: %s (disable it with announce=False)"
             log.warning(text, explain(exc), exc_info=None if expected else exc)
 
     def _serve(self, beacon: Beacon) -> None:
         announced: dict[AnnouncedMember, Announcement] = {}
         while True:
-            self.wake.clear()  # before we ask the members, so that we miss no news
+            self.wake.clear()  # before reading the members, so that no wake-up is lost
             if not (members := self._current()):
                 return
             for member in members:
                 announced[member] = member.update(beacon)
             for gone in announced.keys() - set(self.members):
                 announced.pop(gone).withdraw()
-            # While a member leads, look at its term every quarter of a heartbeat. So a leader that cannot renew is not
-            # announced as one any more, even if its work still runs.
+            # Check a leader's term four times per heartbeat, so that a leader that cannot renew stops being announced
+            # as one even while its job is still running.
             pause = heartbeat() / (4 if any(member.leads for member in members) else 1)
             self.wake.wait(max(0.0, min(pause, min(member.due for member in members) - now())))
 
     def _current(self) -> tuple[AnnouncedMember, ...]:
-        """Return the members. If there are none, the thread must end, and the next member starts another one."""
+        """Return the members. If there are none the thread must exit, and the next member starts a new one."""
         with self._lock:
             self._serving = bool(self.members)
             return self.members
 
-    def _hear(self, heard: DiscoveredPeers, change: Change, sighting: Sighting) -> None:
-        """Record an announcement. If a lease may be free, nudge some standbys. The beacon's thread calls this."""
-        before, after = record(heard, change, sighting)
+    def _on_sighting(self, mdns_peers: DiscoveredPeers, change: Change, sighting: Sighting) -> None:
+        """Record an announcement, and nudge some standbys if a lease may be free. Called on the beacon's thread."""
+        before, after = record(mdns_peers, change, sighting)
         if self.watchers and not (before and after):
             peer = before or after
             if peer and any(member.group == peer.group for member in self.members):
@@ -216,14 +216,14 @@ class PeerDirectory:
                     watcher.set()
         if before and may_be_free(before, after):
             for member in self.members:
-                if member.group == before.group and looks(heard.count(before.group), random.random()):
+                if member.group == before.group and should_poll(mdns_peers.count(before.group), random.random()):
                     due = member.due
                     member.nudge()
                     if member.due < due:
                         self.wake.set()
 
 
-# By pid: a forked child has none of its parent's threads, so the workers of the parent are not announced there.
+# Keyed by PID: a forked child has none of its parent's threads, and must not announce its parent's workers.
 _directories: dict[int, PeerDirectory] = {}
 
 
@@ -233,54 +233,53 @@ def process_directory() -> PeerDirectory:
     return _directories.get(pid) or _directories.setdefault(pid, PeerDirectory())
 
 
-def record(heard: DiscoveredPeers, change: Change, sighting: Sighting) -> tuple[Peer | None, Peer | None]:
-    """Record an announcement in `heard`. Return the peer that it announced before, and the one that is kept now."""
-    return heard.take(sighting.name, None if change == "removed" else parse(sighting.properties))
+def record(mdns_peers: DiscoveredPeers, change: Change, sighting: Sighting) -> tuple[Peer | None, Peer | None]:
+    """Apply an announcement to `mdns_peers`. Return the previous and the current peer."""
+    return mdns_peers.update_peer(sighting.name, None if change == "removed" else parse(sighting.properties))
 
 
 def is_shared(register: Register) -> bool:
-    """Return whether several machines can reach a store. A register of the user's own may keep nothing but leases."""
+    """Return whether this is a built-in network store. A custom register may only support leases."""
     address = address_of(register)
     return bool(address) and not address.startswith(("sqlite:", "memory:"))
 
 
 @contextlib.contextmanager
 def listening(register: Register | None = None) -> Iterator[Callable[[], list[Peer]]]:
-    """Hear the members of all groups inside the block, without being one.
+    """Discover the members of all groups without joining any.
 
-    Yields a function that returns them. Its first call waits until all have had the time to answer, as `heard_all_at`
-    says.
+    Yields a function that returns them. Its first call blocks until they have had time to reply (`listen_deadline`).
 
     Args:
-        register: the store in which to look for members, too, if several machines can reach it.
+        register: a store to read announcements from as well. Ignored unless it is a network store.
 
     Raises:
-        MulticastUnavailable: this machine has no multicast, and there is no such store.
+        MulticastUnavailable: this host has no multicast, and there is no network store to fall back on.
     """
-    heard, noted = DiscoveredPeers(), DiscoveredPeers()
-    news, clock = threading.Event(), SystemClock()
+    mdns_peers, store_peers = DiscoveredPeers(), DiscoveredPeers()
+    changed, clock = threading.Event(), SystemClock()
     last: float | None = None
 
-    def hear(change: Change, sighting: Sighting) -> None:
+    def on_sighting(change: Change, sighting: Sighting) -> None:
         nonlocal last
-        record(heard, change, sighting)
-        last = now() if heard else None
-        news.set()
+        record(mdns_peers, change, sighting)
+        last = now() if mdns_peers else None
+        changed.set()
 
-    def note(name: str, properties: Properties | None) -> None:
-        noted.take(name, None if properties is None else parse(properties))
+    def on_store_announcement(name: str, properties: Properties | None) -> None:
+        store_peers.update_peer(name, None if properties is None else parse(properties))
 
     with contextlib.ExitStack() as stack:
         board = None
         if register is not None and is_shared(register):
-            voice = Voice(ANNOUNCEMENT_KIND, register, dict, note, haste=False)
-            board = join(voice, heartbeat())
-            stack.callback(board.leave, voice, LAST_WORD)
-        begun, waited = now(), False
+            participant = BoardParticipant(ANNOUNCEMENT_KIND, register, dict, on_store_announcement, haste=False)
+            board = join(participant, heartbeat())
+            stack.callback(board.leave, participant, GOODBYE_TIMEOUT_SECONDS)
+        started, waited = now(), False
         try:
             beacon = stack.enter_context(Beacon(interfaces(), period=heartbeat()))
-            begun = now()  # the members cannot answer while the sockets are being opened
-            beacon.browse(ANNOUNCEMENT_KIND, hear)
+            started = now()  # don't count the time spent opening sockets
+            beacon.browse(ANNOUNCEMENT_KIND, on_sighting)
         except MulticastUnavailable:
             if board is None:
                 raise
@@ -289,12 +288,12 @@ def listening(register: Register | None = None) -> Iterator[Callable[[], list[Pe
         def peers() -> list[Peer]:
             nonlocal waited
             while not waited:
-                remaining = heard_all_at(begun, last, heartbeat()) - now()
+                remaining = listen_deadline(started, last, heartbeat()) - now()
                 waited = remaining <= 0
-                clock.wait(news, max(0.0, remaining))
-                news.clear()
+                clock.wait(changed, max(0.0, remaining))
+                changed.clear()
             if board:
-                board.settle(LISTEN)
-            return union(noted.all(), heard.all())
+                board.settle(DISCOVERY_SECONDS)
+            return union(store_peers.all(), mdns_peers.all())
 
         yield peers

@@ -1,4 +1,4 @@
-"""`Member`: what all workers of a group have in common: some settings, how they are given, and the other members."""
+"""`Member`: the settings and the peer API that all group workers share."""
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
@@ -16,7 +16,7 @@ F = TypeVar("F", bound=Callable[..., object])
 
 
 class Member:
-    """A worker that belongs to a group. Its settings are class attributes, which keyword arguments override."""
+    """Base class for workers that belong to a group. Settings are class attributes, overridden by keyword arguments."""
 
     group: str = ""
     servers: Sequence[str] | None = None
@@ -28,10 +28,10 @@ class Member:
     _register: Register
 
     def peers(self) -> tuple[Peer, ...]:
-        """Return the group's other members, as they were last heard. These are hints.
+        """Return the last known state of the group's other members. These are hints, not authoritative.
 
-        If several machines can reach the store, this asks it, and waits for the answer for a second at most. Empty
-        while this worker does not run or announce.
+        With a network store, this also reads the store, waiting up to a second. The result is empty while this worker
+        is stopped or has `announce=False`.
         """
         run = self._run
         if not run or not run.announcer:
@@ -58,40 +58,40 @@ class Member:
         if not callable(callback) or inspect.iscoroutinefunction(callback):
             raise TypeError(f"watch_peers needs a regular function callback(change, peer), not {callback!r}")
         if not self.announce:
-            raise BadPolicy("watch_peers needs peer discovery: remove announce=False")
+            raise BadPolicy("watch_peers needs peer discovery. Remove announce=False")
         return watch(lambda: Member.peers(self), callback)  # a subclass may use the name `peers` for something else
 
     def _make_announcer(self, candidate: Candidate) -> "Membership":
-        from politics.peers.membership import Membership  # here, since only announcements need multicast DNS
+        from politics.peers.membership import Membership  # deferred, because it loads mDNS
 
         return Membership(candidate, self._register, closes=self._register is not self.store)
 
 
 def with_options_signature(constructor: F) -> F:
-    """Let `inspect.signature` and `help` name the options. Some programs look there for what they can pass on."""
-    itself, options = inspect.signature(constructor).parameters.values()
+    """Expose a constructor's `**options` as keyword parameters to `help`, and to code that uses `inspect.signature`."""
+    self_parameter, options = inspect.signature(constructor).parameters.values()
     (known,) = get_args(options.annotation)
     named = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in known.__annotations__]
-    vars(constructor)["__signature__"] = inspect.Signature([itself, *named])
+    vars(constructor)["__signature__"] = inspect.Signature([self_parameter, *named])
     return constructor
 
 
 def set_options(worker: Member, options: Mapping[str, Any], known: type) -> set[str]:
-    """Set the attributes of a worker that its keyword arguments override; return their names.
+    """Set a worker's attributes from its keyword arguments, and return the names that were set.
 
     Args:
-        worker: its attributes are set.
-        options: the keyword arguments.
-        known: the `TypedDict` that declares them.
+        worker: the worker to configure.
+        options: the keyword arguments. None values are ignored.
+        known: the `TypedDict` that declares the valid options.
 
     Raises:
-        TypeError: there is no such option.
+        TypeError: an option is unknown.
     """
     names = known.__annotations__.keys()
     if unknown := sorted(options.keys() - names):
-        raise TypeError(f"there is no option {', '.join(unknown)}: there are {', '.join(names)}")
+        raise TypeError(f"Unknown option {', '.join(unknown)}. Supported: {', '.join(names)}")
     given = {name: value for name, value in options.items() if value is not None}
-    if given.keys() & {"servers", "store"}:  # each of them says where the leases are, so it replaces both
+    if given.keys() & {"servers", "store"}:  # both configure the store, so either argument overrides both
         worker.servers = worker.store = None
     for name, value in given.items():
         setattr(worker, name, value)
@@ -99,8 +99,8 @@ def set_options(worker: Member, options: Mapping[str, Any], known: type) -> set[
 
 
 def check_member(worker: Member) -> None:
-    """Refuse a worker without a group, or whose heartbeat cannot work. Raises `BadPolicy`, which says what to set."""
+    """Raise `BadPolicy` if a worker has no group, or `$POLITICS_HEARTBEAT` is invalid."""
     if not worker.group:
         raise BadPolicy(f"{type(worker).__name__} needs a group: set it on the class or pass group=")
     if worker.announce:
-        heartbeat()  # so that a mistake in it is reported here, and not in the middle of the first run
+        heartbeat()  # validate it now rather than during the first run

@@ -1,4 +1,4 @@
-"""The membership of one worker in its group: what it announces, and how it reacts to the others."""
+"""One worker's membership in its group: what it announces, and how it reacts to its peers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from election.stores import public_url
 from politics.peers.directory import PeerDirectory, process_directory
 from politics.peers.peer import (
     ANNOUNCEMENT_KIND,
-    LISTEN,
+    DISCOVERY_SECONDS,
     Peer,
     SplitDetector,
     normalize_hostname,
@@ -28,30 +28,29 @@ from politics.settings import heartbeat
 
 log = logging.getLogger("politics")
 
-CONFIRM = 4
-"""Heartbeats for which two members must name different stores before we report it, and `RETRY` seconds more, in which
-both have asked their stores again. By default that is 14 s. A beacon forgets a dead peer after three heartbeats."""
-RECHECK, RETRY = 30.0, 2.0
-"""Seconds after which we ask our store for its identity again: `RETRY` if it did not answer, or if a peer has named
-another store since, and `RECHECK` otherwise."""
-NUDGE_EVERY = 0.02
-"""Seconds between two nudges at least. So forged announcements cause at most fifty looks at the store a second."""
+SPLIT_CONFIRM_HEARTBEATS = 4
+"""How long two members must disagree on the store before a split is reported. With the time that both need to recheck
+their stores, that is 14 s by default. It must exceed the three heartbeats after which a dead peer expires."""
+IDENTITY_RECHECK_SECONDS, IDENTITY_RETRY_SECONDS = 30.0, 2.0
+"""Intervals between store identity checks. The short one applies after a failure, or when a peer starts to disagree."""
+MIN_NUDGE_SECONDS = 0.02
+"""Limits the store polls that forged announcements can cause to 50 per second."""
 
 now = SystemClock().now
 
 
 class Membership:
-    """What one worker announces to its group, and hears from it.
+    """Announces one worker to its group, and reacts to its peers.
 
-    The worker's thread never waits for this: its calls set an attribute and an event, and the thread of the
-    `PeerDirectory` does the rest. That thread also asks the store for its identity, over the worker's own connection,
-    since hundreds of workers that start together would open thousands more. So a renewal may wait for one answer. A
-    store that does not answer this question does not answer a renewal either.
+    The worker's thread never blocks here: its calls set an attribute and an event, and the `PeerDirectory` thread does
+    the rest. That thread fetches the store's identity over the worker's own connection, because hundreds of workers
+    starting together would otherwise open thousands more. So a renewal may wait for one request, but a store that
+    stalls on that request would stall the renewal too.
 
     Args:
-        candidate: the candidate of the worker; its name is the group.
-        register: the register of the worker.
-        closes: whether the worker closes the register when it has left the group.
+        candidate: the worker's candidate. Its name is the group.
+        register: the worker's register.
+        closes: whether the worker closes the register after leaving the group.
 
     Raises:
         BadPolicy: `$POLITICS_HEARTBEAT` is not a valid number.
@@ -62,14 +61,14 @@ class Membership:
         self.register, self.closes, self.has_left = register, closes, False
         self.store_url = safe_url(public_url(register))
         self.term: LeaseTerm | None = None
-        self.identity, self.asked = "", 0.0
-        self.nudged, self.nudge_at, self.settled_at = 0.0, math.inf, math.inf
-        self.end_at = math.inf
+        self.identity, self.checked_at = "", 0.0
+        self.nudged_at, self.nudge_at, self.settled_at = 0.0, math.inf, math.inf
+        self.resignation_at = math.inf
         self.beacon: Beacon | None = None
         self.announcement: Announcement | None = None
-        self.tells = 0
+        self.term_changes = 0
         self.announced: tuple[int, Peer] | None = None
-        self.splits = SplitDetector(CONFIRM * heartbeat())
+        self.splits = SplitDetector(SPLIT_CONFIRM_HEARTBEATS * heartbeat())
         self._joined: PeerDirectory | None = None
 
     def join(self) -> None:
@@ -83,46 +82,48 @@ class Membership:
         if directory := self._directory():
             directory.remove(self)
 
-    def tell(self, term: LeaseTerm | None) -> None:
-        """Announce that this worker leads while `term` is valid, or with None that it does not lead.
+    def set_term(self, term: LeaseTerm | None) -> None:
+        """Announce this worker as the leader while `term` is valid, or as a standby if it is None.
 
-        Call this with None when the term has resigned and the store has the open record. That is a nudge: standbys look
-        at the store at once, and not only at their next poll. A lost nudge costs one poll, a forged one costs one look.
+        Pass None once the term has resigned and the store holds the open record. That nudges standbys to poll the store
+        immediately. A lost nudge costs one poll interval, and a forged one costs one read.
         """
         self.term = term
-        self.tells += 1
+        self.term_changes += 1
         if directory := self._directory():
-            directory.look()
+            directory.notify()
 
     def peers(self) -> tuple[Peer, ...]:
-        """Return the other members as they were last heard, ordered by host and pid."""
+        """Return the last known state of the other members, ordered by host and PID."""
         directory = self._directory()
-        heard = directory.heard_of(self.group) if directory and self in directory.members else []
-        return tuple(peer for peer in heard if peer.id != self.candidate.id)
+        known = directory.peers_of(self.group) if directory and self in directory.members else []
+        return tuple(peer for peer in known if peer.id != self.candidate.id)
 
-    def heard(self) -> list[Peer]:
-        """Return the other members that multicast tells of: only these may use another store.
+    def mdns_peers(self) -> list[Peer]:
+        """Return the other members that were discovered over mDNS. Only these can be using a different store.
 
-        Whoever is noted in our store uses it. One that has died stays noted there while the store is away.
+        A peer announced in our store uses that store by definition, and stays listed during an outage even if it died.
         """
         directory = self._directory()
-        return [peer for peer in directory.heard.of(self.group) if peer.id != self.candidate.id] if directory else []
+        return (
+            [peer for peer in directory.mdns_peers.of(self.group) if peer.id != self.candidate.id] if directory else []
+        )
 
     def refresh(self) -> None:
-        """Read what others have announced in the store. This waits for a second at most, so no election calls it."""
+        """Read the announcements in the store. This blocks for up to a second, so elections never call it."""
         if directory := self._directory():
             directory.refresh(self)
 
     def _directory(self) -> PeerDirectory | None:
-        """Return the directory that we joined; None in a forked child, which has no thread for it."""
+        """Return the joined directory, or None in a forked child, where its thread does not exist."""
         return self._joined if self._joined and not self._joined.forked() else None
 
-    # The directory's thread calls what follows. The beacon's thread calls `nudge`, too.
+    # The methods below run on the directory's thread. `nudge` also runs on the beacon's.
 
     @property
     def due(self) -> float:
-        """When the directory must call `update` again, at the latest."""
-        return min(self.nudge_at, self.settled_at, self.end_at)
+        """The latest time at which the directory must call `update` again."""
+        return min(self.nudge_at, self.settled_at, self.resignation_at)
 
     @property
     def leads(self) -> bool:
@@ -130,112 +131,111 @@ class Membership:
         return self.announced is not None and self.announced[1].leads
 
     def nudge(self) -> None:
-        """Let the candidate look at the store: now, or at `nudge_at` if the last nudge was just before.
+        """Make the candidate poll the store now, or at `nudge_at` if the previous nudge was too recent.
 
-        A nudge is put off and never dropped, since it may be the one that matters.
+        A nudge is deferred but never dropped, since it may be the one that matters.
         """
         moment = now()
-        if moment - self.nudged >= NUDGE_EVERY:
-            self.nudged, self.nudge_at = moment, math.inf
+        if moment - self.nudged_at >= MIN_NUDGE_SECONDS:
+            self.nudged_at, self.nudge_at = moment, math.inf
             self.candidate.nudge()
         else:
-            self.nudge_at = self.nudged + NUDGE_EVERY
+            self.nudge_at = self.nudged_at + MIN_NUDGE_SECONDS
 
     def update(self, beacon: Beacon) -> Announcement:
-        """Announce what is new, ask the store for its identity if that is due, and report peers on another store."""
-        if self.closes and not self.asked:  # ask before the first announcement, so that there need not be a second one
-            self.identity, self.asked = self.ask(), now()
+        """Announce changes, recheck the store's identity if due, and report peers that use a different store."""
+        if self.closes and not self.checked_at:  # fetch it before the first announcement, to save a second one
+            self.identity, self.checked_at = self.fetch_identity(), now()
         announcement = self.announce(beacon)
         if now() >= self.settled_at:
             self.settled_at = math.inf
             self.nudge()
         if now() >= self.nudge_at:
             self.nudge()
-        if self.is_time_to_ask():
-            self.identity, self.asked = self.ask(), now()
+        if self.is_identity_due():
+            self.identity, self.checked_at = self.fetch_identity(), now()
             self.announce(beacon)
-        self.splits.confirm = CONFIRM * beacon.pace + RETRY
-        for peer in self.splits.check(self.identity, self.heard(), self.asked, now()):
+        self.splits.confirm = SPLIT_CONFIRM_HEARTBEATS * beacon.pace + IDENTITY_RETRY_SECONDS
+        for peer in self.splits.check(self.identity, self.mdns_peers(), self.checked_at, now()):
             log.error(
-                "%s: SPLIT: %s:%d uses another store (%s) than this worker (%s), so each store has a leader of its "
-                "own. Name one store for all members, or give them different groups",
+                "%s: SPLIT: %s:%d uses another store (%s) than this worker (%s), so each store elects its own leader. "
+                "Configure the same store for all members, or use different groups",
                 self.group, peer.host, peer.pid, peer.store, self.identity,
             )  # fmt: skip
         return announcement
 
-    def is_time_to_ask(self) -> bool:
-        """Return whether to ask the store for its identity: if we never did, or after `RECHECK` or `RETRY` seconds.
+    def is_identity_due(self) -> bool:
+        """Return whether to fetch the store's identity. Rate-limited, since forged announcements can trigger it."""
+        suspected = any(since > self.checked_at for since in self.splits.suspects.values())
+        return not self.checked_at or now() - self.checked_at >= (
+            IDENTITY_RETRY_SECONDS if suspected or not self.identity else IDENTITY_RECHECK_SECONDS
+        )
 
-        Announcements may be forged, so they cause at most one question in `RETRY` seconds.
-        """
-        suspected = any(since > self.asked for since in self.splits.suspects.values())
-        return not self.asked or now() - self.asked >= (RETRY if suspected or not self.identity else RECHECK)
+    def fetch_identity(self) -> str:
+        """Return the store's identity, or an empty string if the store is unreachable.
 
-    def ask(self) -> str:
-        """Return the identity of the store; empty if it does not answer.
-
-        Of several memcached servers, the one that keeps this group counts. So two members with different lists are not
-        split if both lists give the group to the same server.
+        With several memcached servers, only the one that holds this group counts. Members with different server lists
+        are not split as long as both lists map the group to the same server.
         """
         try:
             identity = self.register.shard(self.group).identity()
         except StoreUnavailable:
             return ""  # the campaign reports it
         except Exception:
-            log.exception("%s: the store failed to tell its identity, so a split cannot be detected", self.group)
+            log.exception("%s: cannot read the store's identity, so a split cannot be detected", self.group)
             return ""
         finally:
-            if self.has_left and self.closes:  # the worker may have closed it before we asked, which opened it again
+            if self.has_left and self.closes:  # our request may have reopened it after the worker closed it
                 self.register.close()
-        # Users may write stores of their own, which return any text. An announcement has limits.
+        # A custom store can return any string, but an announcement has limits.
         fits = identity.isprintable() and len(identity.encode()) <= 200
         return identity if fits else hashlib.sha256(identity.encode()).hexdigest()
 
     def announce(self, beacon: Beacon) -> Announcement:
-        """Announce this worker for the first time, or after a change, or after `tell`.
+        """Publish this worker's state if it is new or changed, or if `set_term` was called.
 
-        A term that resigns is invalid before the store has the open record. If we announce that at this moment,
-        standbys look too early. So the `tell(None)` that follows is announced even if nothing has changed.
+        A resigning term turns invalid before the store holds the open record. If that moment gets announced, standbys
+        poll too early. So the `set_term(None)` that follows is announced even though nothing has changed.
         """
-        tells, us = self.tells, self.as_peer()  # in this order: `tell` sets the term first
-        if self.announcement is None or self.beacon is not beacon:  # the last beacon may have ended with an error
+        term_changes, peer = self.term_changes, self.as_peer()  # in this order: `set_term` sets the term first
+        if self.announcement is None or self.beacon is not beacon:  # the beacon is replaced after an error
             self.beacon = beacon
-            self.announcement = beacon.announce(ANNOUNCEMENT_KIND, us.properties(), subject=self.group)
-            self.settled_at = now() + LISTEN  # look once more then: the leader may resign before we can hear it
-        elif (tells, us) != self.announced:
-            if not us.leads and self.is_put_off():
+            self.announcement = beacon.announce(ANNOUNCEMENT_KIND, peer.properties(), subject=self.group)
+            self.settled_at = now() + DISCOVERY_SECONDS  # poll then, in case the leader resigns before we discover it
+        elif (term_changes, peer) != self.announced:
+            if not peer.leads and self.should_delay_resignation():
                 return self.announcement
-            self.announcement.update(us.properties())
-        self.announced, self.end_at = (tells, us), math.inf
+            self.announcement.update(peer.properties())
+        self.announced, self.resignation_at = (term_changes, peer), math.inf
         return self.announcement
 
     def as_peer(self) -> Peer:
-        """Return what others are to know of this worker now."""
+        """Return this worker's current state as its peers should see it."""
         term = self.term
         fence = term.fence if term and term.valid else None
         host = normalize_hostname(socket.gethostname())
         return Peer(self.group, self.candidate.id, host, os.getpid(), self.identity, fence, self.store_url)
 
-    def says(self) -> Notices:
-        """Return what to announce in the store. The thread of its board calls this, even if multicast never works.
+    def store_notices(self) -> Notices:
+        """Return this worker's announcement for the store. Called on the board's thread, even without multicast.
 
-        It does not say whether this worker leads. The lease says so, and may change hands with each slot.
+        It omits leadership, which the lease already records and which can change with every iteration.
         """
-        if self.is_time_to_ask():
-            self.identity, self.asked = self.ask(), now()
-        us = replace(self.as_peer(), fence=None, store_url="")
-        return {us.id: us.properties()}
+        if self.is_identity_due():
+            self.identity, self.checked_at = self.fetch_identity(), now()
+        peer = replace(self.as_peer(), fence=None, store_url="")
+        return {peer.id: peer.properties()}
 
-    def is_put_off(self) -> bool:
-        """Return whether to announce the end of a term later: after one poll, if the group has many standbys.
+    def should_delay_resignation(self) -> bool:
+        """Return whether to delay announcing the end of a term. In a large group it waits for one poll interval.
 
-        One of them looks at the lease before an announcement would reach it. The announcement would wake all processes
-        of a machine at once, and the next leader would have to share the processor with them. For two hundred workers
-        on two busy cores, waiting halves the median of a handover.
+        Some standby will poll the lease before the announcement would reach it anyway. The announcement would wake all
+        processes on a host, which then compete with the new leader for CPU. With 200 workers on two busy cores, the
+        delay halves the median handover time.
         """
         directory, poll = self._directory(), self.candidate.policy.poll
-        if not directory or not polls_suffice(directory.heard.count(self.group), poll):
+        if not directory or not polls_suffice(directory.mdns_peers.count(self.group), poll):
             return False
-        if self.end_at == math.inf:
-            self.end_at = now() + poll
-        return now() < self.end_at
+        if self.resignation_at == math.inf:
+            self.resignation_at = now() + poll
+        return now() < self.resignation_at

@@ -1,4 +1,4 @@
-"""What the members of a group announce, and what follows from it. Pure."""
+"""`Peer`, its announcement format, and the decisions that follow from announcements. Pure."""
 
 from __future__ import annotations
 
@@ -11,21 +11,20 @@ from election.errors import BadPolicy
 from election.record import check_name
 
 ANNOUNCEMENT_KIND = "peer"
-"""The kind of announcement that a beacon uses for members."""
-LISTEN = 1.0
-"""Seconds after which a new listener has heard all members. They answer at once, whatever the heartbeat is."""
-QUIET = 0.2
-"""Seconds of silence after an answer, after which a listener concludes that all members have answered."""
-ASKED_AGAIN = 1 / 16
-"""Part of a heartbeat after which a listener asks again, since its first question may be lost."""
+DISCOVERY_SECONDS = 1.0
+"""A new listener has discovered all members within this time. They reply to its query regardless of the heartbeat."""
+QUIET_SECONDS = 0.2
+"""A listener assumes that all members have replied after this much silence."""
+REQUERY_HEARTBEATS = 1 / 16
+"""The fraction of a heartbeat allowed for retransmitting a lost query."""
 MAX_PEERS = 1000
-"""How many peers of one group are kept. So forged ones cost bounded memory and time."""
-LOOKERS = 8
-"""How many standbys look at the store, on average, when a lease may be free."""
-SOON = 0.005
-"""The standbys of a group need no nudge if one of them looks at the lease every so many seconds."""
-MAX_REPORTED = 100
-"""How many peers a worker reports at most. So forged ones do not fill its log."""
+"""Per group. Bounds the memory and time that forged peers can cost."""
+NUDGED_STANDBYS = 8
+"""How many standbys, on average, poll the store when a lease may be free."""
+FAST_POLL_SECONDS = 0.005
+"""Standbys need no nudge if, between them, they already poll the lease at this interval."""
+MAX_SPLIT_REPORTS = 100
+"""Keeps forged peers from flooding the log with split reports."""
 MAX_URL_BYTES = 240
 """A longer store URL does not fit in one TXT string, and is not announced."""
 
@@ -34,14 +33,17 @@ PeerChange = Literal["joined", "left"]
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A member of a group, as it was last heard. This is a hint: only the store says who leads.
+    """The last known state of a group member. This is a hint: only the store decides who leads.
 
-    `id` is random for each worker. `store` is the identity of the store that has the lease, or empty while the store
-    does not answer. `fence` is the fence of the worker's term, or None while it does not lead. Where no multicast
-    passes, it is always None.
-
-    `store_url` is the store's address without credentials. It is empty for peers found only through the store, for
-    custom registers and for releases that do not announce it.
+    Attributes:
+        group: the worker's group.
+        id: a random ID, unique to the worker.
+        host: its host name.
+        pid: its process ID.
+        store: the identity of its lease store, or empty while that is unreachable.
+        fence: its fencing token while it leads, otherwise None. Always None for peers found only through the store.
+        store_url: the store's address without credentials. Empty for peers found only through the store, for custom
+            registers and for releases that do not announce it.
     """
 
     group: str
@@ -54,7 +56,7 @@ class Peer:
 
     @property
     def leads(self) -> bool:
-        """Whether the worker says that it leads."""
+        """Whether the worker claims to be the leader."""
         return self.fence is not None
 
     def properties(self) -> dict[str, str]:
@@ -64,17 +66,17 @@ class Peer:
         return texts | ({} if self.fence is None else {"fence": str(self.fence)})
 
 
-_FORMS = {"id": r"[\w-]{1,64}", "host": r"[\w.:-]{1,64}", "pid": "[0-9]{1,10}", "fence": "([0-9]{1,19})?"}
-"""Patterns of the properties, in ASCII. Beside them there are `group`, the name of a lease, and `store`, any text."""
+_PROPERTY_PATTERNS = {"id": r"[\w-]{1,64}", "host": r"[\w.:-]{1,64}", "pid": "[0-9]{1,10}", "fence": "([0-9]{1,19})?"}
+"""Matched as ASCII. `group` (a lease name) and `store` (any printable string) are checked separately."""
 
 
 def parse(properties: Mapping[str, str]) -> Peer | None:
-    """Return the peer that these properties announce; None if no worker would announce them.
+    """Parse a peer's announcement. Return None if it is malformed.
 
-    So you can safely look up the group of a peer in a store, and show its properties to people.
+    The result is safe to display, and its group is safe to look up in a store.
     """
-    parts = {key: properties.get(key, "") for key in ("group", "store", *_FORMS)}
-    well_formed = all(re.fullmatch(form, parts[key], re.ASCII) for key, form in _FORMS.items())
+    parts = {key: properties.get(key, "") for key in ("group", "store", *_PROPERTY_PATTERNS)}
+    well_formed = all(re.fullmatch(pattern, parts[key], re.ASCII) for key, pattern in _PROPERTY_PATTERNS.items())
     try:
         group = check_name(parts["group"])
     except BadPolicy:
@@ -105,33 +107,33 @@ def normalize_hostname(host: str) -> str:
     return re.sub(r"[^\w.:-]", "_", host, flags=re.ASCII)[:64] or "_"
 
 
-def heard_all_at(begun: float, last: float | None, heartbeat: float) -> float:
-    """Return when a listener has heard all members, unless another one answers before.
+def listen_deadline(started: float, last: float | None, heartbeat: float) -> float:
+    """Return the time at which a listener can stop waiting for replies, unless another one arrives first.
 
-    Members answer within milliseconds, and in a large group there is no pause of `QUIET` seconds between two answers.
+    Members reply within milliseconds, and even in a large group the replies are less than `QUIET_SECONDS` apart.
 
     Args:
-        begun: when it asked, in seconds.
-        last: when it last heard of a member, on the same clock; None if it has heard of none.
+        started: when the listener sent its query, in seconds.
+        last: when the last reply arrived, on the same clock, or None if none has.
         heartbeat: seconds between two announcements of a member.
     """
     if last is None:
-        return begun + LISTEN
-    return min(begun + LISTEN, max(last, begun + ASKED_AGAIN * heartbeat) + QUIET)
+        return started + DISCOVERY_SECONDS
+    return min(started + DISCOVERY_SECONDS, max(last, started + REQUERY_HEARTBEATS * heartbeat) + QUIET_SECONDS)
 
 
 class DiscoveredPeers:
-    """The peers that were heard, by the name of their announcement: at most `MAX_PEERS` of each group.
+    """Discovered peers by announcement name, limited to `MAX_PEERS` per group.
 
-    One thread calls `take`. Any thread may call the other methods.
+    Only one thread may call `update_peer`. Any thread may call the other methods.
     """
 
     def __init__(self) -> None:
         self._peers: dict[str, Peer] = {}
         self._groups: dict[str, dict[str, Peer]] = {}
 
-    def take(self, name: str, after: Peer | None) -> tuple[Peer | None, Peer | None]:
-        """Replace the peer of an announcement; None removes it. Return the peer before, and the one that is kept."""
+    def update_peer(self, name: str, after: Peer | None) -> tuple[Peer | None, Peer | None]:
+        """Replace an announcement's peer, or remove it with None. Return the previous peer and the stored one."""
         before = self._peers.pop(name, None)
         if before:
             self._groups[before.group].pop(name)
@@ -147,7 +149,7 @@ class DiscoveredPeers:
         return len(self._peers)
 
     def count(self, group: str) -> int:
-        """Return how many peers of a group are kept."""
+        """Return the number of peers in a group."""
         return len(self._groups.get(group, ()))
 
     def of(self, group: str) -> list[Peer]:
@@ -162,82 +164,80 @@ class DiscoveredPeers:
         self._peers, self._groups = {}, {}
 
 
-def union(*places: Iterable[Peer]) -> list[Peer]:
-    """Return the peers of all places, ordered by group, host and pid. If one is in several places, the last counts."""
-    found = {peer.id: peer for place in places for peer in place}
+def union(*sources: Iterable[Peer]) -> list[Peer]:
+    """Merge lists of peers, ordered by group, host and PID. For a duplicate ID, the last list wins."""
+    found = {peer.id: peer for source in sources for peer in source}
     return sorted(found.values(), key=lambda peer: (peer.group, peer.host, peer.pid))
 
 
 def may_be_free(before: Peer | None, after: Peer | None) -> bool:
-    """Return whether the change of an announcement may mean that the lease of its group is free.
+    """Return whether a changed announcement suggests that the group's lease is free.
 
-    A leader that resigns announces this after the swap to `open`. But it may have announced before that it does not
-    lead any more, as its term has ended. So an update that changes nothing counts as well, and so does each goodbye. If
-    a peer leads now, nobody else can take the lease.
+    A resigning leader announces after it has written the open record. It may already have announced that it no longer
+    leads, so an update that changes nothing counts too, as does every goodbye. A peer that leads holds the lease.
     """
     if after is None:
         return before is not None
     return not after.leads and before is not None and (before == after or before.leads)
 
 
-def looks(peers: int, chance: float) -> bool:
-    """Return whether a standby looks at the store when the lease may be free.
+def should_poll(peers: int, draw: float) -> bool:
+    """Return whether this standby should poll the store now that the lease may be free.
 
-    About `LOOKERS` of all standbys do. If two hundred did, the store and the processor would be busy with all of them
-    before one could take the lease. The others find it free by their polls, if by chance nobody looks (three times in
-    ten thousand), or if none that looks may lead.
+    About `NUDGED_STANDBYS` standbys do. If 200 did, they would overload the store and the CPU before one could win.
+    Regular polling covers the cases in which none polls (3 in 10,000) or none of the chosen ones may lead.
 
     Args:
-        peers: how many peers of the group are heard.
-        chance: a random number, at least 0 and less than 1.
+        peers: the number of known peers in the group.
+        draw: a random number in [0, 1).
     """
-    return chance * peers < LOOKERS
+    return draw * peers < NUDGED_STANDBYS
 
 
 def polls_suffice(peers: int, poll: float) -> bool:
-    """Return whether so many standbys notice a free lease soon enough if each looks every `poll` seconds."""
-    return poll <= SOON * peers
+    """Return whether this many standbys, each polling every `poll` seconds, notice a free lease without a nudge."""
+    return poll <= FAST_POLL_SECONDS * peers
 
 
 def distinct_stores(peers: Iterable[Peer]) -> set[str]:
-    """Return the stores of these peers. If a group has more than one, it is split."""
+    """Return the store identities of these peers. A group with more than one is split."""
     return {peer.store for peer in peers if peer.store}
 
 
 @dataclass(slots=True)
 class SplitDetector:
-    """Finds the peers that use another store than ours.
+    """Detects peers that use a different store than this worker. Both sides detect the same split.
 
-    A difference must last for `confirm` seconds before it is reported. A memcached that restarts has a new identity,
-    and its users do not learn it all at once. A peer that died meanwhile seems to use the old store until the beacon
-    forgets it. So `confirm` must be longer than that takes.
-
-    Both sides report a difference, since each hears the other.
+    A mismatch must last `confirm` seconds before it is reported. A restarted memcached has a new identity, which its
+    clients learn at different times. A peer that died meanwhile keeps the old identity until its announcement expires,
+    so `confirm` must be longer than the expiry time.
     """
 
     confirm: float
     suspects: dict[tuple[str, str, str], float] = field(default_factory=dict)
-    """Since when each peer has differed, by its id, its store and our store."""
+    """When each mismatch started, keyed by (peer ID, its store, our store)."""
     reported: set[str] = field(default_factory=set)
-    """The ids of the peers that were reported."""
+    """IDs of the peers that have been reported."""
 
-    def check(self, store: str, peers: Iterable[Peer], asked: float, now: float) -> list[Peer]:
+    def check(self, store: str, peers: Iterable[Peer], checked_at: float, now: float) -> list[Peer]:
         """Return the peers to report now. Each is returned once.
 
         Args:
-            store: the identity of our own store; empty while it is unknown.
+            store: our store's identity, or empty while it is unknown.
             peers: the other members of the group.
-            asked: when our own store was last asked for its identity. A peer that differs only since then is not
-                reported: our own store may have a new identity.
-            now: the time, in seconds on the same clock.
+            checked_at: when we last fetched our store's identity. A mismatch that started later is not reported,
+                because our own value may be the stale one.
+            now: the current time in seconds, on the same clock.
         """
         differing = {(p.id, p.store, store): p for p in peers if store and p.store and p.store != store}
         self.suspects = {key: self.suspects.get(key, now) for key in differing}
         confirmed = [
             peer
             for key, peer in differing.items()
-            if asked >= self.suspects[key] and now - self.suspects[key] >= self.confirm and peer.id not in self.reported
-        ][: MAX_REPORTED - len(self.reported)]
+            if checked_at >= self.suspects[key]
+            and now - self.suspects[key] >= self.confirm
+            and peer.id not in self.reported
+        ][: MAX_SPLIT_REPORTS - len(self.reported)]
         self.reported |= {peer.id for peer in confirmed}
         return confirmed
 

@@ -60,7 +60,7 @@ class Announcer(Protocol):
 
     def leave(self) -> None: ...
 
-    def tell(self, term: LeaseTerm | None) -> None: ...
+    def set_term(self, term: LeaseTerm | None) -> None: ...
 
     def peers(self) -> tuple[Peer, ...]: ...
 
@@ -342,7 +342,7 @@ class TokenRun(LeaseRun):
 
     def _announce(self, lease: LeaseTerm | None) -> None:
         if self.announcer:
-            self.announcer.tell(lease)
+            self.announcer.set_term(lease)
 
     def _log_elected(self, term: Term) -> None:
         event = Event(EventKind.ELECTED, self.group, term.fence, **term.event_fields)

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 
 from discovery.beacon import PERIOD, new_name
-from discovery.beacon.timing import next_heartbeat_seconds, reply_window_seconds, rest
+from discovery.beacon.timing import next_heartbeat_seconds, reply_cooldown_seconds, reply_window_seconds
 from tests.support.packets import GROUP, announcement, packet, sender
 
 CHUNK, GAP = 6, 0.03
@@ -64,7 +64,7 @@ def run(machines: int, services: int) -> None:
                     machine.answering = machine.asked
                     if machine.asked:
                         machine.asked = False
-                        later(rest(heard), "answer", machine)
+                        later(reply_cooldown_seconds(heard), "answer", machine)
                 number = int(what) if what.isdigit() else 0
                 if what != "answer" or machine.answering:
                     out.sendto(machine.packets[number], GROUP)

@@ -8,7 +8,7 @@ from decimal import Decimal
 
 import pytest
 
-from discovery.board.cells import ROSTER, is_recent, pulse_of, read_roster, read_sheet, sheet_of
+from discovery.board.cells import ROSTER, is_recent, pulse_key, read_roster, read_sheet, sheet_key
 from discovery.registry import offer
 from election import Candidate, LeasePolicy, look, open_register
 from politics import feed, items, rows
@@ -53,13 +53,13 @@ def check_announcements(url):
     """They can be parsed, and a running worker deletes them, since their process is gone."""
     with contextlib.closing(open_register(url)) as register:
         ids = read_roster(register.read(ROSTER).data).revisions
-        sheets = [read_sheet(register.read(sheet_of(each)).data) for each in ids]
+        sheets = [read_sheet(register.read(sheet_key(each)).data) for each in ids]
         notices = {name.split()[0]: (name.split()[1], each) for sheet in sheets for name, each in sheet.notices.items()}
         assert peer.parse(notices[peer.ANNOUNCEMENT_KIND][1]).group == "announced"
         assert offer.parse(*notices[offer.ANNOUNCEMENT_KIND], secret=b"", now=0).service[:2] == ("shop", "Prices")
-        assert all(is_recent(register.read(pulse_of(each)).data, now=0, lifetime=1) for each in ids)
+        assert all(is_recent(register.read(pulse_key(each)).data, now=0, lifetime=1) for each in ids)
         with Idle(group="announced", store=url):
-            until(lambda: not any(register.read_many([key(each) for each in ids for key in (sheet_of, pulse_of)])))
+            until(lambda: not any(register.read_many([key(each) for each in ids for key in (sheet_key, pulse_key)])))
 
 
 def test_mysql_tables_and_announcements(place, monkeypatch):

@@ -58,16 +58,16 @@ def test_owner_overrides_a_forged_announcement(number: str) -> None:
         owner.register("Greeter", Greeter())
         real = owner.services((app, None, None, None))
         consumer.lookup(f"distributed://{app}/Greeter", timeout=DEADLINE)
-        name = next(iter(owner._offering.announced))
-        before = owner._offering.offers["Greeter"].revision
+        name = next(iter(owner._publisher.announced))
+        before = owner._publisher.offers["Greeter"].revision
         forged = {"app": app, "name": "Greeter", "url": "remote://127.0.0.1:1/x", "n": number}
         refused = consumer.refused
         attacker.announce("service", forged, name)
         if len(number) > 12:
             until(lambda: consumer.refused > refused)
         else:
-            until(lambda: owner._offering.offers["Greeter"].revision > before)
-            until(lambda: consumer._view.offers((app, None, None, None)) == [owner._offering.offers["Greeter"]])
+            until(lambda: owner._publisher.offers["Greeter"].revision > before)
+            until(lambda: consumer._view.offers((app, None, None, None)) == [owner._publisher.offers["Greeter"]])
         # A beacon sends each announcement three times, so the owner must override it again after four seconds.
         until(lambda: consumer.services((app, None, None, None)) == owner.services((app, None, None, None)) == real)
         assert consumer.lookup(f"distributed://{app}/Greeter", timeout=DEADLINE).greet() == "hi"
@@ -81,8 +81,8 @@ def test_signed_service_resists_forgery_and_replay() -> None:
         Beacon(LOOPBACK, period=60.0) as attacker,
     ):
         owner.register("Greeter", Greeter())
-        before = owner._offering.offers["Greeter"].properties(b"ours", time.time())
-        name = next(iter(owner._offering.announced))
+        before = owner._publisher.offers["Greeter"].properties(b"ours", time.time())
+        name = next(iter(owner._publisher.announced))
         with consumer.borrow(f"distributed://{app}/Greeter", timeout=DEADLINE):
             lent = consumer._view.offers((app, None, None, None))
             assert lent[0].on_loan
@@ -103,8 +103,8 @@ MALFORMED_FIELDS = [
 
 
 def test_status_ignores_malformed_peers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("politics.peers.peer.LISTEN", DEADLINE)  # responses can be slow under load
-    monkeypatch.setattr("politics.peers.peer.QUIET", 1.0)
+    monkeypatch.setattr("politics.peers.peer.DISCOVERY_SECONDS", DEADLINE)  # responses can be slow under load
+    monkeypatch.setattr("politics.peers.peer.QUIET_SECONDS", 1.0)
     groups, member = (
         {f"group {secrets.token_hex(6)}": bad for bad in MALFORMED_FIELDS},
         {"host": "web1", "pid": "1", "fence": "5"},

@@ -40,7 +40,7 @@ def worker(own_memcached: Memcached) -> Iterator[TokenWorker]:
     worker = Worker(store=store_url(own_memcached))
     worker.start(lambda term: None)
     assert elected.wait(DEADLINE)
-    until(lambda: process_directory().heard.count(worker.group) == 1, "itself")  # or the flood could crowd it out
+    until(lambda: process_directory().mdns_peers.count(worker.group) == 1, "itself")  # or the flood could crowd it out
     yield worker
     worker.stop()
 
@@ -77,7 +77,7 @@ def test_forged_peers_cause_no_store_traffic(worker: TokenWorker, own_memcached:
 
 def test_peer_count_is_bounded(worker: TokenWorker) -> None:
     flood([forged(worker, number) for number in range(MAX_PEERS + 300)])
-    until(lambda: process_directory().heard.count(worker.group) == MAX_PEERS, "the forged members")
+    until(lambda: process_directory().mdns_peers.count(worker.group) == MAX_PEERS, "the forged members")
     assert len(worker.peers()) == MAX_PEERS - 1
 
 

@@ -52,8 +52,8 @@ def announced(name: str, group: str) -> Iterator[None]:
 
 
 def test_status_doctor_and_resign_show_hosts_literally(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("politics.peers.peer.LISTEN", DEADLINE)  # responses can be slow under load
-    monkeypatch.setattr("politics.peers.peer.QUIET", 1.0)
+    monkeypatch.setattr("politics.peers.peer.DISCOVERY_SECONDS", DEADLINE)  # responses can be slow under load
+    monkeypatch.setattr("politics.peers.peer.QUIET_SECONDS", 1.0)
     groups = {f"group {secrets.token_hex(4)} {host[:8]}": host for host in HOSTS}
     with contextlib.ExitStack() as stack:
         for group, host in groups.items():

@@ -1,4 +1,4 @@
-"""Announcing and hearing, with real multicast on loopback and real processes."""
+"""Beacons in real processes, over real multicast on loopback."""
 
 import asyncio
 import queue
@@ -22,11 +22,10 @@ from tests.support.processes import python, running
 from tests.support.waiting import DEADLINE, until
 
 LOOPBACK = ["127.0.0.1"]
-SOON = 10.0
-QUICK = 0.4
-"""Seconds of a period, a tenth of the usual."""
-NEVER = 60.0
-"""Seconds of a period that is longer than any of these tests: no heartbeat makes up for what was lost."""
+EVENT_TIMEOUT = 10.0
+SHORT_PERIOD = 0.4
+LONG_PERIOD = 60.0
+"""Longer than any of these tests, so that no heartbeat can hide a lost packet."""
 Other = Callable[..., subprocess.Popen[str]]
 OTHER = """
 import sys
@@ -41,7 +40,7 @@ with Beacon(["127.0.0.1"], period=float(sys.argv[2])) as beacon:
 FORKING = """
 import os, warnings
 from discovery import Beacon
-warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12 and later warn of a fork while threads run
+warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12 and later warn about forking with threads
 with Beacon(["127.0.0.1"]) as beacon:
     announcement = beacon.announce("fork", {})
     if not (child := os.fork()):
@@ -93,22 +92,22 @@ except MulticastUnavailable as exc:
 
 @pytest.fixture
 def kind() -> str:
-    """A kind of our own, since all tests of a machine share its loopback."""
+    """A unique announcement kind, because all tests on a host share its loopback."""
     return "".join(secrets.choice("abcdefgh") for _ in range(12))
 
 
 @pytest.fixture
 def beacon() -> Iterator[Beacon]:
-    with Beacon(LOOPBACK, period=QUICK) as beacon:
+    with Beacon(LOOPBACK, period=SHORT_PERIOD) as beacon:
         yield beacon
 
 
 @pytest.fixture
 def other(kind: str) -> Iterator[Other]:
-    """Start a process that announces something; a line of text on its input is what it announces next."""
+    """Start a process that publishes an announcement, and updates it with each line of its stdin."""
     started: list[subprocess.Popen[str]] = []
 
-    def start(period: float = QUICK) -> subprocess.Popen[str]:
+    def start(period: float = SHORT_PERIOD) -> subprocess.Popen[str]:
         command = [sys.executable, "-c", OTHER, kind, str(period)]
         started.append(warm.Popen(command, stdin=subprocess.PIPE, text=True))
         return started[-1]
@@ -119,8 +118,8 @@ def other(kind: str) -> Iterator[Other]:
         process.communicate()
 
 
-def heard(beacon: Beacon, kind: str) -> Callable[[float], tuple[Change, Sighting]]:
-    """What the beacon hears of this kind, one after the other, each within so many seconds."""
+def event_reader(beacon: Beacon, kind: str) -> Callable[[float], tuple[Change, Sighting]]:
+    """Browse a kind, and return a function that waits for the next event."""
     events: queue.Queue[tuple[Change, Sighting]] = queue.Queue()
     beacon.browse(kind, lambda change, sighting: events.put((change, sighting)))
     return lambda seconds: events.get(timeout=seconds)
@@ -132,147 +131,137 @@ def transport_of(beacon):
     return responder._transports[-1]
 
 
-def say(process: subprocess.Popen[str], text: str) -> None:
+def send_line(process: subprocess.Popen[str], text: str) -> None:
     assert process.stdin is not None
     print(text, file=process.stdin, flush=True)
 
 
-def test_others_are_heard_as_they_come_change_and_go(beacon: Beacon, kind: str, other: Other) -> None:
-    """Added, changed at each update, and removed when the process ends in an orderly way."""
-    next_event = heard(beacon, kind)
-    process = other(NEVER)
-    change, first = next_event(DEADLINE)  # it has to start
+def test_browser_sees_added_changed_and_removed(beacon: Beacon, kind: str, other: Other) -> None:
+    next_event = event_reader(beacon, kind)
+    process = other(LONG_PERIOD)
+    change, first = next_event(DEADLINE)  # includes process start-up
     assert (change, first.kind, first.properties, first.addresses) == ("added", kind, {"step": "0"}, ("127.0.0.1",))
     assert first.source == "127.0.0.1"
-    say(process, "1")
-    change, second = next_event(SOON)
+    send_line(process, "1")
+    change, second = next_event(EVENT_TIMEOUT)
     assert (change, second.name, second.properties) == ("changed", first.name, {"step": "1"})
     assert process.stdin is not None
     process.stdin.close()
-    assert next_event(SOON) == ("removed", second)
-    assert process.wait(SOON) == 0
+    assert next_event(EVENT_TIMEOUT) == ("removed", second)
+    assert process.wait(EVENT_TIMEOUT) == 0
 
 
-def test_those_who_were_there_before_are_found_at_once(kind: str, other: Other) -> None:
-    """A beacon that has just been started asks, and hears those whose next heartbeat is a long time off."""
-    with Beacon(LOOPBACK, period=NEVER) as first:
-        next_event = heard(first, kind)
+def test_new_beacon_discovers_existing_ones_without_a_heartbeat(kind: str, other: Other) -> None:
+    with Beacon(LOOPBACK, period=LONG_PERIOD) as first:
+        next_event = event_reader(first, kind)
         for _ in range(3):
-            other(NEVER)
-        names = {next_event(SOON)[1].name for _ in range(3)}
-    with Beacon(LOOPBACK, period=NEVER) as late:
-        next_event = heard(late, kind)
-        assert {next_event(SOON)[1].name for _ in range(3)} == names
+            other(LONG_PERIOD)
+        names = {next_event(EVENT_TIMEOUT)[1].name for _ in range(3)}
+    with Beacon(LOOPBACK, period=LONG_PERIOD) as late:
+        next_event = event_reader(late, kind)
+        assert {next_event(EVENT_TIMEOUT)[1].name for _ in range(3)} == names
 
 
-def test_a_killed_process_is_forgotten(beacon: Beacon, kind: str, other: Other) -> None:
-    """SIGKILL leaves no goodbye, so it is silence that removes it. One that lives on is not removed meanwhile."""
-    with Beacon(LOOPBACK, period=NEVER) as survivor:
+def test_killed_process_expires_and_live_one_does_not(beacon: Beacon, kind: str, other: Other) -> None:
+    with Beacon(LOOPBACK, period=LONG_PERIOD) as survivor:
         survivor.announce(kind, {"who": "survivor"})
-        next_event = heard(beacon, kind)
-        assert next_event(SOON)[0] == "added"
+        next_event = event_reader(beacon, kind)
+        assert next_event(EVENT_TIMEOUT)[0] == "added"
         process = other()
-        _, killed = next_event(DEADLINE)  # it has to start
+        _, killed = next_event(DEADLINE)  # includes process start-up
         process.kill()
-        assert next_event(SOON) == ("removed", killed)
+        assert next_event(EVENT_TIMEOUT) == ("removed", killed)
 
 
-def test_a_goodbye_right_after_an_update_is_heard(kind: str) -> None:
-    """A leader resigns and stops at once: nobody hears the update, but everybody hears that it has gone."""
-    with Beacon(LOOPBACK, period=NEVER) as listener, Beacon(LOOPBACK, period=NEVER) as beacon:
-        next_event = heard(listener, kind)
+def test_goodbye_right_after_an_update_is_received(kind: str) -> None:
+    with Beacon(LOOPBACK, period=LONG_PERIOD) as listener, Beacon(LOOPBACK, period=LONG_PERIOD) as beacon:
+        next_event = event_reader(listener, kind)
         announcement = beacon.announce(kind, {"fence": "1"})
-        assert next_event(SOON)[0] == "added"
+        assert next_event(EVENT_TIMEOUT)[0] == "added"
         announcement.update({})
         beacon.close()
-        while (change := next_event(SOON)[0]) == "changed":
+        while (change := next_event(EVENT_TIMEOUT)[0]) == "changed":
             pass
         assert change == "removed"
 
 
-def test_each_update_is_heard(kind: str) -> None:
-    """Also one that goes back to what was announced less than a second ago, and one that changes nothing."""
-    with Beacon(LOOPBACK, period=NEVER) as listener, Beacon(LOOPBACK, period=NEVER) as beacon:
-        next_event = heard(listener, kind)
+def test_reverted_and_identical_updates_are_received(kind: str) -> None:
+    with Beacon(LOOPBACK, period=LONG_PERIOD) as listener, Beacon(LOOPBACK, period=LONG_PERIOD) as beacon:
+        next_event = event_reader(listener, kind)
         announcement = beacon.announce(kind, {"n": "1"})
-        assert next_event(SOON)[0] == "added"
+        assert next_event(EVENT_TIMEOUT)[0] == "added"
         for number in ("2", "1", "1"):
             announcement.update({"n": number})
-            change, sighting = next_event(SOON)
+            change, sighting = next_event(EVENT_TIMEOUT)
             assert (change, sighting.properties) == ("changed", {"n": number})
 
 
 @pytest.mark.parametrize("what", ["update", "goodbye"])
-def test_a_lost_packet_is_made_up_for(kind: str, what: str) -> None:
-    """A change is sent again before the next heartbeat."""
-    with Beacon(LOOPBACK, period=NEVER) as listener, Beacon(LOOPBACK, period=2 * SOON) as beacon:
-        next_event = heard(listener, kind)
+def test_lost_packet_is_retransmitted_before_the_next_heartbeat(kind: str, what: str) -> None:
+    with Beacon(LOOPBACK, period=LONG_PERIOD) as listener, Beacon(LOOPBACK, period=2 * EVENT_TIMEOUT) as beacon:
+        next_event = event_reader(listener, kind)
         announcement = beacon.announce(kind, {"n": "1"})
-        assert next_event(SOON)[0] == "added"
+        assert next_event(EVENT_TIMEOUT)[0] == "added"
         transport, lost = transport_of(beacon), queue.Queue()
         transport.sendto = lambda data, _: lost.put(data)
         announcement.update({"n": "2"}) if what == "update" else announcement.withdraw()
-        lost.get(timeout=SOON)
+        lost.get(timeout=EVENT_TIMEOUT)
         del transport.sendto
-        assert next_event(SOON)[0] == {"update": "changed", "goodbye": "removed"}[what]
+        assert next_event(EVENT_TIMEOUT)[0] == {"update": "changed", "goodbye": "removed"}[what]
 
 
-def test_a_last_goodbye_that_is_lost_is_made_up_for(kind: str) -> None:
-    """A beacon that closes sends no heartbeats any more, so it says goodbye twice."""
-    with Beacon(LOOPBACK, period=NEVER) as listener, Beacon(LOOPBACK, period=NEVER) as beacon:
-        next_event = heard(listener, kind)
+def test_lost_goodbye_is_retransmitted_on_close(kind: str) -> None:
+    with Beacon(LOOPBACK, period=LONG_PERIOD) as listener, Beacon(LOOPBACK, period=LONG_PERIOD) as beacon:
+        next_event = event_reader(listener, kind)
         beacon.announce(kind, {})
-        assert next_event(SOON)[0] == "added"
+        assert next_event(EVENT_TIMEOUT)[0] == "added"
         transport, lost = transport_of(beacon), []
         send = transport.sendto
         # The first two packets are the private goodbye and zeroconf's.
         transport.sendto = lambda data, to: send(data, to) if len(lost) >= 2 else lost.append(data)
         beacon.close()
-        assert next_event(SOON)[0] == "removed"
+        assert next_event(EVENT_TIMEOUT)[0] == "removed"
 
 
-def test_what_was_packed_is_sent_as_it_is(beacon: Beacon, kind: str) -> None:
-    """Properties that were packed once, to see whether they can be sent, are not packed again."""
-    next_event = heard(beacon, kind)
+def test_prepacked_properties_are_accepted(beacon: Beacon, kind: str) -> None:
+    next_event = event_reader(beacon, kind)
     announcement = beacon.announce(kind, pack({"a": "1"}))
-    assert next_event(SOON)[1].properties == {"a": "1"}
+    assert next_event(EVENT_TIMEOUT)[1].properties == {"a": "1"}
     announcement.update(pack({"a": "2"}))
-    assert next_event(SOON)[1].properties == {"a": "2"}
+    assert next_event(EVENT_TIMEOUT)[1].properties == {"a": "2"}
 
 
-def test_a_beacon_hears_itself(beacon: Beacon, kind: str) -> None:
-    """Announced, updated and withdrawn in one process, and known at once to those who browse later."""
+def test_beacon_discovers_its_own_announcements(beacon: Beacon, kind: str) -> None:
     announcement = beacon.announce(kind, {"a": "1"})
-    early = heard(beacon, kind)
-    assert early(SOON)[0] == "added"
-    late = heard(beacon, kind)
-    assert late(SOON)[1].properties == {"a": "1"}
+    early = event_reader(beacon, kind)
+    assert early(EVENT_TIMEOUT)[0] == "added"
+    late = event_reader(beacon, kind)
+    assert late(EVENT_TIMEOUT)[1].properties == {"a": "1"}
     announcement.update({"a": "2"})
-    assert [early(SOON)[0], late(SOON)[0]] == ["changed", "changed"]
+    assert [early(EVENT_TIMEOUT)[0], late(EVENT_TIMEOUT)[0]] == ["changed", "changed"]
     announcement.withdraw()
     announcement.update({"a": "3"})
-    assert [early(SOON)[0], late(SOON)[0]] == ["removed", "removed"]
+    assert [early(EVENT_TIMEOUT)[0], late(EVENT_TIMEOUT)[0]] == ["removed", "removed"]
 
 
-def test_browsing_can_be_ended_and_may_raise(beacon: Beacon, kind: str, caplog: pytest.LogCaptureFixture) -> None:
-    """A callback that raises is logged and the others go on; one that was ended is not called again."""
-
+def test_failing_callback_is_logged_and_cancelled_one_is_not_called(
+    beacon: Beacon, kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
     def raising(change: Change, sighting: Sighting) -> None:
         raise ZeroDivisionError(change)
 
     ended: list[Change] = []
     beacon.browse(kind, raising)
     beacon.browse(kind, lambda change, _: ended.append(change))()
-    next_event = heard(beacon, kind)
+    next_event = event_reader(beacon, kind)
     beacon.announce(kind, {})
-    assert next_event(SOON)[0] == "added"
+    assert next_event(EVENT_TIMEOUT)[0] == "added"
     assert "ZeroDivisionError" in caplog.text
     assert ended == []
 
 
-def test_an_error_ends_no_heartbeat(kind: str, caplog: pytest.LogCaptureFixture) -> None:
-    """Nothing can be sent for some heartbeats, which is logged once. Then all are heard again."""
-    with Beacon(LOOPBACK, period=NEVER) as listener, Beacon(LOOPBACK, period=0.1) as beacon:
+def test_send_error_is_logged_once_and_heartbeats_continue(kind: str, caplog: pytest.LogCaptureFixture) -> None:
+    with Beacon(LOOPBACK, period=LONG_PERIOD) as listener, Beacon(LOOPBACK, period=0.1) as beacon:
         transport, lost = transport_of(beacon), queue.Queue()
 
         def fail(data, _):
@@ -280,40 +269,37 @@ def test_an_error_ends_no_heartbeat(kind: str, caplog: pytest.LogCaptureFixture)
             raise ZeroDivisionError
 
         transport.sendto = fail
-        next_event = heard(listener, kind)
+        next_event = event_reader(listener, kind)
         beacon.announce(kind, {})
         for _ in range(6):
-            lost.get(timeout=SOON)
+            lost.get(timeout=EVENT_TIMEOUT)
         del transport.sendto
-        assert next_event(SOON)[0] == "added"
+        assert next_event(EVENT_TIMEOUT)[0] == "added"
     assert [record.levelname for record in caplog.records] == ["WARNING"]
     assert "ZeroDivisionError" in caplog.text
 
 
-def test_a_callback_may_exit(beacon: Beacon, kind: str) -> None:
-    """`sys.exit` in a callback ends neither the beacon nor its process."""
+def test_sys_exit_in_a_callback_does_not_stop_the_beacon(beacon: Beacon, kind: str) -> None:
     beacon.browse(kind, lambda change, _: sys.exit(change))
-    next_event = heard(beacon, kind)
+    next_event = event_reader(beacon, kind)
     beacon.announce(kind, {}).withdraw()
     beacon.announce(kind, {})
-    assert next_event(SOON)[0] == "added"
+    assert next_event(EVENT_TIMEOUT)[0] == "added"
 
 
-def test_a_beacon_needs_no_loop_of_the_program() -> None:
-    """A program may have installed loops of another kind, such as those of uvloop."""
+def test_beacon_ignores_the_event_loop_policy() -> None:
     with python(OTHER_LOOPS) as process:
         assert process.line("added")
 
 
-def test_what_still_runs_on_the_loop_is_cancelled() -> None:
-    """Otherwise Ctrl-C while a beacon begins leaves sockets open, and prints errors of asyncio."""
+def test_pending_tasks_are_cancelled_when_the_loop_stops() -> None:
+    """Otherwise Ctrl-C during start-up leaks sockets and prints asyncio errors."""
     with running_loop() as loop:
         waits = asyncio.run_coroutine_threadsafe(asyncio.sleep(DEADLINE), loop)
     assert waits.cancelled()
 
 
-def test_ctrl_c_while_the_thread_of_a_loop_begins(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It ends the program, and is not taken for a failure of multicast."""
+def test_ctrl_c_during_loop_start_up_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
     runs = threading.Event()
 
     class Loop(BeaconLoop):
@@ -333,56 +319,53 @@ def test_ctrl_c_while_the_thread_of_a_loop_begins(monkeypatch: pytest.MonkeyPatc
         pass
 
 
-def test_a_thread_that_can_run_no_loop_is_an_error_and_no_hang() -> None:
-    """Under gevent all threads are one, and the first beacon has its loop."""
+def test_start_fails_if_the_thread_already_runs_a_loop() -> None:
+    """Under gevent all threads share one OS thread, whose loop belongs to the first beacon."""
     with python(NO_LOOP) as process:
-        assert process.line("cannot use multicast on 127.0.0.1: Cannot run the event loop")
+        assert process.line("Cannot run the event loop")
 
 
-def test_noise_is_ignored(beacon: Beacon, kind: str) -> None:
-    """Random bytes, and well-formed announcements by strangers that are not ours, change nothing."""
-    next_event = heard(beacon, kind)
+def test_garbage_and_foreign_records_are_ignored(beacon: Beacon, kind: str) -> None:
+    next_event = event_reader(beacon, kind)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(LOOPBACK[0]))
         for size in (1, 12, 500, 8000):
             sender.sendto(secrets.token_bytes(size), ("224.0.0.251", 5353))
-    stranger = Zeroconf(LOOPBACK)
+    foreign = Zeroconf(LOOPBACK)
     named = b"\x21_id=" + kind.encode() + b"-0123456789abcdef"
     for number, text in enumerate((named + b"\x03a=\xff", b"\x03a=b", named[:-1])):
         full = f"{kind}-{number}._politics._tcp.local."
         info = ServiceInfo("_politics._tcp.local.", full, 1, properties=text, server=full, parsed_addresses=LOOPBACK)
-        stranger.register_service(info, cooperating_responders=True)
+        foreign.register_service(info, cooperating_responders=True)
     beacon.announce(kind, {"real": "yes"})
-    assert next_event(SOON)[1].properties == {"real": "yes"}
-    stranger.close()
+    assert next_event(EVENT_TIMEOUT)[1].properties == {"real": "yes"}
+    foreign.close()
 
 
-def test_a_flood_of_names_is_bounded(beacon: Beacon, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Past the limit new names are ignored, those known stay known and may change."""
-    next_event = heard(beacon, kind)
+def test_full_cache_ignores_new_names_but_accepts_updates(
+    beacon: Beacon, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    next_event = event_reader(beacon, kind)
     announcement = beacon.announce(kind, {"n": "1"})
-    assert next_event(SOON)[0] == "added"
-    monkeypatch.setattr(discovery.beacon.cache, "MAX_HEARD", 0)
+    assert next_event(EVENT_TIMEOUT)[0] == "added"
+    monkeypatch.setattr(discovery.beacon.cache, "MAX_CACHED_ANNOUNCEMENTS", 0)
     beacon.announce(kind, {"n": "2"})
     announcement.update({"n": "3"})
-    change, sighting = next_event(SOON)
+    change, sighting = next_event(EVENT_TIMEOUT)
     assert (change, sighting.name, sighting.properties) == ("changed", announcement.name, {"n": "3"})
 
 
-def test_a_forked_child_can_close_its_copy() -> None:
-    """It does nothing there and does not wait for a thread that only the parent has."""
+def test_close_in_a_forked_child_does_not_block() -> None:
     with python(FORKING) as process:
         assert process.line() == "7"
 
 
-def test_where_there_is_no_multicast_it_says_so() -> None:
-    """An address that is no interface of this machine is named in the error."""
+def test_unknown_interface_is_named_in_the_error() -> None:
     with pytest.raises(MulticastUnavailable, match=r"203\.0\.113\.1"):
         Beacon(["203.0.113.1"]).start()
 
 
-def test_a_beacon_that_is_off_says_so(kind: str) -> None:
-    """Announcing or browsing before the start, or after the end, is an error; closing twice is none."""
+def test_stopped_beacon_rejects_announce_and_browse(kind: str) -> None:
     beacon = Beacon(LOOPBACK)
     with pytest.raises(MulticastUnavailable, match="not started"):
         beacon.announce(kind, {})
@@ -393,8 +376,7 @@ def test_a_beacon_that_is_off_says_so(kind: str) -> None:
 
 
 @pytest.mark.parametrize("bad", ["", "Ring", "ring-1", "ring ring"])
-def test_a_bad_kind_is_refused_by_name(beacon: Beacon, bad: str) -> None:
-    """Kinds are words in small letters; the message shows what was given."""
+def test_invalid_kind_is_named_in_the_error(beacon: Beacon, bad: str) -> None:
     with pytest.raises(BadAnnouncement, match=repr(bad)):
         beacon.announce(bad, {})
 
@@ -403,9 +385,9 @@ def test_a_bad_kind_is_refused_by_name(beacon: Beacon, bad: str) -> None:
     "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet as e; e.monkey_patch()"]
 )
 def test_monkey_patched_beacon_discovers_and_is_discovered(beacon, kind, patch):
-    next_event = heard(beacon, kind)
+    next_event = event_reader(beacon, kind)
     beacon.announce(kind, {"by": "plain"})
-    assert next_event(SOON)[0] == "added"
+    assert next_event(EVENT_TIMEOUT)[0] == "added"
     with running("env", sys.executable, "-uc", patch + GREEN, kind) as process:
         until(lambda: {"discovered plain", "browsed []"} <= set(process.lines))
-        assert next_event(SOON)[1].properties == {"by": "green"}
+        assert next_event(EVENT_TIMEOUT)[1].properties == {"by": "green"}

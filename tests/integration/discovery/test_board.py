@@ -1,4 +1,4 @@
-"""What processes announce in a store: the store loses it, goes away, and is full of dead and of strange cells."""
+"""Announcements in a store that loses keys, goes down, or holds stale and malformed data."""
 
 import json
 import math
@@ -16,15 +16,15 @@ import pytest
 
 from discovery import Registry
 from discovery.beacon import new_name
-from discovery.board import Board, Notices, Voice
+from discovery.board import Board, BoardParticipant, Notices
 from discovery.board.cells import ROSTER, read_roster
-from discovery.board.reader import NEAR
-from discovery.board.writer import OwnCells
+from discovery.board.reader import MONITORED_NEIGHBOURS
+from discovery.board.writer import BoardWriter
 from discovery.errors import BadAnnouncement, ServiceNotFound, ServiceTaken
 from discovery.registry import Service
 from discovery.registry.offer import Offer
 from discovery.registry.store_transport import StoreTransport
-from discovery.registry.transport import is_for_others
+from discovery.registry.transport import is_reachable_by_peers
 from election import Register, StoreUnavailable, open_register
 from election.stores.memory import MemoryRegister
 from tests.support.processes import free_port
@@ -35,59 +35,63 @@ BEAT = 0.2
 LOOPBACK = ["127.0.0.1"]
 
 
-class Speaker:
-    """A process on the board: what it says, and what it hears of others."""
+class Participant:
+    """Simulates one process on a board, and records what it receives."""
 
-    def __init__(self, store: Register, says: Notices | None = None, period: float = BEAT, haste: bool = True) -> None:
-        self.says: Notices = says or {}
+    def __init__(
+        self, store: Register, notices: Notices | None = None, period: float = BEAT, haste: bool = True
+    ) -> None:
+        self.notices: Notices = notices or {}
         self.pause: Callable[[], object] = list
-        self.heard: dict[str, object] = {}
-        self.told = list[tuple[str, bool]]()
-        self.voice = Voice("thing", store, self._say, self._hear, closes=True, haste=haste)
+        self.received: dict[str, object] = {}
+        self.events = list[tuple[str, bool]]()
+        self.voice = BoardParticipant("thing", store, self._notices, self._receive, closes=True, haste=haste)
         self.board = Board((0, id(self), period), period)
         self.board.add(self.voice)
 
-    def _say(self) -> Notices:
+    def _notices(self) -> Notices:
         self.pause()
-        return self.says
+        return self.notices
 
-    def _hear(self, name: str, properties: object) -> None:
-        if name in self.says:
+    def _receive(self, name: str, properties: object) -> None:
+        if name in self.notices:
             return
         if properties == {"text": "strange"}:
             raise ValueError(name)
-        self.told.append((name, properties is not None))
+        self.events.append((name, properties is not None))
         if properties is None:
-            self.heard.pop(name, None)
+            self.received.pop(name, None)
         else:
-            self.heard[name] = properties
+            self.received[name] = properties
 
-    def say(self, **says: str) -> None:
-        self.says = {name: {"text": text} for name, text in says.items()}
+    def publish(self, **notices: str) -> None:
+        self.notices = {name: {"text": text} for name, text in notices.items()}
         self.board.change()
 
     def leave(self) -> None:
         self.board.leave(self.voice, DEADLINE)
 
 
-Speak = Callable[..., Speaker]
+Join = Callable[..., Participant]
 
 
 @pytest.fixture
-def speak() -> Iterator[Speak]:
-    """Speakers that are silenced at the end."""
+def join() -> Iterator[Join]:
+    """Start participants that leave at the end of the test."""
     with ExitStack() as stack:
 
-        def start(store: Register, says: Notices | None = None, period: float = BEAT, haste: bool = True) -> Speaker:
-            speaker = Speaker(store, says, period, haste)
-            stack.callback(speaker.leave)
-            return speaker
+        def start(
+            store: Register, notices: Notices | None = None, period: float = BEAT, haste: bool = True
+        ) -> Participant:
+            participant = Participant(store, notices, period, haste)
+            stack.callback(participant.leave)
+            return participant
 
         yield start
 
 
 class Counting(MemoryRegister):
-    """Counts what is written."""
+    """Records the key of every write."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -98,116 +102,113 @@ class Counting(MemoryRegister):
         return super().swap(name, data, expected)
 
 
-def test_a_process_writes_one_cell_a_heartbeat_and_a_reader_none(speak: Speak) -> None:
-    """However much it says."""
+def test_writer_writes_one_key_per_heartbeat_and_reader_none(join: Join) -> None:
     store = Counting()
-    speaker, listener = speak(store, {str(number): {"a": "b"} for number in range(500)}), speak(store)
-    until(lambda: len(listener.heard) == 500)
+    participant, listener = join(store, {str(number): {"a": "b"} for number in range(500)}), join(store)
+    until(lambda: len(listener.received) == 500)
     until(lambda: len(store.written) > 10)
-    begun, pulses = len(store.written), 10
-    until(lambda: len(store.written) >= begun + pulses)
-    assert {name.startswith("\t") for name in store.written[begun:]} == {True}
+    start, pulses = len(store.written), 10
+    until(lambda: len(store.written) >= start + pulses)
+    assert {name.startswith("\t") for name in store.written[start:]} == {True}
     assert sum(name.startswith("\t") for name in store.written) == len(store.written) - 3
-    speaker.leave()
-    until(lambda: not listener.heard)
+    participant.leave()
+    until(lambda: not listener.received)
     assert list(store.names()) == []
 
 
-def test_fifty_newcomers_at_once_hear_each_other(speak: Speak) -> None:
-    """And what one of them changes is heard by all."""
+def test_fifty_processes_starting_together_discover_each_other(join: Join) -> None:
     store = MemoryRegister()
-    speakers = [speak(store, {f"n{number}": {"text": "a"}}, 3.0) for number in range(50)]
-    until(lambda: all(len(speaker.heard) == 49 for speaker in speakers))
-    speakers[0].say(n0="b")
-    until(lambda: all(speaker.heard["n0"] == {"text": "b"} for speaker in speakers[1:]))
-    assert all(told for speaker in speakers for _, told in speaker.told), "nobody was taken for dead"
+    participants = [join(store, {f"n{number}": {"text": "a"}}, 3.0) for number in range(50)]
+    until(lambda: all(len(participant.received) == 49 for participant in participants))
+    participants[0].publish(n0="b")
+    until(lambda: all(participant.received["n0"] == {"text": "b"} for participant in participants[1:]))
+    assert all(added for participant in participants for _, added in participant.events), (
+        "a live process was declared dead"
+    )
 
 
-def test_one_that_is_not_in_haste_reads_all_only_when_somebody_asks(speak: Speak) -> None:
-    """Until then it knows its neighbours, since it finds out whether they live."""
+def test_lazy_participant_reads_only_neighbours_until_settle(join: Join) -> None:
     store = MemoryRegister()
-    for number in range(2 * NEAR):
-        speak(store, {str(number): {}}, 3.0)
-    until(lambda: len(listed(store)) == 2 * NEAR)
-    calm = speak(store, {"calm": {}}, haste=False)
-    until(lambda: len(listed(store)) == 2 * NEAR + 1)
-    until(lambda: len(calm.heard) >= NEAR)
-    assert len(calm.heard) == NEAR
-    calm.board.settle(DEADLINE)
-    assert len(calm.heard) == 2 * NEAR
+    for number in range(2 * MONITORED_NEIGHBOURS):
+        join(store, {str(number): {}}, 3.0)
+    until(lambda: len(listed(store)) == 2 * MONITORED_NEIGHBOURS)
+    lazy = join(store, {"calm": {}}, haste=False)
+    until(lambda: len(listed(store)) == 2 * MONITORED_NEIGHBOURS + 1)
+    until(lambda: len(lazy.received) >= MONITORED_NEIGHBOURS)
+    assert len(lazy.received) == MONITORED_NEIGHBOURS
+    lazy.board.settle(DEADLINE)
+    assert len(lazy.received) == 2 * MONITORED_NEIGHBOURS
 
 
 def listed(store: Register) -> set[str]:
-    """The processes in the roster."""
+    """Return the process IDs in the roster."""
     cell = store.read(ROSTER)
     return {*read_roster(cell.data if cell else b"").revisions}
 
 
-def test_a_flushed_store_has_everything_back_after_a_heartbeat(own_memcached: Memcached, speak: Speak) -> None:
-    """Nobody hears that anything was gone."""
-    one, two, reader = (speak(open_register(own_memcached.url), says) for says in ({"1": {}}, {"2": {}}, {}))
-    until(lambda: reader.heard.keys() == {"1", "2"})
+def test_flushed_store_is_repopulated_without_removal_events(own_memcached: Memcached, join: Join) -> None:
+    one, two, reader = (join(open_register(own_memcached.url), notices) for notices in ({"1": {}}, {"2": {}}, {}))
+    until(lambda: reader.received.keys() == {"1", "2"})
     store = open_register(own_memcached.url)
     own_memcached.ask("flush_all")
     until(lambda: len(listed(store)) == 2)
     store.close()
-    one.say(**{"1": "new"})
-    until(lambda: two.heard == {"1": {"text": "new"}} and reader.heard == {"1": {"text": "new"}, "2": {}})
-    assert all(told for speaker in (one, two, reader) for _, told in speaker.told)
+    one.publish(**{"1": "new"})
+    until(lambda: two.received == {"1": {"text": "new"}} and reader.received == {"1": {"text": "new"}, "2": {}})
+    assert all(added for participant in (one, two, reader) for _, added in participant.events)
 
 
-def test_a_store_that_goes_away_and_comes_back_empty(
-    own_memcached: Memcached, speak: Speak, caplog: pytest.LogCaptureFixture
+def test_announcements_survive_a_store_restart(
+    own_memcached: Memcached, join: Join, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """What was known is believed meanwhile, and said again when the store is back."""
     caplog.set_level("INFO", "discovery")
-    speakers = [speak(open_register(own_memcached.url), {str(number): {}}) for number in range(2)]
-    until(lambda: all(speaker.heard for speaker in speakers))
+    participants = [join(open_register(own_memcached.url), {str(number): {}}) for number in range(2)]
+    until(lambda: all(participant.received for participant in participants))
     own_memcached.stop()
-    until(lambda: sum("until the store answers" in line for line in caplog.messages) == 2)
-    assert all(speaker.heard and speaker.board.trouble for speaker in speakers)
+    until(lambda: sum("suspended" in line for line in caplog.messages) == 2)
+    assert all(participant.received and participant.board.trouble for participant in participants)
     own_memcached.start()
-    until(lambda: not any(speaker.board.trouble for speaker in speakers))
-    speakers[0].say(**{"0": "new"})
-    until(lambda: speakers[1].heard == {"0": {"text": "new"}})
-    assert all(told for speaker in speakers for _, told in speaker.told), "nobody was taken for dead"
-    assert sum("answers again" in line for line in caplog.messages) == 2
+    until(lambda: not any(participant.board.trouble for participant in participants))
+    participants[0].publish(**{"0": "new"})
+    until(lambda: participants[1].received == {"0": {"text": "new"}})
+    assert all(added for participant in participants for _, added in participant.events), (
+        "a live process was declared dead"
+    )
+    assert sum("reachable again" in line for line in caplog.messages) == 2
 
 
-def test_the_dead_are_removed(speak: Speak) -> None:
-    """By any process that lives. One that was only stopped for a while comes back."""
+def test_paused_process_is_removed_and_returns_when_resumed(join: Join) -> None:
     store = Counting()
-    dead, living = speak(store, {"dead": {}}), speak(store, {"living": {}})
-    until(lambda: living.heard and dead.heard)
-    stopped, go_on = threading.Event(), threading.Event()
+    dead, living = join(store, {"dead": {}}), join(store, {"living": {}})
+    until(lambda: living.received and dead.received)
+    stopped, resume = threading.Event(), threading.Event()
 
     def pause() -> None:
         stopped.set()
-        go_on.wait(DEADLINE)
+        resume.wait(DEADLINE)
 
     dead.pause = pause
     assert stopped.wait(DEADLINE)
-    until(lambda: not living.heard)
+    until(lambda: not living.received)
     until(lambda: len(listed(store)) == 1)
     until(lambda: sum(store.read(name) is not None for name in {*store.written}) == 3)
-    go_on.set()
-    until(lambda: living.heard and len(listed(store)) == 2)
+    resume.set()
+    until(lambda: living.received and len(listed(store)) == 2)
 
 
-def test_those_who_died_long_ago_are_not_heard(speak: Speak, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A newcomer does not wait for three heartbeats to find that out, unless the clocks differ."""
+def test_process_with_a_stale_pulse_is_not_reported(join: Join, monkeypatch: pytest.MonkeyPatch) -> None:
     store, clock = Counting(), [time.time() - 60]
     with monkeypatch.context() as patched:
         patched.setattr("time.time", lambda: clock[0])
-        speak(store, {"slow": {}})
+        join(store, {"slow": {}})
         until(lambda: len(store.written) > 3)
-    reader = speak(store, period=60.0)
+    reader = join(store, period=60.0)
     reader.board.settle(DEADLINE)
-    assert reader.heard == {}
+    assert reader.received == {}
 
 
 IDS = [f"{number:016x}" for number in range(4)]
-STRANGE = [
+MALFORMED = [
     b"",
     b"5",
     b"[]",
@@ -218,80 +219,73 @@ STRANGE = [
 ]
 
 
-@pytest.mark.parametrize("data", STRANGE)
-def test_strange_cells_harm_nobody(speak: Speak, data: bytes) -> None:
-    """A roster that nobody can read is replaced, and strange sheets are not heard."""
+@pytest.mark.parametrize("data", MALFORMED)
+def test_malformed_roster_and_sheets_are_ignored(join: Join, data: bytes) -> None:
     store = MemoryRegister()
     store.swap(ROSTER, data, None)
     bomb = zlib.compress(json.dumps([1, 1, {"x" * 30_000_000: {}}]).encode())
     for key, sheet in zip(IDS, [b"", data, zlib.compress(data), bomb], strict=True):
         store.swap(f"{ROSTER}{key}", sheet, None)
-    speakers = [speak(store, {str(number): {}}) for number in range(2)]
-    until(lambda: [list(speaker.heard) for speaker in speakers] == [["1"], ["0"]])
+    participants = [join(store, {str(number): {}}) for number in range(2)]
+    until(lambda: [list(participant.received) for participant in participants] == [["1"], ["0"]])
 
 
-def test_a_strange_announcement_hides_no_other(speak: Speak) -> None:
-    """Nor does it end the thread."""
+def test_failing_callback_does_not_hide_other_announcements(join: Join) -> None:
     store = MemoryRegister()
-    speaker, listener = speak(store, {"a": {"text": "strange"}, "b": {}}), speak(store)
-    until(lambda: listener.heard == {"b": {}})
-    speaker.say(c="fine")
-    until(lambda: listener.heard == {"c": {"text": "fine"}})
+    participant, listener = join(store, {"a": {"text": "strange"}, "b": {}}), join(store)
+    until(lambda: listener.received == {"b": {}})
+    participant.publish(c="fine")
+    until(lambda: listener.received == {"c": {"text": "fine"}})
 
 
-def test_five_hundred_services_fit_and_what_is_too_much_is_refused() -> None:
-    """By the call that offers it. They are signed, and each has a text."""
+def test_five_hundred_services_fit_and_an_oversized_sheet_is_rejected() -> None:
     transport, port = StoreTransport(MemoryRegister(), lambda *_: None, 3.0), 41234
 
     def publish(*texts: str) -> None:
         for number, text in enumerate(texts):
-            url, lender = (f"remote://192.168.100.200:{port}/{secrets.token_hex(8)}" for _ in range(2))
+            url, lender = (f"remote://198.51.100.200:{port}/{secrets.token_hex(8)}" for _ in range(2))
             offer = Offer(new_name("service"), Service("shop", f"Service{number}", url, text), lender)
             transport.publish(offer.name, offer.properties(b"secret", time.time()))
 
     transport.start()
     publish(*(f"The stock of shelf {number}" for number in range(500)))
-    with pytest.raises(BadAnnouncement, match="shorten the descriptions"):
+    with pytest.raises(BadAnnouncement, match="descriptions"):
         publish(*(secrets.token_hex(100) for _ in range(500)))
     transport.close()
 
 
-def test_a_registry_may_start_before_its_store(own_memcached: Memcached) -> None:
-    """It says where it looked, and finds what is there as soon as the store answers."""
+def test_registry_can_start_before_its_store(own_memcached: Memcached) -> None:
     own_memcached.stop()
     with Registry("shop", interfaces=LOOPBACK, store=own_memcached.url, heartbeat=BEAT) as registry:
-        registry.register("Stock", url="http://10.0.0.1")
-        with pytest.raises(ServiceNotFound, match=r"from the store memcached://.*, which does not answer"):
+        registry.register("Stock", url="http://192.0.2.1")
+        with pytest.raises(ServiceNotFound, match=r"memcached://.*unreachable"):
             registry.find("Billing", timeout=0)
         own_memcached.start()
         with Registry(interfaces=LOOPBACK, store=own_memcached.url) as other:
-            assert other.find("Stock", timeout=DEADLINE) == "http://10.0.0.1"
+            assert other.find("Stock", timeout=DEADLINE) == "http://192.0.2.1"
 
 
-def test_all_that_a_process_announces_shares_one_heartbeat(own_memcached: Memcached) -> None:
-    """Its registries find each other's services all the same."""
+def test_registries_in_one_process_share_a_board(own_memcached: Memcached) -> None:
     url = own_memcached.url
     with Registry("a", interfaces=LOOPBACK, store=url) as one, Registry("b", interfaces=LOOPBACK, store=url) as two:
-        one.register("Stock", url="http://10.0.0.1")
-        two.register("Billing", url="http://10.0.0.2")
-        assert one.find("Billing", timeout=DEADLINE) == "http://10.0.0.2"
-        assert two.find("Stock", timeout=DEADLINE) == "http://10.0.0.1"
+        one.register("Stock", url="http://192.0.2.1")
+        two.register("Billing", url="http://192.0.2.2")
+        assert one.find("Billing", timeout=DEADLINE) == "http://192.0.2.2"
+        assert two.find("Stock", timeout=DEADLINE) == "http://192.0.2.1"
         with closing(open_register(url)) as store:
             assert len(listed(store)) == 1
 
 
-def test_a_name_that_was_taken_a_moment_ago_is_taken(own_memcached: Memcached) -> None:
-    """Other processes look at the store only now and then, but also before they take a name."""
-    url = own_memcached.url  # two heartbeats, so that there are two boards
+def test_register_reads_the_store_before_claiming_a_name(own_memcached: Memcached) -> None:
+    url = own_memcached.url  # different heartbeats give each registry its own board
     with Registry("a", store=url, heartbeat=3.0) as one, Registry("a", store=url, heartbeat=4.0) as two:
         for number in range(3):
-            one.register(f"Stock{number}", url="http://10.0.0.1")
+            one.register(f"Stock{number}", url="http://192.0.2.1")
             with pytest.raises(ServiceTaken):
-                two.register(f"Stock{number}", url="http://10.0.0.2")
+                two.register(f"Stock{number}", url="http://192.0.2.2")
 
 
-def test_a_service_behind_a_published_port(own_memcached: Memcached) -> None:
-    """As in a container: it is announced under the address of the host."""
+def test_advertised_host_and_port_are_announced(own_memcached: Memcached) -> None:
     url, port = own_memcached.url, free_port()
     with Registry("a", interfaces=LOOPBACK, store=url, port=port, advertise="localhost") as inside:
         inside.register("Text", str)
@@ -301,18 +295,17 @@ def test_a_service_behind_a_published_port(own_memcached: Memcached) -> None:
 
 
 @pytest.mark.parametrize(
-    ("host", "place", "told"),
+    ("host", "store_hosts", "published"),
     [
-        ("127.0.0.1", ["10.0.0.5"], False),
-        ("[::1]", ["10.0.0.5", "localhost"], False),
+        ("127.0.0.1", ["192.0.2.5"], False),
+        ("[::1]", ["192.0.2.5", "localhost"], False),
         ("127.0.0.1", ["127.0.0.1", "localhost", "::1"], True),
         ("127.0.0.1", [], True),  # a file
-        ("10.0.0.7", ["10.0.0.5"], True),
+        ("192.0.2.7", ["192.0.2.5"], True),
     ],
 )
-def test_nobody_is_sent_to_a_loopback_of_his_own(host: str, place: list[str], told: bool) -> None:
-    """A machine without a network has no other address."""
-    assert is_for_others({"name": "Stock", "lender": f"remote://{host}:7650/id"}, place) is told
+def test_loopback_offer_is_not_published_in_a_remote_store(host: str, store_hosts: list[str], published: bool) -> None:
+    assert is_reachable_by_peers({"name": "Stock", "lender": f"remote://{host}:7650/id"}, store_hosts) is published
 
 
 class Crashing(Counting):
@@ -338,18 +331,18 @@ class Crashing(Counting):
 
 
 @pytest.mark.parametrize("writes", range(1, 6))
-def test_keys_are_collected_wherever_a_process_is_killed(speak, writes):
-    store, killed = Crashing(writes), OwnCells(BEAT)
+def test_keys_are_collected_wherever_a_process_is_killed(join, writes):
+    store, killed = Crashing(writes), BoardWriter(BEAT)
     with suppress(SystemExit):
         killed.write(store, {"thing a": {}}, None, read_roster(b""), due=True)
         killed.remove(store)
     store.writes_left = math.inf
-    speak(store, {"survivor": {}})
+    join(store, {"survivor": {}})
     until(lambda: killed.id not in listed(store))
     assert [name for name in store.written if killed.id in name and store.read(name)] == []
 
 
-def test_missing_delete_permission_is_reported(speak, caplog):
+def test_missing_delete_permission_is_reported(join, caplog):
     class NoDelete(MemoryRegister):
         def remove(self, cells):
             if cells:
@@ -357,9 +350,9 @@ def test_missing_delete_permission_is_reported(speak, caplog):
             return 0
 
     store = NoDelete()
-    speaker = speak(store, {"a": {}})
-    speaker.board.settle(DEADLINE)
-    speaker.leave()
+    participant = join(store, {"a": {}})
+    participant.board.settle(DEADLINE)
+    participant.leave()
     assert not listed(store)
     assert [record.levelname for record in caplog.records if "grant DELETE" in record.message] == ["WARNING"]
 

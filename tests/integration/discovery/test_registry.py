@@ -1,4 +1,4 @@
-"""Services registered in real processes, found and called from others: by multicast, through a ring and a store."""
+"""The registry across real processes, over mDNS, a ring and stores."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from discovery import Beacon, Distributed, Registry, RingServer, distributable
-from discovery.beacon import ANSWERED, PERIOD
+from discovery.beacon import HEARTBEAT_SECONDS, QUERY_TIMEOUT_SECONDS
 from discovery.errors import (
     ConnectionLost,
     DiscoveryError,
@@ -27,7 +27,7 @@ from discovery.errors import (
     ServiceTaken,
 )
 from discovery.registry import Service, distributed, finder, publisher, use_registry
-from discovery.registry.publisher import CONTEST
+from discovery.registry.publisher import RIVAL_WAIT_SECONDS
 from discovery.registry.url import ServiceURL
 from discovery.remote import TLS
 from election.clock import uptime
@@ -63,7 +63,7 @@ FORKING = """
 import os, sys, time, warnings
 from discovery import Registry
 from discovery.registry import default_registry, use_registry
-warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12 and later warn of a fork while threads run
+warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12 and later warn about forking with threads
 registry = use_registry(Registry(sys.argv[1], interfaces=["127.0.0.1"]))
 user = registry.lookup(f"distributed://{sys.argv[1]}/User", timeout=None)
 print("found", before := user.pid(), flush=True)
@@ -76,18 +76,18 @@ else:
 """
 MakeRegistry = Callable[..., Registry]
 BEAT = 0.5
-"""The heartbeat of those whose silence a test waits for. Whoever is to stay known has the usual one."""
+"""For providers that a test waits to expire. The others use the default."""
 
 
 @pytest.fixture
 def app() -> str:
-    """An app of our own, since all tests of a machine share its loopback."""
+    """A unique app name, because all tests on a host share its loopback."""
     return f"app{secrets.token_hex(6)}"
 
 
 @pytest.fixture(params=["multicast", "ring", "sqlite", "memcached", "redis"])
-def way(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[dict[str, str]]:
-    """The option that names each transport: the same calls have the same answers."""
+def transport_options(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[dict[str, str]]:
+    """The `Registry` options that select each transport."""
     if request.param == "multicast":
         yield {}
     elif request.param == "ring":
@@ -109,22 +109,24 @@ def redis() -> Iterator[StoreServer]:
 
 
 @pytest.fixture
-def make(way: dict[str, str]) -> Iterator[MakeRegistry]:
-    """Registries that are closed at the end."""
+def make(transport_options: dict[str, str]) -> Iterator[MakeRegistry]:
+    """Create registries that are closed at the end of the test."""
     with ExitStack() as stack:
 
         def made(app: str = "", **options: Any) -> Registry:
-            return stack.enter_context(Registry(app, interfaces=LOOPBACK, **way, **options))
+            return stack.enter_context(Registry(app, interfaces=LOOPBACK, **transport_options, **options))
 
         yield made
 
 
 @pytest.fixture
-def provider(way: dict[str, str]) -> Callable[..., AbstractContextManager[Process]]:
-    """A process that offers a class under that app and name."""
+def provider(transport_options: dict[str, str]) -> Callable[..., AbstractContextManager[Process]]:
+    """Start a process that registers a class under the given app and name."""
 
-    def start(app: str, name: str, heartbeat: float = PERIOD, **options: Any) -> AbstractContextManager[Process]:
-        return python(PROVIDER, app, name, str(heartbeat), json.dumps(way | options))
+    def start(
+        app: str, name: str, heartbeat: float = HEARTBEAT_SECONDS, **options: Any
+    ) -> AbstractContextManager[Process]:
+        return python(PROVIDER, app, name, str(heartbeat), json.dumps(transport_options | options))
 
     return start
 
@@ -137,8 +139,7 @@ class Greeter:
         raise NoSuchObject("the method's own")
 
 
-def test_a_class_is_found_and_used_from_another_process(make: MakeRegistry, provider: Any, app: str) -> None:
-    """Its class methods, and instances that live there, whichever way they are made; with SIGTERM it is gone."""
+def test_class_is_callable_from_another_process_until_sigterm(make: MakeRegistry, provider: Any, app: str) -> None:
     with provider(app, "User") as process:
         url = process.line("distributed://")
         registry = make()
@@ -154,27 +155,25 @@ def test_a_class_is_found_and_used_from_another_process(make: MakeRegistry, prov
         assert process.popen.wait(DEADLINE) == 0
 
 
-def test_times_need_no_name(make: MakeRegistry, app: str) -> None:
-    """They did not have one before there were interfaces. A warning asks for it; what is neither is refused."""
+def test_positional_durations_work_with_a_deprecation_warning(make: MakeRegistry, app: str) -> None:
     registry = make(app)
     url = registry.register("Greeter", Greeter())
-    with pytest.warns(DeprecationWarning, match="name the timeout: timeout=0") as told:
+    with pytest.warns(DeprecationWarning, match="timeout=0") as warnings:
         assert registry.lookup(url, 0) == registry.find("Greeter", 0.0)
-    assert [each.filename for each in told] == [__file__] * 2
-    with pytest.warns(DeprecationWarning, match="ttl=5.0|timeout=None") as told, registry.borrow(url, 5.0, None):
-        assert [each.filename for each in told] == [__file__] * 2
-    with pytest.raises(TypeError, match=r"name it: timeout='5'"):
+    assert [item.filename for item in warnings] == [__file__] * 2
+    with pytest.warns(DeprecationWarning, match="ttl=5.0|timeout=None") as warnings, registry.borrow(url, 5.0, None):
+        assert [item.filename for item in warnings] == [__file__] * 2
+    with pytest.raises(TypeError, match="timeout='5'"):
         registry.find("Greeter", "5")  # type: ignore[call-overload]
 
 
-def test_objects_and_any_url_can_be_registered(make: MakeRegistry, app: str) -> None:
-    """An object is called, a url is returned as it is, and both can be unregistered."""
+def test_objects_and_urls_can_be_registered_and_unregistered(make: MakeRegistry, app: str) -> None:
     owner, other = make(app), make()
     greet = owner.register("Greeter", Greeter())
-    billing = owner.register("Billing", url="https://10.0.0.9:8443", description="Money")
+    billing = owner.register("Billing", url="https://192.0.2.9:8443", description="Money")
     greeter = other.lookup(greet, timeout=DEADLINE)
     assert greeter.greet() == "hi"
-    assert other.lookup(billing, timeout=DEADLINE) == "https://10.0.0.9:8443"
+    assert other.lookup(billing, timeout=DEADLINE) == "https://192.0.2.9:8443"
     owner.unregister("Greeter")
     with pytest.raises(NoSuchObject):
         greeter.greet()
@@ -183,8 +182,7 @@ def test_objects_and_any_url_can_be_registered(make: MakeRegistry, app: str) -> 
         owner.unregister("Greeter")
 
 
-def test_a_name_is_unique_unless_it_is_shared(make: MakeRegistry, app: str) -> None:
-    """A second process with the same app and service is refused, and may join only if both share the name."""
+def test_name_is_unique_unless_every_provider_shares_it(make: MakeRegistry, app: str) -> None:
     one, two = make(app), make(app)
     url = one.register("Greeter", Greeter())
     with pytest.raises(ServiceTaken, match=url):
@@ -204,8 +202,8 @@ def test_a_name_is_unique_unless_it_is_shared(make: MakeRegistry, app: str) -> N
     assert len({third.lookup(url)._address for _ in range(4)}) == 2
 
 
-def test_a_service_that_has_crashed_may_start_again_at_once(make: MakeRegistry, provider: Any, app: str) -> None:
-    """Its old announcement is still believed, but nobody answers there, or somebody else: it may have the same port."""
+def test_crashed_service_can_register_again_immediately(make: MakeRegistry, provider: Any, app: str) -> None:
+    """Its old offer has not expired, and the new process may even listen on the same port."""
     port = free_port()
     with provider(app, "Greeter", port=port) as process:
         url, registry = process.line("distributed://"), make(app)
@@ -220,8 +218,7 @@ def test_a_service_that_has_crashed_may_start_again_at_once(make: MakeRegistry, 
         assert again.lookup(url).greet() == "hi"
 
 
-def test_of_two_who_register_at_the_same_moment_one_wins(make: MakeRegistry, app: str) -> None:
-    """Whoever loses is told."""
+def test_one_of_two_concurrent_registries_wins_a_name(make: MakeRegistry, app: str) -> None:
     lost: list[Exception] = []
 
     def register(registry: Registry) -> None:
@@ -231,12 +228,12 @@ def test_of_two_who_register_at_the_same_moment_one_wins(make: MakeRegistry, app
             lost.append(exc)
 
     def wait(rival: Registry, seconds: float, where: ServiceURL) -> None:
-        if seconds == CONTEST:  # on a busy machine, it may be over before they hear of each other
+        if seconds == RIVAL_WAIT_SECONDS:  # on a busy host, the real wait could end before they discover each other
             until(lambda: lost or len(rival._view.providers(where)) == 2)
 
     rivals = make(app), make(app)
     for rival in rivals:
-        rival._offering._wait = partial(wait, rival)  # type: ignore[method-assign]
+        rival._publisher._wait = partial(wait, rival)  # type: ignore[method-assign]
     threads = [threading.Thread(target=register, args=(rival,)) for rival in rivals]
     for thread in threads:
         thread.start()
@@ -246,13 +243,13 @@ def test_of_two_who_register_at_the_same_moment_one_wins(make: MakeRegistry, app
 
 
 def in_a_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[object]]:
-    """Begin a call; what it returns or raises is in the list once the thread has ended."""
+    """Run `call` on a thread. The returned list receives its result or exception."""
     outcome: list[object] = []
 
     def run() -> None:
         try:
             outcome.append(call())
-        except Exception as exc:  # noqa: BLE001 - for the test to look at
+        except Exception as exc:  # noqa: BLE001 - the test inspects it
             outcome.append(exc)
 
     thread = threading.Thread(target=run, daemon=True)
@@ -260,36 +257,34 @@ def in_a_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[obje
     return thread, outcome
 
 
-def test_a_registration_holds_up_no_other(make: MakeRegistry, app: str) -> None:
-    """While one name is listened for, all else goes on, the name is taken, and `close` ends the wait with an error."""
+def test_pending_registration_blocks_no_other_operation(make: MakeRegistry, app: str) -> None:
     registry = make(app)
-    registry._offering.listen = 3600.0
+    registry._publisher.listen = 3600.0
     listening, ended = in_a_thread(lambda: registry.register("Slow", Greeter()))
-    until(lambda: "Slow" in registry._offering._claimed)
+    until(lambda: "Slow" in registry._publisher._claimed)
 
     def others() -> list[str]:
         url = registry.register("Quick", Greeter(), shared=True)
-        said = [registry.lookup(url).greet()]
+        greetings = [registry.lookup(url).greet()]
         with registry.borrow(url) as greeter:
-            said.append(greeter.greet())
+            greetings.append(greeter.greet())
         registry.unregister("Quick")
-        return said
+        return greetings
 
-    thread, said = in_a_thread(others)
+    thread, greetings = in_a_thread(others)
     thread.join(DEADLINE)
-    assert said == [["hi", "hi"]]
+    assert greetings == [["hi", "hi"]]
     with pytest.raises(ServiceTaken, match="Slow"):
         registry.register("Slow", Greeter(), shared=True)
     assert not ended
     closing, _ = in_a_thread(registry.close)
-    for each in (closing, listening):
-        each.join(DEADLINE)
+    for item in (closing, listening):
+        item.join(DEADLINE)
     assert [type(error) for error in ended] == [DiscoveryError]
-    assert "closed while" in str(ended[0])
+    assert "closed" in str(ended[0])
 
 
-def test_of_two_threads_that_register_one_name_one_wins(make: MakeRegistry, app: str) -> None:
-    """The other is told so at once, and afterwards the name is offered once."""
+def test_one_of_two_concurrent_threads_wins_a_name(make: MakeRegistry, app: str) -> None:
     registry, barrier = make(app), threading.Barrier(2)
 
     def register() -> str:
@@ -304,46 +299,40 @@ def test_of_two_threads_that_register_one_name_one_wins(make: MakeRegistry, app:
     assert len(registry.services((app, None, None, None))) == 1
 
 
-def test_a_service_that_is_unregistered_while_it_is_registered_is_not_there(make: MakeRegistry, app: str) -> None:
-    """`register` says so, since its caller would believe that it is offered."""
+def test_unregister_during_register_raises(make: MakeRegistry, app: str) -> None:
     registry = make(app)
-    registry._offering._refuse_if_taken = lambda where, mine: mine and registry.unregister(where.service)  # type: ignore[method-assign]
-    with pytest.raises(ServiceNotFound, match="was unregistered while"):
+    registry._publisher._check_name_free = lambda where, mine: mine and registry.unregister(where.service)  # type: ignore[method-assign]
+    with pytest.raises(ServiceNotFound, match="unregistered"):
         registry.register("Greeter", Greeter())
     assert registry.services((app, None, None, None)) == []
 
 
-def test_what_was_unregistered_can_be_registered_again(make: MakeRegistry, app: str) -> None:
-    """At once, though the last that was announced of it is still on its way to us."""
+def test_delayed_copy_of_a_withdrawn_offer_does_not_block_its_name(make: MakeRegistry, app: str) -> None:
     registry = make(app)
     registry.register("Greeter", Greeter())
-    (offer,) = registry._offering.offers.values()
+    (offer,) = registry._publisher.offers.values()
     registry.unregister("Greeter")
-    registry._heard(offer.name, offer.properties(b"", 0.0))
+    registry._on_announcement(offer.name, offer.properties(b"", 0.0))
     assert registry.services((app, None, None, None)) == []
     registry.register("Greeter", Greeter())
 
 
-def test_a_registry_that_hears_nobody_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Most often multicast does not reach the provider's machine."""
-    monkeypatch.setattr(Beacon, "heard", 0)  # other tests may have services on this machine
-    told = "where nobody is heard: name the store if it has the services, or ask `politics doctor`"
-    with Registry(interfaces=LOOPBACK) as registry, pytest.raises(ServiceNotFound, match=told):
+def test_lookup_on_an_empty_network_suggests_the_doctor(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Beacon, "announcement_count", 0)  # other tests may have services on this host
+    with Registry(interfaces=LOOPBACK) as registry, pytest.raises(ServiceNotFound, match="politics doctor"):
         registry.find("Greeter", timeout=0)
 
 
-def test_what_is_not_found_is_explained(make: MakeRegistry, app: str) -> None:
-    """What was searched, where, and what has a similar name."""
+def test_not_found_error_names_the_transport_and_similar_services(make: MakeRegistry, app: str) -> None:
     owner = make(app)
     owner.register("Greeter", Greeter())
-    with pytest.raises(ServiceNotFound, match=f"(?s)127.0.0.1.*did you mean .*distributed://{app}/Greeter"):
+    with pytest.raises(ServiceNotFound, match=f"(?s)127.0.0.1.*mean .*distributed://{app}/Greeter"):
         owner.lookup(f"distributed://{app}/Greter", timeout=0)
-    with pytest.raises(ServiceNotFound, match="did you mean Greeter"):
+    with pytest.raises(ServiceNotFound, match="mean Greeter"):
         owner.find("Greetre", timeout=0)
 
 
-def test_a_lookup_waits_for_what_comes(make: MakeRegistry, app: str) -> None:
-    """And has it as soon as it is there."""
+def test_lookup_waits_for_a_service_to_appear(make: MakeRegistry, app: str) -> None:
     waiting, owner = make(), make(app)
     found: list[str] = []
     thread = threading.Thread(
@@ -355,8 +344,7 @@ def test_a_lookup_waits_for_what_comes(make: MakeRegistry, app: str) -> None:
     assert found == ["hi"]
 
 
-def test_a_watch_tells_what_comes_changes_and_goes(make: MakeRegistry, app: str) -> None:
-    """Added, changed when it goes on loan and comes back, removed; then the end."""
+def test_watch_reports_registration_loans_and_withdrawal(make: MakeRegistry, app: str) -> None:
     owner, other = make(app), make()
     watch = other.watch((app, None, None, None))
     owner.register("Greeter", Greeter())
@@ -375,26 +363,22 @@ def test_a_watch_tells_what_comes_changes_and_goes(make: MakeRegistry, app: str)
     assert list(watch) == []
 
 
-def test_a_service_may_expire(make: MakeRegistry, app: str) -> None:
-    """After so many seconds it is gone by itself. That is no error, also if `register` has not returned yet."""
+def test_service_expires_even_before_register_returns(make: MakeRegistry, app: str) -> None:
     owner = make(app)
     owner.register("Greeter", Greeter(), expires=0.2)
     until(lambda: owner.services((app, None, None, None)) == [])
-    owner._offering._expire = lambda mine, _: owner._offering._remove(mine)  # type: ignore[assignment, method-assign]
+    owner._publisher._expire = lambda mine, _: owner._publisher._remove(mine)  # type: ignore[assignment, method-assign]
     owner.register("Greeter", Greeter(), expires=0.2)
 
 
-def test_a_killed_provider_is_forgotten_and_another_takes_its_calls(
-    make: MakeRegistry, provider: Any, app: str
-) -> None:
-    """A call that was certainly not sent goes to the next provider; the dead one is never looked up again."""
+def test_calls_fail_over_from_a_killed_provider(make: MakeRegistry, provider: Any, app: str) -> None:
     with provider(app, "User", BEAT) as one, provider(app, "User") as two:
         url = one.line("distributed://")
         two.line("distributed://")
         registry, other = make(), make()
         until(lambda: len(other.services((app, None, None, None))) == 2)
         users: dict[int, Any] = {}
-        while users.keys() != {one.popen.pid, two.popen.pid}:  # in turn, but the first is silent when it is held up
+        while users.keys() != {one.popen.pid, two.popen.pid}:  # the first can expire briefly on a busy host
             user = registry.lookup(url, timeout=DEADLINE)
             users[user.pid()] = user
         one.kill()
@@ -403,11 +387,10 @@ def test_a_killed_provider_is_forgotten_and_another_takes_its_calls(
         until(lambda: len(other.services((app, None, None, None))) == 1)
 
 
-def test_a_call_waits_for_a_provider_that_is_restarted(
+def test_call_waits_for_a_restarting_provider(
     make: MakeRegistry, provider: Any, app: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """There may be no other one, and each deployment restarts it."""
-    monkeypatch.setattr(finder, "RESTART", DEADLINE)
+    monkeypatch.setattr(finder, "RESTART_WAIT_SECONDS", DEADLINE)
     with provider(app, "User") as one:
         user = make().lookup(one.line("distributed://"), timeout=DEADLINE)
         assert user.pid() == one.popen.pid
@@ -415,18 +398,16 @@ def test_a_call_waits_for_a_provider_that_is_restarted(
         assert user.pid() == two.popen.pid
 
 
-def test_a_forked_child_goes_on_with_a_provider_that_comes_after_the_fork(app: str) -> None:
-    """Celery and gunicorn import a program, which makes and uses its registry there, and then fork."""
-    with python(FORKING, app) as forked, python(PROVIDER, app, "User", str(PERIOD), "{}") as one:
+def test_inherited_proxy_fails_over_in_a_forked_child(app: str) -> None:
+    with python(FORKING, app) as forked, python(PROVIDER, app, "User", str(HEARTBEAT_SECONDS), "{}") as one:
         forked.line(f"found {one.popen.pid}")
-        with python(PROVIDER, app, "User", str(PERIOD), "{}") as two:
+        with python(PROVIDER, app, "User", str(HEARTBEAT_SECONDS), "{}") as two:
             two.line("distributed://")
             one.kill()
             forked.line(f"called {two.popen.pid} offered distributed://{app}/Mine")
 
 
-def test_a_loan_stays_with_the_process_that_borrowed(app: str) -> None:
-    """A child that is forked in the block, and leaves it, does not end the loan."""
+def test_forked_child_does_not_end_its_parents_loan(app: str) -> None:
     with Registry(app, interfaces=LOOPBACK) as registry:
         loan = registry.borrow(registry.register("Greeter", Greeter(), shared=True))
         with loan as greeter:
@@ -440,8 +421,7 @@ def test_a_loan_stays_with_the_process_that_borrowed(app: str) -> None:
             assert greeter.greet() == "hi"
 
 
-def test_a_forked_child_that_may_not_read_the_certificate_has_no_registry(app: str, tmp_path: Path) -> None:
-    """A program may have given up being root. The child says so, and does not read what its parent has heard."""
+def test_registry_is_closed_in_a_child_that_cannot_read_the_certificate(app: str, tmp_path: Path) -> None:
     make_certificates(tmp_path)
     tls = TLS(tmp_path / "server.pem", tmp_path / "server.key", tmp_path / "ca.pem")
     with Registry(app, interfaces=LOOPBACK, tls=tls) as registry:
@@ -457,8 +437,7 @@ def test_a_forked_child_that_may_not_read_the_certificate_has_no_registry(app: s
         assert os.waitpid(child, 0) == (child, 0)
 
 
-def test_a_call_that_may_have_been_executed_is_not_repeated(make: MakeRegistry, provider: Any, app: str) -> None:
-    """It says so, even where there is another provider."""
+def test_possibly_executed_call_is_not_retried(make: MakeRegistry, provider: Any, app: str) -> None:
     with provider(app, "User") as one, provider(app, "User") as two:
         url = one.line("distributed://")
         two.line("distributed://")
@@ -471,8 +450,7 @@ def test_a_call_that_may_have_been_executed_is_not_repeated(make: MakeRegistry, 
         assert user.pid() in (one.popen.pid, two.popen.pid)
 
 
-def test_a_provider_that_answers_with_an_error_is_not_given_up(make: MakeRegistry, app: str) -> None:
-    """Not even when the error is one that a missing object would give."""
+def test_no_such_object_raised_by_a_method_does_not_evict_the_provider(make: MakeRegistry, app: str) -> None:
     owner = make(app)
     url = owner.register("Greeter", Greeter())
     greeter = owner.lookup(url)
@@ -481,8 +459,9 @@ def test_a_provider_that_answers_with_an_error_is_not_given_up(make: MakeRegistr
     assert owner.lookup(url, timeout=0).greet() == "hi"
 
 
-def test_the_short_form(make: MakeRegistry, app: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A class registers itself by decoration, before or after the registry is there, and is found as an attribute."""
+def test_distributable_classes_are_found_through_distributed(
+    make: MakeRegistry, app: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(distributed, "_registry", None)
     name = f"Early{app}"
     early = distributable(type(name, (Greeter,), {"__doc__": "Says hi.\n\nAnd more."}))
@@ -493,38 +472,35 @@ def test_the_short_form(make: MakeRegistry, app: str, monkeypatch: pytest.Monkey
     assert registry.services((app, name, None, None))[0].description == "Says hi."
 
 
-def test_strangers_are_ignored_and_counted(app: str) -> None:
-    """With a secret only those who have it are heard; without it the malformed harm nobody."""
+def test_unsigned_and_malformed_announcements_are_ignored_and_counted(app: str) -> None:
     with (
         Registry(app, interfaces=LOOPBACK, secret="ours") as one,
         Registry(app, interfaces=LOOPBACK, secret=b"ours") as two,
-        Registry(app, interfaces=LOOPBACK, secret="theirs") as stranger,
-        Registry(app, interfaces=LOOPBACK) as innocent,
+        Registry(app, interfaces=LOOPBACK, secret="theirs") as outsider,
+        Registry(app, interfaces=LOOPBACK) as unsigned,
         Beacon(LOOPBACK) as beacon,
     ):
         for number in range(100):
             beacon.announce("service", {"app": app, "name": f"bad{number}", "url": "remote://127.0.0.1:1/x", "n": "x"})
         beacon.announce("service", {"app": app, "name": "Liar", "url": "remote://127.0.0.1:1/x", "n": "0"})
         url = one.register("Greeter", Greeter())
-        stranger.register("Stranger", Greeter())
+        outsider.register("Stranger", Greeter())
         assert two.lookup(url, timeout=DEADLINE).greet() == "hi"
         until(lambda: two.refused >= 102)
-        until(lambda: len(innocent.services((app, None, None, None))) == 3)
+        until(lambda: len(unsigned.services((app, None, None, None))) == 3)
         assert [service.service for service in two.services((app, None, None, None))] == ["Greeter"]
-        with pytest.raises(ConnectionLost, match="Cannot connect"):
-            innocent.lookup(f"distributed://{app}/Liar").greet()
+        with pytest.raises(ConnectionLost, match=r"(?i)cannot connect"):
+            unsigned.lookup(f"distributed://{app}/Liar").greet()
 
 
-def test_where_there_is_no_multicast_the_error_says_what_to_do() -> None:
-    """It names the ring, and nothing is asked of the network before the first use."""
+def test_multicast_error_is_raised_on_first_use_and_suggests_a_ring() -> None:
     registry = Registry("app", interfaces=["203.0.113.1"])
-    with pytest.raises(MulticastUnavailable, match=r"203\.0\.113\.1 \(it has .*127\.0\.0\.1.*Registry\(ring="):
+    with pytest.raises(MulticastUnavailable, match=r"203\.0\.113\.1.*127\.0\.0\.1.*Registry\(ring="):
         registry.find("Anything")
     registry.close()
 
 
-def test_a_ring_that_comes_back_knows_everything_again(app: str) -> None:
-    """What was registered is written again, and found by those who were there and by those who come."""
+def test_services_are_republished_after_a_ring_restart(app: str) -> None:
     server = RingServer(port=free_port(), host="127.0.0.1", announce=False).start()
     ring = f"127.0.0.1:{server.port}"
     with Registry(app, interfaces=LOOPBACK, ring=ring) as owner, Registry(interfaces=LOOPBACK, ring=ring) as other:
@@ -540,13 +516,10 @@ def test_a_ring_that_comes_back_knows_everything_again(app: str) -> None:
             assert other.lookup(url).greet() == "hi"
 
 
-def test_where_many_announce_a_name_is_free_only_when_all_have_answered(
-    app: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """They need not be services: answers come as late where a few hundred workers announce themselves."""
-    monkeypatch.setattr(publisher, "MANY", 1)
+def test_announcements_of_any_kind_extend_the_wait_for_a_name(app: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(publisher, "SLOW_REPLY_ANNOUNCEMENTS", 1)
     with Beacon(LOOPBACK) as worker, Registry(app, interfaces=LOOPBACK) as registry:
         worker.announce("worker", {})
-        until(lambda: registry._transport.heard)
+        until(lambda: registry._transport.announcement_count)
         registry.register("User", object())
-        assert uptime() - registry._offering._since >= ANSWERED
+        assert uptime() - registry._publisher._since >= QUERY_TIMEOUT_SECONDS

@@ -1,4 +1,4 @@
-"""Borrowing: one at a time, decided by the owner, and never lost."""
+"""Loans are exclusive, granted in order, and reclaimed from dead borrowers."""
 
 import itertools
 import random
@@ -28,7 +28,7 @@ from discovery import Registry
 from discovery.errors import LoanLost
 url, ttl = sys.argv[1], float(sys.argv[2])
 registry = Registry(interfaces=["127.0.0.1"])
-registry.watch((url.split("/")[2], None, None, None)).get(60)  # it is heard of, on loan or not
+registry.watch((url.split("/")[2], None, None, None)).get(60)  # wait until it is discovered, on loan or not
 with registry.borrow(url, ttl=ttl, timeout=None) as counter:
     print("mine", counter.count(), flush=True)
     sys.argv[3:] and threading.Event().wait()
@@ -58,7 +58,7 @@ def owner() -> Iterator[Registry]:
 
 @pytest.fixture
 def url(owner: Registry, other: Registry) -> str:
-    """The url of a service that the other registry has heard of."""
+    """The URL of a service that the other registry has discovered."""
     url = owner.register("Counter", Counter())
     other.lookup(url, timeout=DEADLINE)
     return url
@@ -70,8 +70,7 @@ def other() -> Iterator[Registry]:
         yield registry
 
 
-def test_what_is_borrowed_is_ours_alone(owner: Registry, other: Registry, url: str) -> None:
-    """Others are told so, lookups pass it over, and after the block it is there as before."""
+def test_borrowed_service_is_exclusive_until_returned(owner: Registry, other: Registry, url: str) -> None:
     counter = other.lookup(url, timeout=DEADLINE)
     with other.borrow(url) as mine:
         assert mine.count() == 1
@@ -89,18 +88,16 @@ def test_what_is_borrowed_is_ours_alone(owner: Registry, other: Registry, url: s
         mine.count()
 
 
-def test_a_block_that_raises_gives_it_back(other: Registry, url: str) -> None:
-    """The error is its own."""
+def test_exception_in_the_block_returns_the_service(other: Registry, url: str) -> None:
     with pytest.raises(ZeroDivisionError), other.borrow(url):
         raise ZeroDivisionError
     with other.borrow(url) as counter:
         assert counter.count() == 1
 
 
-def test_borrowers_are_served_in_the_order_in_which_they_asked(owner: Registry, other: Registry, url: str) -> None:
-    """In the order of asking."""
+def test_borrowers_are_served_in_arrival_order(owner: Registry, other: Registry, url: str) -> None:
     order: list[int] = []
-    service = owner._offering.loans._services["Counter"]
+    service = owner._publisher.loans._services["Counter"]
 
     def borrow(number: int) -> None:
         with other.borrow(url, timeout=DEADLINE):
@@ -116,9 +113,8 @@ def test_borrowers_are_served_in_the_order_in_which_they_asked(owner: Registry, 
     assert order == [0, 1, 2, 3, 4]
 
 
-def test_what_the_next_borrower_gets_is_not_reported_as_free(owner: Registry, other: Registry, url: str) -> None:
-    """Otherwise the one that gave it back would offer it in lookups, although it is on loan."""
-    loans, done = owner._offering.loans, threading.Event()
+def test_service_handed_to_the_next_borrower_is_not_reported_free(owner: Registry, other: Registry, url: str) -> None:
+    loans, done = owner._publisher.loans, threading.Event()
 
     def borrow() -> None:
         with owner.borrow(url, timeout=DEADLINE):
@@ -134,17 +130,15 @@ def test_what_the_next_borrower_gets_is_not_reported_as_free(owner: Registry, ot
     assert loans.give_back("Counter", "") > 0
 
 
-def test_a_killed_borrower_returns_it_at_once(owner: Registry, url: str) -> None:
-    """Long before its loan would have ended."""
-    with python(BORROWER, url, "600", "for ever") as borrower:
+def test_killed_borrower_releases_the_service_before_its_ttl(owner: Registry, url: str) -> None:
+    with python(BORROWER, url, "600", "forever") as borrower:
         borrower.line("mine 1")
         borrower.kill()
         with owner.borrow(url, timeout=DEADLINE) as counter:
             assert counter.count() == 2
 
 
-def test_a_borrower_that_outlives_its_loan_is_refused(owner: Registry, url: str) -> None:
-    """Stopped for longer than its loan, it finds another has it; at the end of its block it is told."""
+def test_borrower_paused_past_its_ttl_loses_the_loan(owner: Registry, url: str) -> None:
     with ExitStack() as stack:
         process = stack.enter_context(
             warm.Popen(
@@ -167,28 +161,25 @@ def test_a_borrower_that_outlives_its_loan_is_refused(owner: Registry, url: str)
             assert "LoanLost" in process.stderr.read()
 
 
-def test_a_loan_shows_how_it_stands(other: Registry, url: str) -> None:
-    """Before, in and after its block."""
+def test_loan_repr_shows_its_state(other: Registry, url: str) -> None:
     loan = other.borrow(url)
-    assert repr(loan) == f"<Loan of {url}, not begun>"
+    assert repr(loan) == f"<Loan of {url}, not started>"
     with loan:
-        assert re.fullmatch(f"<Loan of {url}, (9|10)\\.\\d s are left>", repr(loan))
-    assert repr(loan) == f"<Loan of {url}, over>"
+        assert re.fullmatch(f"<Loan of {url}, (9|10)\\.\\d s left>", repr(loan))
+    assert repr(loan) == f"<Loan of {url}, ended>"
 
 
-def test_it_is_renewed_as_long_as_the_block_runs(owner: Registry, other: Registry, url: str) -> None:
-    """Beyond its ttl."""
+def test_loan_is_renewed_beyond_its_ttl(owner: Registry, other: Registry, url: str) -> None:
     loan = other.borrow(url, ttl=4)
     with loan as counter:
-        begun = time.monotonic()
-        until(lambda: time.monotonic() - begun > 4.5)
+        start_time = time.monotonic()
+        until(lambda: time.monotonic() - start_time > 4.5)
         assert counter.count() == 1
         assert 0 < loan.remaining() <= 4
     assert loan.remaining() == 0
 
 
-def test_an_owner_that_ends_takes_the_loan_with_it(owner: Registry, other: Registry, url: str) -> None:
-    """The borrower learns of it, and of the error at the end of its block."""
+def test_loan_is_lost_when_the_owner_closes(owner: Registry, other: Registry, url: str) -> None:
     loan = other.borrow(url, ttl=3)
     counter = loan.__enter__()
     owner.close()
@@ -199,15 +190,14 @@ def test_an_owner_that_ends_takes_the_loan_with_it(owner: Registry, other: Regis
     with pytest.raises(LoanLost, match=re.escape(loan.reason)):
         loan.__exit__(None)
     with pytest.raises(ServiceNotFound), other.borrow(url):
-        raise AssertionError("borrowed from nobody")
+        raise AssertionError("borrowed without a provider")
 
 
-def test_a_url_is_lent_among_those_who_ask(owner: Registry, other: Registry) -> None:
-    """The owner cannot keep others from a url that is not its own, but it lends it to one at a time."""
-    url = owner.register("Billing", url="https://10.0.0.9:8443")
-    assert other.lookup(url, timeout=DEADLINE) == "https://10.0.0.9:8443"
+def test_url_service_is_lent_to_one_borrower_at_a_time(owner: Registry, other: Registry) -> None:
+    url = owner.register("Billing", url="https://192.0.2.9:8443")
+    assert other.lookup(url, timeout=DEADLINE) == "https://192.0.2.9:8443"
     with other.borrow(url) as billing:
-        assert billing == "https://10.0.0.9:8443"
+        assert billing == "https://192.0.2.9:8443"
         with pytest.raises(ServiceOnLoan):
             other.lookup(url, timeout=0)
         with pytest.raises(ServiceOnLoan), owner.borrow(url):
@@ -215,8 +205,7 @@ def test_a_url_is_lent_among_those_who_ask(owner: Registry, other: Registry) -> 
     assert other.lookup(url, timeout=0) == billing
 
 
-def test_of_several_providers_a_free_one_is_lent(owner: Registry, other: Registry, url: str) -> None:
-    """And lookups find the one that is left."""
+def test_borrow_picks_a_free_provider(owner: Registry, other: Registry, url: str) -> None:
     with Registry(owner.app, interfaces=LOOPBACK) as second:
         owner.unregister("Counter")
         for provider in (owner, second):
@@ -232,8 +221,7 @@ def test_of_several_providers_a_free_one_is_lent(owner: Registry, other: Registr
 
 
 @pytest.mark.parametrize("ttl", [0, -1, 1e9, True])
-def test_a_loan_has_a_time_that_can_be(other: Registry, url: str, ttl: float) -> None:
-    """`BadTime` says which."""
+def test_invalid_ttl_is_rejected(other: Registry, url: str, ttl: float) -> None:
     with pytest.raises(BadTime, match=repr(ttl).replace("+", r"\+")), other.borrow(url, ttl=ttl):
         raise AssertionError("borrowed")
 
@@ -246,15 +234,15 @@ def run(url, path):
     registry = Registry(interfaces=["127.0.0.1"])
     registry.watch((url.split("/")[2], None, None, None)).get(60)
     loan = registry.borrow(url, ttl=5, timeout=None)
-    with loan as counter, open(path, "a", buffering=1) as diary:
+    with loan as counter, open(path, "a", buffering=1) as journal:
         while loan.remaining() and counter.touch(os.getpid()) < 10:
-            diary.write(f"{os.getpid()} {now()}\\n")
+            journal.write(f"{os.getpid()} {now()}\\n")
             time.sleep(0.002)
 """
 
 
 class Guarded:
-    """Counts the touches of each borrower, and remembers whether somebody came back after another had it."""
+    """Records the sequence of borrowers, and counts the current one's calls."""
 
     def __init__(self) -> None:
         self.order: list[int] = []
@@ -268,31 +256,28 @@ class Guarded:
         return self.touches
 
 
-def test_many_borrowers_some_of_them_killed(owner: Registry, tmp_path: Path) -> None:
-    """One at a time has it, no loan overlaps another, and it is there at the end, however many were killed."""
-    guarded, diary, rng = Guarded(), tmp_path / "diary", random.Random(7)
-    diary.touch()
+def test_loans_never_overlap_while_borrowers_are_killed(owner: Registry, tmp_path: Path) -> None:
+    guarded, journal, rng = Guarded(), tmp_path / "journal", random.Random(7)
+    journal.touch()
     url = owner.register("Guarded", guarded)
     started, killed = 0, set[int]()
-    with crowd(CROWD, url, str(diary)) as borrowers:
+    with crowd(CROWD, url, str(journal)) as borrowers:
         while (running := borrowers.running()) or started < 40:
             if started < 40 and len(running) < 10:
                 borrowers.start()
                 started += 1
-            elif (
-                rng.random() < 0.1 and len(killed) < len(guarded.order) / 2
-            ):  # so that half of them have it, however slowly
+            elif rng.random() < 0.1 and len(killed) < len(guarded.order) / 2:  # let at least half of them get the loan
                 holder = guarded.order[-1]
                 victim = holder if holder in running and rng.random() < 0.5 else rng.choice(running)
                 borrowers.kill(victim)
                 killed.add(victim)
             else:
                 threading.Event().wait(0.01)
-    # The last call of one that was killed may still have been under way when the next one had it.
+    # A killed borrower's last call may still have been in flight when the next loan started.
     holders = [pid for pid, _ in itertools.groupby(pid for pid in guarded.order if pid not in killed)]
-    assert len(holders) == len(set(holders)), "somebody had it again after another"
+    assert len(holders) == len(set(holders)), "two loans were interleaved"
     held: dict[str, list[float]] = {}
-    for line in diary.read_text().splitlines():
+    for line in journal.read_text().splitlines():
         pid, at = line.split()
         held.setdefault(pid, []).append(float(at))
     spans = sorted((min(times), max(times)) for times in held.values())

@@ -1,4 +1,4 @@
-"""A registry in a ring: what it makes of doubled tuples, of a ring that goes away, and of one that comes back."""
+"""The ring transport: duplicate tuples, outages and reconnects."""
 
 import secrets
 import threading
@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from discovery import Registry, RingServer
-from discovery.beacon import PERIOD
+from discovery.beacon import HEARTBEAT_SECONDS
 from discovery.errors import DiscoveryError, ServiceNotFound
 from discovery.registry import offer, ring_transport
 from discovery.registry.ring_transport import RingTransport
@@ -24,7 +24,7 @@ from tests.support.waiting import DEADLINE, SOON, until
 
 LOOPBACK = ["127.0.0.1"]
 BEAT = 0.2
-"""The heartbeat of those who are to look for a ring often, or to forget it soon. What they offer may expire at once."""
+"""For registries that must reconnect or expire offers quickly. Their own offers may expire at any time."""
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def server() -> Iterator[RingServer]:
         yield server
 
 
-def registry(server: RingServer, app: str = "", heartbeat: float = PERIOD) -> Registry:
+def registry(server: RingServer, app: str = "", heartbeat: float = HEARTBEAT_SECONDS) -> Registry:
     return Registry(app, interfaces=LOOPBACK, ring=f"127.0.0.1:{server.port}", heartbeat=heartbeat)
 
 
@@ -51,13 +51,12 @@ class Greeter:
         return "hi"
 
 
-def test_a_copy_that_is_deleted_is_not_the_service(server: RingServer, app: str) -> None:
-    """Of two equal tuples one goes: the service is there until the other goes too."""
-    properties = {"app": app, "name": "Greeter", "url": "http://x", "n": "0"}
+def test_service_survives_deletion_of_a_duplicate_tuple(server: RingServer, app: str) -> None:
+    properties = {"app": app, "name": "Greeter", "url": "http://x.example.com", "n": "0"}
     tuple_ = (offer.ANNOUNCEMENT_KIND, "service-0123456789abcdef", properties)
     with registry(server) as listening:
         copies = [server.space.write(tuple_) for _ in range(2)]
-        assert listening.lookup(f"distributed://{app}/Greeter", timeout=DEADLINE) == "http://x"
+        assert listening.lookup(f"distributed://{app}/Greeter", timeout=DEADLINE) == "http://x.example.com"
         watch = listening.watch((None, None, None, None))
         copies[0].cancel()
         server.space.write((offer.ANNOUNCEMENT_KIND, "service-fedcba9876543210", properties | {"name": "Later"}))
@@ -73,8 +72,7 @@ def test_a_copy_that_is_deleted_is_not_the_service(server: RingServer, app: str)
         ]
 
 
-def test_an_offer_is_written_once(server: RingServer, app: str) -> None:
-    """However early it is made: one write, and one for each change."""
+def test_each_revision_is_written_once(server: RingServer, app: str) -> None:
     events = server.space.notify(None, (offer.ANNOUNCEMENT_KIND, str, dict))
     with registry(server, app) as owner:
         url = owner.register("Greeter", Greeter(), shared=True)
@@ -91,19 +89,17 @@ def test_an_offer_is_written_once(server: RingServer, app: str) -> None:
                          ("delete", "2")]  # fmt: skip
 
 
-def test_what_a_lost_ring_had_said_is_believed_until_it_is_back(server: RingServer, app: str) -> None:
-    """However long it is away: the services are still there."""
+def test_offers_stay_known_during_a_ring_outage(server: RingServer, app: str) -> None:
     with registry(server, app) as owner, registry(server, heartbeat=0.1) as other:
         url = owner.register("Greeter", Greeter(), shared=True)
         until(lambda: names(other, app) == ["Greeter"])
-        tried = counted(other)
+        tried = connection_attempts(other)
         server.close()
         until(lambda: len(tried) >= 10)
         assert other.lookup(url).greet() == "hi"
 
 
-def test_who_did_not_come_back_with_the_ring_is_forgotten(server: RingServer, app: str) -> None:
-    """The ring and one of two owners die together; the other is there again, the dead one is not."""
+def test_offer_expires_if_it_does_not_reappear_after_a_restart(server: RingServer, app: str) -> None:
     with registry(server, app) as alive, registry(server, heartbeat=BEAT) as other:
         alive.register("Alive", Greeter(), shared=True)
         server.space.write(
@@ -118,40 +114,38 @@ def test_who_did_not_come_back_with_the_ring_is_forgotten(server: RingServer, ap
             other.find("Alive", timeout=DEADLINE)
 
 
-def test_a_loss_is_told_once_and_so_is_the_return(
+def test_outage_and_recovery_are_each_logged_once(
     server: RingServer, app: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """However often the ring is looked for meanwhile."""
     caplog.set_level("INFO", "discovery")
 
-    def told(text: str) -> int:
+    def logged(text: str) -> int:
         return sum(text in record.getMessage() for record in caplog.records)
 
     with registry(server, heartbeat=BEAT) as listening:
-        tried = counted(listening)
+        tried = connection_attempts(listening)
         server.close()
         until(lambda: len(tried) >= 5)
         with RingServer(port=server.port, host="127.0.0.1", announce=False):
-            until(lambda: told("found the ring"))
-            assert (told("is not there"), told("found the ring"), told("cannot announce")) == (1, 1, 0)
+            until(lambda: logged("reconnected"))
+            assert (logged("unreachable, retrying"), logged("reconnected"), logged("cannot announce")) == (1, 1, 0)
 
 
-def counted(listening: Registry) -> list[None]:
-    """Count how often a registry looks for its ring from now on."""
+def connection_attempts(listening: Registry) -> list[None]:
+    """Return a list that grows with each of the registry's connection attempts."""
     assert isinstance(listening._transport, RingTransport)
     finger = listening._transport._listener._finger
-    look, tried = finger.lookup_ring_any, []
+    lookup, tried = finger.lookup_ring_any, []
 
-    def looked(timeout: float = 5, *, stop: Stop | None = None) -> RemoteSpace:
+    def counting_lookup(timeout: float = 5, *, stop: Stop | None = None) -> RemoteSpace:
         tried.append(None)
-        return look(timeout, stop=stop)
+        return lookup(timeout, stop=stop)
 
-    finger.lookup_ring_any = looked  # type: ignore[method-assign]
+    finger.lookup_ring_any = counting_lookup  # type: ignore[method-assign]
     return tried
 
 
-def test_a_change_that_could_not_be_written_is_written_later(server: RingServer, app: str) -> None:
-    """Not its predecessor: the ring refuses one write, and has the newest soon after."""
+def test_failed_write_is_retried(server: RingServer, app: str) -> None:
     write, refusals = server.space.write, ["once", "twice"]
 
     def refuse(fields: tuple[str, str, Properties], expires: float) -> object:
@@ -168,8 +162,7 @@ def test_a_change_that_could_not_be_written_is_written_later(server: RingServer,
         assert not refusals
 
 
-def test_a_suspect_that_lives_is_looked_up_again(server: RingServer, app: str) -> None:
-    """One failed call takes it out of the view; the ring still has it, so it is back soon."""
+def test_evicted_live_offer_is_restored(server: RingServer, app: str) -> None:
     with registry(server, app) as owner, registry(server, heartbeat=BEAT) as other:
         owner.register("Greeter", Greeter(), shared=True)
         until(lambda: names(other, app) == ["Greeter"])
@@ -178,10 +171,7 @@ def test_a_suspect_that_lives_is_looked_up_again(server: RingServer, app: str) -
         assert [watch.get(DEADLINE).kind for _ in range(3)] == ["added", "removed", "added"]
 
 
-def test_closing_is_prompt_while_the_ring_is_away(
-    server: RingServer, app: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Its threads end, though the next attempt is far away."""
+def test_close_interrupts_the_reconnect_backoff(server: RingServer, app: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ring_transport, "retry_forever", partial(ring_transport.retry_forever, first=3600.0))
     with registry(server, app, heartbeat=60.0) as owner:
         owner.register("Greeter", Greeter(), shared=True)
@@ -194,8 +184,7 @@ def test_closing_is_prompt_while_the_ring_is_away(
         assert not transport._writer._thread.is_alive()
 
 
-def test_closing_does_not_wait_for_the_ring_to_answer(app: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While another thread still looks for the ring, `close` returns; that thread is told once it has found it."""
+def test_close_does_not_wait_for_a_pending_start(app: str, monkeypatch: pytest.MonkeyPatch) -> None:
     looking, answer = threading.Event(), threading.Event()
 
     def start(_: RingTransport) -> None:
@@ -221,12 +210,11 @@ def test_closing_does_not_wait_for_the_ring_to_answer(app: str, monkeypatch: pyt
     "answer",
     [5, [5, None], [[5], None], [[()], None], [[("service", 7, {})], None], [[("service", "x", None)], None], [[], -1]],
 )
-def test_a_ring_that_answers_nonsense_is_looked_for_again(
+def test_listener_reconnects_after_a_malformed_response(
     server: RingServer, app: str, monkeypatch: pytest.MonkeyPatch, answer: object
 ) -> None:
-    """Whatever a hostile ring says it holds, the listener goes on, and follows a ring that is well."""
     with registry(server, app) as owner, registry(server, heartbeat=BEAT) as other:
-        tried = counted(other)
+        tried = connection_attempts(other)
         with monkeypatch.context() as patched:
             patched.setattr(RingEndpoint, "read_all", lambda *_: answer)
             transport = other._transport
@@ -239,25 +227,24 @@ def test_a_ring_that_answers_nonsense_is_looked_for_again(
         until(lambda: names(other, app) == ["Greeter"])
 
 
-def test_a_ring_may_come_later(app: str, caplog: pytest.LogCaptureFixture) -> None:
-    """A registry begins without it, says so once, and its services are found as soon as the ring is there."""
+def test_registry_can_start_before_its_ring(app: str, caplog: pytest.LogCaptureFixture) -> None:
     port = free_port()
     with Registry(app, interfaces=LOOPBACK, ring=f"127.0.0.1:{port}", heartbeat=BEAT) as owner:
         url = owner.register("Greeter", Greeter())
         assert owner.lookup(url).greet() == "hi"
-        with pytest.raises(ServiceNotFound, match=f"from the ring 127.0.0.1:{port}, which does not answer"):
+        with pytest.raises(ServiceNotFound, match=f"127.0.0.1:{port}.*unreachable"):
             owner.lookup(f"distributed://{app}/Other", timeout=0)
         with RingServer(port=port, host="127.0.0.1", announce=False) as server, registry(server) as other:
             assert other.lookup(url, timeout=DEADLINE).greet() == "hi"
-            (told,) = (message for message in caplog.messages if "looked for" in message)
-    assert f"no ring at 127.0.0.1:{port}" in told
+            (logged,) = (message for message in caplog.messages if "unreachable, retrying" in message)
+    assert f"no ring at 127.0.0.1:{port}" in logged
 
 
 class FlappingRing:
-    """Lets everybody in, and out again at once."""
+    """Accepts every client, then immediately ends its event stream."""
 
     def __init__(self) -> None:
-        self.asked = 0
+        self.subscriptions = 0
 
     def identity(self) -> str:
         return "flapping"
@@ -269,12 +256,12 @@ class FlappingRing:
         return [[], None]
 
     def notify(self, *anything: object) -> Stream:
-        self.asked += 1
+        self.subscriptions += 1
         return Ended()
 
 
 class Ended(Stream):
-    """The stream of a ring that closes at once."""
+    """An event stream that ends immediately."""
 
     def next_batch(self) -> None:
         return None
@@ -283,8 +270,7 @@ class Ended(Stream):
         pass
 
 
-def test_a_ring_that_is_lost_again_at_once_is_still_lost(app: str, caplog: pytest.LogCaptureFixture) -> None:
-    """However often that happens, it is said once, by a registry and by a registration; and the pauses grow."""
+def test_flapping_ring_is_logged_once_per_client(app: str, caplog: pytest.LogCaptureFixture) -> None:
     ring = FlappingRing()
     with Server("127.0.0.1") as server, Client(server=lambda: server) as client:
         server.serve(ring, OBJECT_ID)
@@ -293,16 +279,15 @@ def test_a_ring_that_is_lost_again_at_once_is_still_lost(app: str, caplog: pytes
             Registry(app, interfaces=LOOPBACK, ring=where, heartbeat=2.0),
             Registration(Greeter(), "Flapping", finger=RingFinger([where], client=client)),
         ):
-            until(lambda: ring.asked >= 12)
-    told = [message for message in caplog.messages if where in message]
-    assert len(told) == 2, told
+            until(lambda: ring.subscriptions >= 12)
+    logged = [message for message in caplog.messages if where in message]
+    assert len(logged) == 2, logged
 
 
-def test_new_processes_do_not_all_find_the_same_provider(server: RingServer, app: str) -> None:
-    """Of two in a ring, each is the first that somebody finds."""
+def test_first_lookups_are_spread_over_providers(server: RingServer, app: str) -> None:
     with registry(server, app) as one, registry(server, app) as two:
-        one.register("Shared", url="http://one", shared=True)
-        two.register("Shared", url="http://two", shared=True)
+        one.register("Shared", url="http://one.example.com", shared=True)
+        two.register("Shared", url="http://two.example.com", shared=True)
         until(lambda: len(server.space) == 2)
 
         def found() -> str:

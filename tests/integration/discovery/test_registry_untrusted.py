@@ -1,4 +1,4 @@
-"""What strangers may announce, in a ring or by multicast, harms nobody else."""
+"""Malformed announcements and responses from untrusted processes do not break a registry."""
 
 import secrets
 from collections.abc import Iterator
@@ -50,8 +50,7 @@ def ring() -> Iterator[RingServer]:
 
 
 @pytest.mark.parametrize("secret", ["", "ours"])
-def test_whatever_is_in_a_ring_the_others_go_on(ring: RingServer, secret: str) -> None:
-    """Tuples that no registry would write are counted, and listing, finding, calling and borrowing work as before."""
+def test_malformed_tuples_are_counted_and_ignored(ring: RingServer, secret: str) -> None:
     for number, properties in enumerate(BAD):
         ring.space.write(("service", f"service-{number:016x}", properties))
     where = f"127.0.0.1:{ring.port}"
@@ -69,29 +68,28 @@ def test_whatever_is_in_a_ring_the_others_go_on(ring: RingServer, secret: str) -
             customer.find("Nobody", timeout=0)
 
 
-def test_unprintable_announcements_are_neither_sent_nor_believed() -> None:
-    """The owner is told which text it is; from strangers they are ignored and counted."""
+def test_unprintable_announcements_are_neither_sent_nor_accepted() -> None:
     app = f"app{secrets.token_hex(6)}"
-    with Registry(app, interfaces=LOOPBACK) as registry, Beacon(LOOPBACK) as stranger:
+    with Registry(app, interfaces=LOOPBACK) as registry, Beacon(LOOPBACK) as untrusted:
         with pytest.raises(BadAnnouncement, match="text"):
             registry.register("Greeter", Greeter(), description="\x1b[2J")
         refused = registry.refused
-        stranger.announce("service", GOOD | {"app": app, "text": "\x1b[2J"})
+        untrusted.announce("service", GOOD | {"app": app, "text": "\x1b[2J"})
         until(lambda: registry.refused > refused)
         assert registry.services((app, None, None, None)) == []
 
 
-class Cheat:
-    """A lender that answers with something else than a loan."""
+class MalformedLender:
+    """A lender that returns a malformed loan."""
 
     def __init__(self, batch: list[Any]) -> None:
         self.batch = batch
 
     def borrow(self, *_: object) -> Stream:
-        return Odd(self.batch)
+        return FixedStream(self.batch)
 
 
-class Odd(Stream):
+class FixedStream(Stream):
     def __init__(self, batch: list[Any]) -> None:
         self.batch = batch
 
@@ -103,14 +101,13 @@ class Odd(Stream):
 
 
 @pytest.mark.parametrize("batch", [[], [1, "x"], ["remote://127.0.0.1:1/x"]])
-def test_a_loan_that_is_none(ring: RingServer, batch: list[Any]) -> None:
-    """The borrower gets an error of ours, and no loan."""
-    with Server("127.0.0.1") as cheat:
-        offer = GOOD | {"lender": cheat.serve(Cheat(batch))}
+def test_malformed_loan_response_raises_bad_message(ring: RingServer, batch: list[Any]) -> None:
+    with Server("127.0.0.1") as lender:
+        offer = GOOD | {"lender": lender.serve(MalformedLender(batch))}
         ring.space.write(("service", f"service-{0:016x}", offer))
         with (
             Registry(ring=f"127.0.0.1:{ring.port}", interfaces=LOOPBACK) as customer,
-            pytest.raises(BadMessage, match="no loan"),
+            pytest.raises(BadMessage, match="loan"),
             customer.borrow("Greeter", timeout=DEADLINE),
         ):
             pass

@@ -1,4 +1,4 @@
-"""The interfaces of this machine, and what choosing some of their addresses leaves."""
+"""Listing and selecting network interfaces."""
 
 from types import SimpleNamespace
 
@@ -10,7 +10,7 @@ from discovery.interfaces import interfaces
 
 @pytest.fixture(autouse=True)
 def machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine whose second interface has two IPv4 addresses, as Linux may show them, and IPv6."""
+    """Fake a host whose second interface has IPv6 and a Linux-style IPv4 alias."""
 
     def adapter(name: str, index: int | None, *ips: tuple[object, int]) -> SimpleNamespace:
         return SimpleNamespace(name=name, index=index, ips=[SimpleNamespace(ip=ip, network_prefix=n) for ip, n in ips])
@@ -24,7 +24,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
         adapter("bare", 4),
     ]
     monkeypatch.setattr(ifaddr, "get_adapters", lambda: adapters)
-    monkeypatch.setattr("discovery.interfaces._watches", {})
+    monkeypatch.setattr("discovery.interfaces._caches", {})
     monkeypatch.delattr("socket.AF_NETLINK", raising=False)
 
 
@@ -32,8 +32,7 @@ def found(*chosen: str) -> dict[str, list[str]]:
     return {each.name: [str(address) for address in each.addresses] for each in interfaces(chosen or None)}
 
 
-def test_all_addresses_of_an_interface_are_together() -> None:
-    """Whatever the system calls them; what has no address, or has gone, is left out."""
+def test_aliases_are_merged_and_addressless_interfaces_dropped() -> None:
     assert found() == {
         "lo": ["127.0.0.1/8", "::1/128"],
         "eth0": ["10.0.0.5/24", "fd00::5/64", "fe80::1/64", "192.168.7.5/32"],
@@ -56,6 +55,5 @@ def test_all_addresses_of_an_interface_are_together() -> None:
         (["203.0.113.1", "eth9", "10.0.0.0/33", ""], {}),
     ],
 )
-def test_only_what_was_chosen_is_left(chosen: list[str], left: dict[str, list[str]]) -> None:
-    """Interfaces, networks or addresses, also of an interface that has others; a zone may be a name or a number."""
+def test_selectors_match_names_networks_and_addresses(chosen: list[str], left: dict[str, list[str]]) -> None:
     assert found(*chosen) == left

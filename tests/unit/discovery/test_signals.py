@@ -1,4 +1,4 @@
-"""Waiting on the main thread for signals, and for what other threads put in."""
+"""`SignalQueue`: waiting for signals and for wake-ups from other threads."""
 
 import os
 import queue
@@ -12,8 +12,7 @@ from discovery.signals import SignalQueue
 from tests.support.waiting import DEADLINE
 
 
-def test_signals_and_numbers_come_in_order() -> None:
-    """What arrived first is returned first, and an empty queue says so after the timeout."""
+def test_signals_and_numbers_arrive_in_order() -> None:
     with SignalQueue(signal.SIGUSR1, signal.SIGUSR2) as signals:
         signals.put(0)
         signal.raise_signal(signal.SIGUSR2)
@@ -26,8 +25,7 @@ def test_signals_and_numbers_come_in_order() -> None:
 
 
 @pytest.mark.parametrize("wake", ["put", "signal to the process", "signal to another thread"])
-def test_a_waiter_is_woken(wake: str) -> None:
-    """By another thread, and by a signal, also if the kernel delivers it to another thread."""
+def test_get_wakes_on_put_and_on_a_signal_to_any_thread(wake: str) -> None:
     with SignalQueue(signal.SIGUSR1) as signals:
 
         def send() -> None:
@@ -44,16 +42,15 @@ def test_a_waiter_is_woken(wake: str) -> None:
         timer.join()
 
 
-def test_handlers_are_restored() -> None:
-    """After the block the signals do what they did before, and so does the wakeup socket."""
-    heard: list[int] = []
-    before = signal.signal(signal.SIGUSR1, lambda number, _: heard.append(number))
+def test_handlers_and_wakeup_fd_are_restored() -> None:
+    received: list[int] = []
+    before = signal.signal(signal.SIGUSR1, lambda number, _: received.append(number))
     try:
         with SignalQueue(signal.SIGUSR1), SignalQueue(signal.SIGUSR1) as inner:
             signal.raise_signal(signal.SIGUSR1)
             assert inner.get(1.0) == signal.SIGUSR1
         signal.raise_signal(signal.SIGUSR1)
-        assert heard == [signal.SIGUSR1]
+        assert received == [signal.SIGUSR1]
         wakeup = signal.set_wakeup_fd(-1)
         signal.set_wakeup_fd(wakeup)
         assert wakeup == -1
@@ -61,9 +58,8 @@ def test_handlers_are_restored() -> None:
         signal.signal(signal.SIGUSR1, before)
 
 
-@pytest.mark.parametrize("handler", [signal.SIG_DFL, signal.SIG_IGN, lambda *_: None], ids=["", "nohup", "its own"])
-def test_a_closed_terminal_ends_what_sigterm_ends(handler: Any) -> None:
-    """Otherwise the leader in it would not hand over. nohup(1) and handlers of the program keep their meaning."""
+@pytest.mark.parametrize("handler", [signal.SIG_DFL, signal.SIG_IGN, lambda *_: None], ids=["", "nohup", "custom"])
+def test_sighup_is_handled_with_sigterm_unless_the_application_set_it(handler: Any) -> None:
     before = signal.signal(signal.SIGHUP, handler)
     try:
         with SignalQueue(signal.SIGTERM) as signals:
@@ -75,23 +71,21 @@ def test_a_closed_terminal_ends_what_sigterm_ends(handler: Any) -> None:
         signal.signal(signal.SIGHUP, before)
 
 
-def test_a_queue_of_no_signals_leaves_nothing_behind() -> None:
-    """It sets the wakeup socket too, and restores it."""
+def test_queue_without_signals_restores_the_wakeup_fd() -> None:
     with SignalQueue() as signals:
         signals.put(1)
         assert signals.get(1.0) == 1
     assert signal.set_wakeup_fd(-1) == -1
 
 
-def test_a_fork_does_what_it_did_before() -> None:
-    """A signal ends a forked child as if there were no queue, also in the middle of a long call."""
-    before = signal.signal(signal.SIGUSR1, signal.SIG_DFL)  # which ends a process
+def test_forked_child_gets_the_previous_handlers() -> None:
+    before = signal.signal(signal.SIGUSR1, signal.SIG_DFL)  # which terminates the process
     try:
         with SignalQueue(signal.SIGUSR1):
-            ready, tell = os.pipe()
+            ready, notify = os.pipe()
             child = os.fork()
             if not child:
-                os.write(tell, b"!")
+                os.write(notify, b"!")
                 threading.Event().wait(DEADLINE)
                 os._exit(0)
             os.read(ready, 1)  # the interpreter drops a signal that arrives while it forks

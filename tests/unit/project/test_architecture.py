@@ -50,7 +50,7 @@ LAYERS = {
         "tuples": "errors",
         "remote": "errors addresses safe_regex",
         "rings": "errors addresses safe_regex beacon tuples remote",
-        "registry": "errors addresses signals beacon board tuples remote rings",
+        "registry": "_compat errors addresses signals beacon board tuples remote rings",
     },
     "politics": {
         "__init__": f"name_clash {CORE} {ADD_ONS}",
@@ -83,6 +83,7 @@ CROSS_PACKAGE = {
         "election/clock.py",
         "election/durations.py",
         "election/validation.py",
+        "election/variables.py",
         "election/errors.py",
         "election/record.py",
         "election/register.py",

@@ -1,4 +1,4 @@
-"""Whatever fails in announcing, the election goes on and the log says what is lost: real processes in real need."""
+"""Elections continue when peer discovery fails for lack of modules, threads, files or a network."""
 
 import os
 import sys
@@ -9,7 +9,7 @@ import pytest
 from tests.hosts.network import INSIDE, require
 from tests.support.processes import running
 
-pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
+pytestmark = pytest.mark.one_process("network")  # these tests flood the network, or query it
 
 WORKER = """
 import logging, sys
@@ -28,7 +28,7 @@ del asyncio.selector_events.BaseSelectorEventLoop.add_reader
 FORBIDDEN = """
 import ctypes, struct
 system = ctypes.CDLL(None)
-rules = [  # the answer to socket(AF_NETLINK, ...) is EAFNOSUPPORT, as under the RestrictAddressFamilies= of systemd
+rules = [  # socket(AF_NETLINK, ...) fails with EAFNOSUPPORT, as under systemd's RestrictAddressFamilies=
     (0x20, 0, 0, 0), (0x15, 0, 3, {0}), (0x20, 0, 0, 16), (0x15, 0, 1, 16), (6, 0, 0, 0x50061), (6, 0, 0, 0x7FFF0000)
 ]
 code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *rule) for rule in rules))
@@ -41,16 +41,16 @@ from politics import TokenWorker
 from politics.peers.directory import listening
 from tests.support.waiting import until
 
-class Machine(logging.Handler):
-    "It has no more threads from the moment when the worker begins to campaign until it is told."
+class ThreadLimit(logging.Handler):
+    "Makes thread creation fail from the start of the campaign until that failure is logged."
     def emit(self, record):
         if "waiting to be elected" in record.getMessage():
             threading.stack_size(1 << 47)  # no address space has room for such a thread
-        if "peers are not heard" in record.getMessage():
+        if "peer discovery is unavailable" in record.getMessage():
             threading.stack_size(0)
             print(record.getMessage())
 
-logging.basicConfig(level=logging.INFO, handlers=[Machine()])
+logging.basicConfig(level=logging.INFO, handlers=[ThreadLimit()])
 worker = TokenWorker(group="few", store="memory://", lease_ttl=1.0, iteration_length=0.1)
 worker.start(lambda term: None)
 with listening() as heard:
@@ -63,7 +63,7 @@ from discovery import Beacon
 from discovery.errors import MulticastUnavailable
 
 def room():
-    return 65 - len(os.listdir("/proc/self/fd"))  # of which one was for this look
+    return 65 - len(os.listdir("/proc/self/fd"))  # listdir uses one itself
 
 def open_files(number):
     return [os.open(os.devnull, os.O_RDONLY) for _ in range(number)]
@@ -117,10 +117,10 @@ def ip(words):
 def another_interface():
     ip("link add one up type veth peer name two")
     ip("link set two up")
-    ip("address add 10.77.0.1/24 dev one")
+    ip("address add 192.0.2.1/24 dev one")
 
 logging.basicConfig(level=logging.WARNING, format="%(levelname)s %(message)s", stream=sys.stdout)
-directory.RETRY = 0.1
+directory.MULTICAST_RETRY_SECONDS = 0.1
 slots = []
 worker = TokenWorker(group="pork", store="memory://", lease_ttl=1.0, iteration_length=0.1)
 worker.start(lambda term: slots.append(term))
@@ -145,11 +145,11 @@ some_heartbeats()
 until(lambda: len(slots) > worked + 2, "work without an address")
 limit.write_text("20")
 ip("address add 127.0.0.1/8 dev lo")
-ip("address add 10.77.0.1/24 dev one")
+ip("address add 192.0.2.1/24 dev one")
 for kind in ("first", "second"):
     heard = threading.Event()
     beacon.browse(kind, lambda *_, heard=heard: heard.set())
-    with Beacon(["10.77.0.1"], period=0.1) as other:
+    with Beacon(["192.0.2.1"], period=0.1) as other:
         other.announce(kind, {})
         until(heard.is_set, f"the {kind} announcement by another")
     ip("link delete one")
@@ -159,17 +159,17 @@ worker.stop()
 
 
 ALONE = [*INSIDE, "sh", "-c", 'ip link set lo up && "$@"', "sh", sys.executable, "-uc"]
-"""The beginning of a command: Python in a network of its own, which is a loopback."""
+"""A command prefix that runs Python in a network namespace with only loopback."""
 
 
-def changed(folder: Path, code: str) -> list[str]:
-    """The beginning of a command: Python where this code has run before anything else is imported."""
-    (folder / "sitecustomize.py").write_text(code)
-    return ["env", f"PYTHONPATH={folder}", sys.executable, "-u"]
+def changed(directory: Path, code: str) -> list[str]:
+    """Return a command prefix that runs Python with `code` as its sitecustomize module."""
+    (directory / "sitecustomize.py").write_text(code)
+    return ["env", f"PYTHONPATH={directory}", sys.executable, "-u"]
 
 
 @pytest.mark.parametrize(
-    ("code", "told"),
+    ("code", "expected"),
     [
         (MISSING, "import of ifaddr halted"),
         (BROKEN, "NotImplementedError"),
@@ -179,65 +179,60 @@ def changed(folder: Path, code: str) -> list[str]:
             marks=pytest.mark.skipif(sys.platform != "linux", reason="only Linux can forbid it"),
         ),
     ],
-    ids=["a library is missing", "a bug of ours", "no family of addresses"],
+    ids=["missing library", "internal error", "netlink forbidden"],
 )
-def test_what_is_missing_costs_the_peers_and_no_election(tmp_path: Path, old_store: str, code: str, told: str) -> None:
-    """One warning says what it is and what to do; `politics status` shows what the store knows."""
+def test_discovery_failure_logs_one_warning_and_the_election_continues(
+    tmp_path: Path, old_store: str, code: str, expected: str
+) -> None:
     python = changed(tmp_path, code)
     with running(*python, "-c", WORKER, old_store) as worker:
         worker.line("it works")
-        worker.line(told)
+        worker.line(expected)
         with running(*python, "-m", "politics", "status", "pork", "--store", old_store) as command:
             status, shown = command.result()
         assert status == 0
-        assert told in shown
+        assert expected in shown
         assert f":{worker.popen.pid}" in shown
         worker.popen.terminate()
-        status, said = worker.result()
+        status, output = worker.result()
     assert status == 0
-    assert [said.count(level) for level in ("WARNING", "ERROR", "CRITICAL")] == [1, 0, 0]
+    assert [output.count(level) for level in ("WARNING", "ERROR", "CRITICAL")] == [1, 0, 0]
 
 
-def test_a_machine_without_threads_is_announced_later() -> None:
-    """The worker campaigns meanwhile, and is heard when there are threads again; the log says it once."""
+def test_worker_is_announced_once_threads_are_available_again() -> None:
     with running("env", sys.executable, "-uc", THREADS) as process:
-        status, said = process.result()
-    assert (status, said.count("peers are not heard")) == (0, 1), said
-    assert "can't start new thread" in said
+        status, output = process.result()
+    assert (status, output.count("peer discovery is unavailable")) == (0, 1), output
+    assert "can't start new thread" in output
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="counts the open files in /proc")
-def test_a_full_table_of_files_is_an_error_and_no_hang() -> None:
-    """However few are left, a beacon starts, or says why not and leaves nothing open; one that runs can announce."""
+def test_descriptor_exhaustion_raises_without_hanging_or_leaking() -> None:
     require()
     with running(*ALONE, FILES) as process:
-        status, said = process.result()
+        status, output = process.result()
     *lines, last = process.lines
-    assert (status, len(lines), last) == (0, 12, "updated"), said
-    assert all("Too many open files" in line or line == "works" for line in lines), said
+    assert (status, len(lines), last) == (0, 12, "updated"), output
+    assert all("Too many open files" in line or line == "works" for line in lines), output
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs a network of its own")
-def test_a_port_that_another_program_keeps_is_named() -> None:
-    """In the error alone, however often it is tried, and it can be had afterwards."""
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a network namespace")
+def test_exclusively_bound_mdns_port_is_named_in_the_error() -> None:
     require()
     with running(*ALONE, TAKEN) as process:
-        status, said = process.result()
-    assert (status, len(process.lines)) == (0, 3), said
-    assert said.count("keeps UDP port 5353 to itself") == 3
+        status, output = process.result()
+    assert (status, len(process.lines)) == (0, 3), output
+    assert output.count("UDP port 5353") == 3
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs a network of its own")
-def test_an_election_needs_no_network() -> None:
-    """Work goes on without an address, with one more than can be used, and without any again. All is said once.
-
-    Others are heard when there is an address again, also if its interface was made anew meanwhile.
-    """
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a network namespace")
+def test_election_and_discovery_survive_network_changes() -> None:
+    """Covers no address, too many interfaces and a recreated interface. Each warning is logged once."""
     require()
     environment = {"POLITICS_INTERFACES": "", "POLITICS_HEARTBEAT": "0.1"}
     with running(*INSIDE, sys.executable, "-uc", NETWORK, env=environment) as process:
-        status, said = process.result()
-    assert status == 0, said
+        status, output = process.result()
+    assert status == 0, output
     warnings = [line for line in process.lines if line.startswith("WARNING")]
-    assert len(warnings) == len(set(warnings)), said
-    assert said.count("no interface has an address") == 2
+    assert len(warnings) == len(set(warnings)), output
+    assert output.count("no interface has an address") == 2

@@ -1,4 +1,4 @@
-"""Members of a group hear of each other: real processes, real multicast on loopback."""
+"""Peer discovery between real processes, over real multicast on loopback."""
 
 import contextlib
 import json
@@ -27,11 +27,11 @@ from tests.support.processes import python, running
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
+pytestmark = pytest.mark.one_process("network")  # these tests flood the network, or query it
 
 TENTH = HEARTBEAT / 10
 LONG = "60"
-"""Seconds of a lease that no busy machine outlasts. Only an old store gives one at once."""
+"""Long enough not to expire on a busy host. Needs an old store, which grants a lease without a start-up wait."""
 WORKER = """
 import logging, sys
 from politics import TokenWorker
@@ -63,14 +63,14 @@ worker.process(work)
 
 
 @pytest.fixture(autouse=True)
-def _(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All hearts beat ten times as fast, here and in the processes that a test starts."""
+def fast_heartbeat(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Speed up heartbeats tenfold, in this process and its children."""
     monkeypatch.setenv("POLITICS_HEARTBEAT", str(TENTH))
 
 
 @pytest.fixture
 def group() -> str:
-    """A group of this test alone."""
+    """A unique group name."""
     return f"herd {os.getpid()} {os.urandom(4).hex()}"
 
 
@@ -85,8 +85,8 @@ def worker() -> Iterator[Callable[..., TokenWorker]]:
         return started[-1]
 
     yield start
-    for each in started:
-        each.stop()
+    for started_worker in started:
+        started_worker.stop()
 
 
 def pids(peers: tuple[Peer, ...] | list[Peer]) -> set[int]:
@@ -94,12 +94,12 @@ def pids(peers: tuple[Peer, ...] | list[Peer]) -> set[int]:
 
 
 def status(*options: str, **environment: str) -> tuple[int, str, str]:
-    """Exit status, output and complaints of `politics status`."""
+    """Return the exit status, stdout and stderr of `politics status`."""
     return politics("status", *options, **environment)
 
 
 def row(group: str, *options: str, members: int = 1) -> dict[str, Any]:
-    """What `politics status --json` says of one group, once so many members who know their store answer in time."""
+    """Return a group's row of `politics status --json`, once it lists `members` members with a known store."""
 
     def found() -> list[dict[str, Any]]:
         rows = [row for row in json.loads(status("--json", *options)[1]) if row["group"] == group]
@@ -109,16 +109,15 @@ def row(group: str, *options: str, members: int = 1) -> dict[str, Any]:
     return only
 
 
-def test_peers_are_seen_and_the_dead_forgotten(group: str, old_store: str) -> None:
-    """All members hear of each other and of one leader; a killed one is forgotten, though a fork of it lives."""
-    with listening() as heard, python(FORKING, group, old_store) as leader:
+def test_killed_leader_expires_although_its_forked_child_lives(group: str, old_store: str) -> None:
+    with listening() as discovered, python(FORKING, group, old_store) as leader:
         assert leader.line("child hears") == "child hears ()"
         child = int(leader.line("child is").split()[-1])
         try:
             with python(WORKER, LONG, group, old_store) as standby:
 
                 def ours() -> list[Peer]:
-                    return [peer for peer in heard() if peer.group == group]
+                    return [peer for peer in discovered() if peer.group == group]
 
                 both = {(leader.popen.pid, True), (standby.popen.pid, False)}
                 until(
@@ -131,8 +130,7 @@ def test_peers_are_seen_and_the_dead_forgotten(group: str, old_store: str) -> No
             os.kill(child, signal.SIGKILL)
 
 
-def test_a_worker_knows_its_peers(group: str, worker: Callable[..., TokenWorker]) -> None:
-    """Others of its group in any process, not itself, no other group; none before it starts and after it stops."""
+def test_peers_lists_other_running_members_of_the_group(group: str, worker: Callable[..., TokenWorker]) -> None:
     one, two = (worker(group=group, store="memory://peers") for _ in range(2))
     worker(group=f"{group}+", store="memory://peers")
     until(lambda: one.peers() and two.peers(), "each other")
@@ -145,11 +143,10 @@ def test_a_worker_knows_its_peers(group: str, worker: Callable[..., TokenWorker]
     until(one.peers, "the return")
 
 
-def test_a_worker_that_has_stopped_uses_its_register_no_more(
+def test_stop_withdraws_from_the_store_before_returning(
     group: str, own_memcached: Memcached, worker: Callable[..., TokenWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The program may close it then, and nothing opens it again."""
-    monkeypatch.setattr("politics.peers.directory.LAST_WORD", DEADLINE)
+    monkeypatch.setattr("politics.peers.directory.GOODBYE_TIMEOUT_SECONDS", DEADLINE)
     with contextlib.closing(open_register(own_memcached.url)) as register:
 
         def announced() -> int:
@@ -157,31 +154,29 @@ def test_a_worker_that_has_stopped_uses_its_register_no_more(
             return len(read_roster(cell.data if cell else b"").revisions)
 
         member = worker(group=group, store=register)
-        until(lambda: member.peers() or announced())  # who asks the store is announced there at once
+        until(lambda: member.peers() or announced())  # peers() also publishes this member in the store
         member.stop()
         assert announced() == 0
 
 
-def test_a_polite_handover_is_quicker_than_a_look(make_stage: MakeStage, tmp_path: Path) -> None:
-    """Standbys look at the store every minute; when the leader stops they are nudged and look at once."""
+def test_graceful_handover_does_not_wait_for_the_next_poll(make_stage: MakeStage, tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/store.db"
     with contextlib.closing(open_register(store)) as register:
         register.identity()
     with contextlib.closing(sqlite3.connect(tmp_path / "store.db")) as db, db:
-        db.execute("UPDATE store SET born = -1000")  # old enough for an election at once
+        db.execute("UPDATE store SET born = -1000")  # old enough for an immediate election
     stage = make_stage(store, lease_ttl=60.0, poll_every=60.0)
     stage.start()
     leader, _ = stage.elected()
     (standby,) = stage.start()
-    with listening() as heard:
-        until(lambda: {leader.pid, standby.pid} <= pids(heard()), "both")
+    with listening() as discovered:
+        until(lambda: {leader.pid, standby.pid} <= pids(discovered()), "both")
         at = leader.send(signal.SIGTERM)
         assert stage.elected(after=at)[0] is standby
-        until(lambda: leader.pid not in pids(heard()), "the goodbye")
+        until(lambda: leader.pid not in pids(discovered()), "the goodbye")
 
 
-def test_a_split_store_is_reported_by_both(group: str, tmp_path: Path) -> None:
-    """Each logs one error that names the other, and status and doctor show it, whichever store they look at."""
+def test_split_is_reported_by_both_workers_and_by_status_and_doctor(group: str, tmp_path: Path) -> None:
     one, other = (f"sqlite:///{tmp_path}/{name}.db" for name in ("one", "other"))
     with python(WORKER, LONG, group, one) as first, python(WORKER, LONG, group, other) as second:
         for process, peer in ((first, second), (second, first)):
@@ -191,22 +186,23 @@ def test_a_split_store_is_reported_by_both(group: str, tmp_path: Path) -> None:
         assert {member["pid"] for member in found["members"]} == {first.popen.pid, second.popen.pid}
         assert len({member["store"] for member in found["members"]}) == 2
         until(lambda: "SPLIT" in status(group, "--store", one)[1])
-        told = f"peers of {group}: use 2 stores"
-        ended = until(lambda: ended if told in (ended := politics("doctor", "--store", one)).out else None, told)
+        expected = f"peers of {group}: use 2 stores"
+        ended = until(
+            lambda: ended if expected in (ended := politics("doctor", "--store", one)).out else None, expected
+        )
         assert ended.status == 1
         assert [process.lines.count(process.line("ERROR")) for process in (first, second)] == [1, 1]
 
 
-def test_a_restarted_store_is_no_split(
+def test_store_restart_is_not_reported_as_a_split(
     group: str, own_memcached: Memcached, worker: Callable[..., TokenWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It has a new identity, which all of its users soon name; nobody is accused meanwhile."""
-    monkeypatch.setenv("POLITICS_HEARTBEAT", str(HEARTBEAT / 2))  # nor while one of them is held up
+    monkeypatch.setenv("POLITICS_HEARTBEAT", str(HEARTBEAT / 2))  # slow enough to tolerate a stalled worker
     command = (WORKER, "1", group, own_memcached.url)
-    with python(*command) as first, python(*command) as second, listening() as heard:
+    with python(*command) as first, python(*command) as second, listening() as discovered:
 
         def named() -> set[str]:
-            return {peer.store for peer in heard() if peer.group == group}
+            return {peer.store for peer in discovered() if peer.group == group}
 
         before = until(lambda: found if len(found := named()) == 1 and "" not in found else None, "a store")
         own_memcached.restart()
@@ -215,8 +211,7 @@ def test_a_restarted_store_is_no_split(
         assert [line for process in (first, second) for line in process.lines if "SPLIT" in line] == []
 
 
-def test_who_does_not_announce_is_not_heard(group: str, worker: Callable[..., TokenWorker]) -> None:
-    """`announce=False` leads all the same, says nothing and hears nobody."""
+def test_unannounced_worker_leads_but_has_no_peers(group: str, worker: Callable[..., TokenWorker]) -> None:
     elected = threading.Event()
 
     class Silent(TokenWorker):
@@ -229,31 +224,29 @@ def test_who_does_not_announce_is_not_heard(group: str, worker: Callable[..., To
     silent.start(lambda term: None)
     assert elected.wait(DEADLINE)
     loud = worker(group=group, store="memory://peers", lease_ttl=60.0)
-    with listening() as heard:
-        us = until(lambda: [peer for peer in heard() if peer.group == group], "the other")
+    with listening() as discovered:
+        us = until(lambda: [peer for peer in discovered() if peer.group == group], "the other")
     assert [peer.leads for peer in us] == [False]
     assert silent.peers() == loud.peers() == ()
     silent.stop()
 
 
-def test_without_multicast_there_is_one_warning_and_an_election(group: str, old_store: str) -> None:
-    """Two workers of one process lead their groups, and stop as promptly as ever."""
+def test_missing_multicast_logs_one_warning_and_the_election_continues(group: str, old_store: str) -> None:
     command = ("env", "POLITICS_INTERFACES=203.0.113.1", sys.executable, "-uc", WORKER)
     with running(*command, LONG, group, old_store, old_store) as process:
         process.line(f"{group}: elected leader")
         process.line(f"{group}+: elected leader")
-        process.line("peers are not heard")
+        process.line("peer discovery is unavailable")
         process.popen.terminate()
-        code, said = process.result()
+        code, output = process.result()
     assert code == 0
-    warnings = [line for line in said.splitlines() if line.startswith("WARNING") and "was interrupted" not in line]
+    warnings = [line for line in output.splitlines() if line.startswith("WARNING") and "was interrupted" not in line]
     assert ["203.0.113.1" in line for line in warnings] == [True]
 
 
-def test_an_error_of_ours_ends_no_announcement(
+def test_announcing_resumes_after_an_internal_error(
     group: str, worker: Callable[..., TokenWorker], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The log shows once where it was, and the worker is heard again."""
     update, broken = Membership.update, threading.Event()
 
     def failing(self: Membership, beacon: Beacon) -> Announcement:
@@ -266,18 +259,17 @@ def test_an_error_of_ours_ends_no_announcement(
     monkeypatch.setattr("politics.peers.directory.MULTICAST_RETRY_SECONDS", 0.05)
     worker(group=group, store="memory://peers", lease_ttl=60.0)
     for _ in range(2):
-        with listening() as heard:
-            until(lambda heard=heard: [peer for peer in heard() if peer.group == group], "the worker")  # type: ignore[misc]
+        with listening() as discovered:
+            until(lambda discovered=discovered: [peer for peer in discovered() if peer.group == group], "the worker")  # type: ignore[misc]
         broken.set()
         until(lambda: not broken.is_set())
-    with listening() as heard:
-        until(lambda: [peer for peer in heard() if peer.group == group], "the worker once more")
-    assert caplog.text.count("peers are not heard") == 1
+    with listening() as discovered:
+        until(lambda: [peer for peer in discovered() if peer.group == group], "the worker once more")
+    assert caplog.text.count("peer discovery is unavailable") == 1
     assert "in failing" in caplog.text
 
 
-def test_a_store_that_never_says_who_it_is_holds_nobody_up(group: str, worker: Callable[..., TokenWorker]) -> None:
-    """The worker is elected, announced without a store, and stops."""
+def test_hanging_identity_request_does_not_block_the_worker(group: str, worker: Callable[..., TokenWorker]) -> None:
     release = threading.Event()
 
     class Stuck(MemoryRegister):
@@ -287,16 +279,15 @@ def test_a_store_that_never_says_who_it_is_holds_nobody_up(group: str, worker: C
 
     try:
         stuck = worker(group=group, store=Stuck())
-        with listening() as heard:
-            until(lambda: [peer for peer in heard() if peer.group == group and not peer.store], "the announcement")
+        with listening() as discovered:
+            until(lambda: [peer for peer in discovered() if peer.group == group and not peer.store], "the announcement")
         stuck.stop()
         assert not stuck.peers()
     finally:
         release.set()
 
 
-def test_status_shows_all_groups_of_the_network(group: str, old_memcached: Memcached) -> None:
-    """Two groups on memcached, which cannot list them; looked for there, elsewhere, and where nobody answers."""
+def test_status_lists_discovered_groups_with_any_store(group: str, old_memcached: Memcached) -> None:
     with python(WORKER, "5", group, old_memcached.url, old_memcached.url) as process:
         process.line(f"{group}+: elected leader")
         here = ("--store", old_memcached.url)
@@ -308,13 +299,13 @@ def test_status_shows_all_groups_of_the_network(group: str, old_memcached: Memca
         assert row(group, "--store", "memory://")["elsewhere"]
         shown = f":{process.popen.pid}"
         nowhere = ("--store", "memcached://127.0.0.1:1")
-        code, said, complaint = until(lambda: found if shown in (found := status(group, *nowhere))[1] else None, shown)
-        assert (code, len(complaint.splitlines())) == (0, 1)
-        assert "unreachable" in said
+        code, output, stderr = until(lambda: found if shown in (found := status(group, *nowhere))[1] else None, shown)
+        assert (code, len(stderr.splitlines())) == (0, 1)
+        assert "unreachable" in output
         alone = {"POLITICS_INTERFACES": "203.0.113.1"}
-        _, said, complaint = until(
+        _, output, stderr = until(
             lambda: found if not (found := status(group, *here, **alone))[0] else None, "the store"
         )
-        assert shown in said, "its store tells of it, too"
-        assert complaint == ""
+        assert shown in output, "the member is also announced in the store"
+        assert stderr == ""
     assert status("nobody's", "--store", "memcached://127.0.0.1:1")[0] == 1

@@ -1,4 +1,4 @@
-"""What makes a standby look at the store: fabricated announcements, no network, a clock that is set by hand."""
+"""Which announcements nudge a standby to poll the store, with a manual clock and no network."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -12,15 +12,15 @@ from election.stores.memory import MemoryRegister
 from politics import Peer
 from politics.peers import membership
 from politics.peers.directory import PeerDirectory
-from politics.peers.membership import NUDGE_EVERY, Membership
-from politics.peers.peer import LISTEN, DiscoveredPeers
+from politics.peers.membership import MIN_NUDGE_SECONDS, Membership
+from politics.peers.peer import DISCOVERY_SECONDS, DiscoveredPeers
 
 LEADER = Peer("pork", "a1", "alice", 17, "memory:1", fence=5)
 STANDBY = Peer("pork", "a1", "alice", 17, "memory:1")
 
 
 class Standby:
-    """A membership whose candidate only counts nudges, and what it has announced."""
+    """A membership that counts its nudges and records its announcements."""
 
     def __init__(self) -> None:
         self.nudges, self.announced = 0, list[dict[str, str]]()
@@ -28,22 +28,22 @@ class Standby:
         self.membership = Membership(cast(Candidate, candidate), MemoryRegister())
         self.directory = PeerDirectory()
         self.directory.members = (self.membership,)
-        self.directory._serving = True  # no thread of its own is begun
-        self.heard = DiscoveredPeers()
+        self.directory._serving = True  # keeps the directory from starting a thread
+        self.mdns_peers = DiscoveredPeers()
         announcement = SimpleNamespace(update=self.announced.append)
         self.beacon = cast(Beacon, SimpleNamespace(announce=lambda *_, **__: announcement, pace=4.0))
 
     def _nudge(self) -> None:
         self.nudges += 1
 
-    def hear(self, change: Change, peer: Peer) -> None:
+    def receive(self, change: Change, peer: Peer) -> None:
         sighting = Sighting("peer", f"peer-{peer.id}", peer.properties(), ())
-        self.directory._hear(self.heard, change, sighting)
+        self.directory._on_sighting(self.mdns_peers, change, sighting)
 
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """The time, in a list of one."""
+    """The current time, as a mutable one-element list."""
     time = [1000.0]
     monkeypatch.setattr(membership, "now", lambda: time[0])
     return time
@@ -63,35 +63,35 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
         (None, "removed", STANDBY, 0),
     ],
 )
-def test_what_nudges(clock: list[float], before: Peer | None, change: Change, after: Peer, nudges: int) -> None:
-    """Whatever may mean that the lease is free, even if the fence was gone before; but not that somebody leads."""
+def test_standby_is_nudged_when_the_lease_may_be_free(
+    clock: list[float], before: Peer | None, change: Change, after: Peer, nudges: int
+) -> None:
     standby = Standby()
     if before:
-        standby.hear("added", before)
+        standby.receive("added", before)
         clock[0] += 1
         standby.nudges = 0
-    standby.hear(change, after)
+    standby.receive(change, after)
     assert standby.nudges == nudges
 
 
-def test_an_end_that_was_seen_early_is_announced_again(clock: list[float]) -> None:
-    """The peers thread may look while the leader resigns: the term is over by then, the store does not know it yet."""
+def test_resignation_is_announced_again_after_the_store_write(clock: list[float]) -> None:
+    """The directory's thread may announce between the end of the term and the write of the open record."""
     leader = Standby()
     term = SimpleNamespace(fence=5, valid=True)
-    leader.membership.tell(cast(LeaseTerm, term))
+    leader.membership.set_term(cast(LeaseTerm, term))
     leader.membership.announce(leader.beacon)
     term.valid = False
     leader.membership.announce(leader.beacon)
     early = len(leader.announced)
     leader.membership.announce(leader.beacon)
     assert len(leader.announced) == early == 1
-    leader.membership.tell(None)
+    leader.membership.set_term(None)
     leader.membership.announce(leader.beacon)
     assert leader.announced[early:] == leader.announced[:early]
 
 
-def test_where_many_poll_the_end_of_a_term_is_announced_after_a_poll(clock: list[float]) -> None:
-    """One of them has looked by then. That somebody leads is announced at once, and so is an end among few."""
+def test_large_group_delays_announcing_a_resignation_by_one_poll(clock: list[float]) -> None:
     leader = Standby()
     leader.membership._joined = leader.directory
     term = SimpleNamespace(fence=5, valid=True)
@@ -102,46 +102,45 @@ def test_where_many_poll_the_end_of_a_term_is_announced_after_a_poll(clock: list
 
     announced()
     for number in range(50):
-        leader.directory.heard.take(f"peer-{number}", Peer("pork", str(number), "h", number))
-    leader.membership.tell(cast(LeaseTerm, term))
+        leader.directory.mdns_peers.update_peer(f"peer-{number}", Peer("pork", str(number), "h", number))
+    leader.membership.set_term(cast(LeaseTerm, term))
     assert announced() == ["5"]
-    leader.membership.tell(None)
+    leader.membership.set_term(None)
     assert announced() == ["5"]
     assert leader.membership.due == clock[0] + 0.25
     clock[0] += 0.26
     assert announced() == announced() == ["5", None]
     assert leader.membership.due > clock[0] + 0.25
-    leader.directory.heard.take("peer-0", None)
-    leader.membership.tell(cast(LeaseTerm, term))
+    leader.directory.mdns_peers.update_peer("peer-0", None)
+    leader.membership.set_term(cast(LeaseTerm, term))
     assert announced() == ["5", None, "5"]
-    leader.membership.tell(None)
+    leader.membership.set_term(None)
     assert announced() == ["5", None, "5", None]
 
 
-def test_a_nudge_that_comes_too_soon_is_made_up_for(clock: list[float]) -> None:
-    """Two changes within a moment: the second may be the one that matters."""
+def test_rate_limited_nudge_is_deferred_not_dropped(clock: list[float]) -> None:
     standby = Standby()
-    standby.hear("added", LEADER)
-    standby.hear("changed", STANDBY)
+    standby.receive("added", LEADER)
+    standby.receive("changed", STANDBY)
     standby.directory.wake.clear()
-    clock[0] += NUDGE_EVERY / 2
-    standby.hear("changed", STANDBY)
+    clock[0] += MIN_NUDGE_SECONDS / 2
+    standby.receive("changed", STANDBY)
     assert standby.nudges == 1
     assert standby.directory.wake.is_set()
     update(standby)
     assert standby.nudges == 1
-    clock[0] += NUDGE_EVERY
+    clock[0] += MIN_NUDGE_SECONDS
     update(standby)
     update(standby)
     assert standby.nudges == 2
 
 
-def test_who_joins_looks_once_more_when_all_have_been_heard(clock: list[float]) -> None:
-    """A leader that resigned before it was heard of is no change."""
+def test_new_member_polls_again_after_discovery(clock: list[float]) -> None:
+    """A leader that resigns before it is discovered causes no nudge."""
     standby = Standby()
     update(standby)
     assert standby.nudges == 0
-    clock[0] += LISTEN
+    clock[0] += DISCOVERY_SECONDS
     update(standby)
     update(standby)
     assert standby.nudges == 1

@@ -1,4 +1,4 @@
-"""Members of a group: how they are announced, and what follows from several of them."""
+"""Peer announcements, split detection and store identity checks."""
 
 import hashlib
 from dataclasses import replace
@@ -12,18 +12,18 @@ from election.stores.memory import MemoryRegister
 from politics import Peer, TokenWorker
 from politics.ops.doctor.findings import Level, check_peers
 from politics.peers.directory import _directories, listening, record
-from politics.peers.membership import CONFIRM, Membership
+from politics.peers.membership import SPLIT_CONFIRM_HEARTBEATS, Membership
 from politics.peers.peer import (
     ANNOUNCEMENT_KIND,
-    LOOKERS,
     MAX_PEERS,
-    MAX_REPORTED,
+    MAX_SPLIT_REPORTS,
+    NUDGED_STANDBYS,
     DiscoveredPeers,
     SplitDetector,
-    heard_all_at,
-    looks,
+    listen_deadline,
     normalize_hostname,
     parse,
+    should_poll,
 )
 from politics.settings import heartbeat
 from tests.support.fakes import World
@@ -36,8 +36,7 @@ BOB = Peer("pork", "b1", "bob", 18, "memcached:1")
 
 
 @pytest.mark.parametrize("peer", [ALICE, BOB, Peer("schweinebraten ü", "x", "h", 1)])
-def test_what_is_announced_is_understood(peer: Peer) -> None:
-    """Whoever announces himself is known again, leader or not, with and without a store."""
+def test_peer_round_trip(peer: Peer) -> None:
     assert parse(peer.properties()) == peer
     assert peer.leads == (peer is ALICE)
 
@@ -52,8 +51,7 @@ def test_what_is_announced_is_understood(peer: Peer) -> None:
         {"fence": "nan"}, {"pid": "1\n"},
     ],
 )  # fmt: skip
-def test_nonsense_is_nobody(change: dict[str, str]) -> None:
-    """What lacks a part, is no number or no name where there should be one, or would move a terminal's cursor."""
+def test_malformed_peer_parses_to_none(change: dict[str, str]) -> None:
     assert parse(ALICE.properties() | change) is None
 
 
@@ -61,118 +59,112 @@ def test_nonsense_is_nobody(change: dict[str, str]) -> None:
     ("host", "name"),
     [("web1.example.com", "web1.example.com"), ("[/x]", "__x_"), ("Zoë's", "Zo__s"), ("h" * 99, "h" * 64), ("", "_")],
 )
-def test_every_host_may_announce_itself(host: str, name: str) -> None:
-    """Under a name that the others believe."""
+def test_any_host_name_is_normalized_to_a_valid_one(host: str, name: str) -> None:
     assert normalize_hostname(host) == name
     assert parse(ALICE.properties() | {"host": name}) is not None
 
 
-def test_who_differs_for_long_enough_is_reported_once() -> None:
-    """Not at once, since a restarted store gets a new identity, and not before ours was asked again; then once."""
+def test_lasting_mismatch_is_reported_once() -> None:
     splits = SplitDetector(CONFIRMED)
-    assert splits.check("memcached:2", [ALICE], asked=0.0, now=10.0) == []
-    assert splits.check("memcached:2", [ALICE], asked=9.0, now=10.0 + CONFIRMED) == []
-    assert splits.check("memcached:2", [ALICE], asked=10.5, now=10.0 + CONFIRMED) == [ALICE]
-    assert splits.check("memcached:2", [ALICE, BOB], asked=10.5, now=40.0) == []
-    assert splits.check("memcached:2", [ALICE, BOB], asked=40.0, now=40.0 + CONFIRMED) == [BOB]
+    assert splits.check("memcached:2", [ALICE], checked_at=0.0, now=10.0) == []
+    assert splits.check("memcached:2", [ALICE], checked_at=9.0, now=10.0 + CONFIRMED) == []
+    assert splits.check("memcached:2", [ALICE], checked_at=10.5, now=10.0 + CONFIRMED) == [ALICE]
+    assert splits.check("memcached:2", [ALICE, BOB], checked_at=10.5, now=40.0) == []
+    assert splits.check("memcached:2", [ALICE, BOB], checked_at=40.0, now=40.0 + CONFIRMED) == [BOB]
 
 
-def test_who_agrees_meanwhile_is_not_reported() -> None:
-    """The time begins again with the next difference."""
+def test_agreement_resets_the_mismatch_timer() -> None:
     splits = SplitDetector(CONFIRMED)
-    splits.check("memcached:2", [ALICE], asked=0.0, now=0.0)
-    splits.check("memcached:1", [ALICE], asked=1.0, now=1.0)
-    assert splits.check("memcached:2", [ALICE], asked=2.0, now=CONFIRMED) == []
+    splits.check("memcached:2", [ALICE], checked_at=0.0, now=0.0)
+    splits.check("memcached:1", [ALICE], checked_at=1.0, now=1.0)
+    assert splits.check("memcached:2", [ALICE], checked_at=2.0, now=CONFIRMED) == []
 
 
-def test_a_store_that_restarts_again_and_again_is_no_split() -> None:
-    """Whoever is slow to learn its new identity each time is on another store only until then."""
+def test_repeated_store_restarts_are_not_a_split() -> None:
     splits = SplitDetector(CONFIRMED)
     for number in range(10):
         moment = number * CONFIRMED / 2
         late = Peer("pork", "a1", "alice", 17, f"memcached:{number}")
-        assert splits.check(f"memcached:{number + 1}", [late], asked=moment, now=moment) == []
+        assert splits.check(f"memcached:{number + 1}", [late], checked_at=moment, now=moment) == []
 
 
-def test_the_dead_are_not_accused() -> None:
-    """A peer that died while the store restarted never learns its new identity; it is forgotten before the report."""
-    believed = 3.0 + 0.25  # heartbeats: a beacon forgets a quarter late at most
-    assert believed < CONFIRM
-    assert membership().splits.confirm == CONFIRM * heartbeat() == CONFIRM * Beacon().pace
+def test_dead_peer_expires_before_a_split_is_reported() -> None:
+    believed = 3.0 + 0.25  # heartbeats: expiry can be up to one tick late
+    assert believed < SPLIT_CONFIRM_HEARTBEATS
+    assert (
+        membership().splits.confirm
+        == SPLIT_CONFIRM_HEARTBEATS * heartbeat()
+        == SPLIT_CONFIRM_HEARTBEATS * Beacon().pace
+    )
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("", 3.0), ("0.4", 0.4), ("60", 60.0), ("1e1", 10.0)])
-def test_the_heartbeat_is_read_from_the_environment(monkeypatch: pytest.MonkeyPatch, text: str, seconds: float) -> None:
-    """`$POLITICS_HEARTBEAT` is a number of seconds, by default 4; the time to a report follows from it."""
+def test_heartbeat_is_read_from_the_environment(monkeypatch: pytest.MonkeyPatch, text: str, seconds: float) -> None:
     monkeypatch.setenv("POLITICS_HEARTBEAT", text)
     assert heartbeat() == seconds
-    assert membership().splits.confirm == CONFIRM * seconds
+    assert membership().splits.confirm == SPLIT_CONFIRM_HEARTBEATS * seconds
 
 
 @pytest.mark.parametrize("text", ["often", "0", "-4", "0.09", "61", "nan", "inf", " "])
-def test_a_heartbeat_that_cannot_be_is_refused(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
-    """The error names the variable and its value, when the worker is made."""
+def test_invalid_heartbeat_is_rejected_at_construction(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
     monkeypatch.setenv("POLITICS_HEARTBEAT", text)
     with pytest.raises(BadPolicy, match=r"\$POLITICS_HEARTBEAT must be"):
         TokenWorker(group="pork", store="memory://")
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [("", "memcached:1"), ("memcached:1", ""), ("", "")])
-def test_a_store_that_is_not_known_is_no_other_store(ours: str, theirs: str) -> None:
-    """Nobody is accused while a store does not answer."""
+def test_unknown_identity_is_not_a_mismatch(ours: str, theirs: str) -> None:
     splits = SplitDetector(CONFIRMED)
-    for moment in (0.0, CONFIRM, 2 * CONFIRMED):
-        assert splits.check(ours, [Peer("pork", "a1", "alice", 17, theirs)], asked=moment, now=moment) == []
+    for moment in (0.0, SPLIT_CONFIRM_HEARTBEATS, 2 * CONFIRMED):
+        assert splits.check(ours, [Peer("pork", "a1", "alice", 17, theirs)], checked_at=moment, now=moment) == []
 
 
-def test_a_flood_of_strangers_does_not_fill_the_log() -> None:
-    """Past the limit nobody is reported any more."""
-    crowd = [Peer("pork", str(number), "h", number, "other") for number in range(2 * MAX_REPORTED)]
+def test_split_reports_are_bounded() -> None:
+    crowd = [Peer("pork", str(number), "h", number, "other") for number in range(2 * MAX_SPLIT_REPORTS)]
     splits = SplitDetector(CONFIRMED)
-    splits.check("ours", crowd, asked=0.0, now=0.0)
-    assert len(splits.check("ours", crowd, asked=1.0, now=CONFIRMED)) == MAX_REPORTED
+    splits.check("ours", crowd, checked_at=0.0, now=0.0)
+    assert len(splits.check("ours", crowd, checked_at=1.0, now=CONFIRMED)) == MAX_SPLIT_REPORTS
 
 
-def test_the_newest_news_of_each_announcement_count() -> None:
-    """A change replaces what was heard before, a removal and what cannot be parsed remove it."""
-    heard = DiscoveredPeers()
+def test_latest_announcement_replaces_or_removes_a_peer() -> None:
+    discovered = DiscoveredPeers()
 
-    def hear(change: Any, properties: dict[str, str]) -> tuple[Peer | None, Peer | None]:
-        return record(heard, change, Sighting("peer", "peer-1", properties, ()))
+    def receive(change: Any, properties: dict[str, str]) -> tuple[Peer | None, Peer | None]:
+        return record(discovered, change, Sighting("peer", "peer-1", properties, ()))
 
-    assert hear("added", BOB.properties()) == (None, BOB)
+    assert receive("added", BOB.properties()) == (None, BOB)
     led = BOB.properties() | {"fence": "6"}
-    assert hear("changed", led) == (BOB, parse(led))
-    assert hear("changed", {"group": "pork"}) == (parse(led), None)
-    assert hear("removed", BOB.properties()) == (None, None)
-    assert heard.all() == heard.of("pork") == []
+    assert receive("changed", led) == (BOB, parse(led))
+    assert receive("changed", {"group": "pork"}) == (parse(led), None)
+    assert receive("removed", BOB.properties()) == (None, None)
+    assert discovered.all() == discovered.of("pork") == []
 
 
-def test_the_peers_of_a_group_are_bounded() -> None:
-    """Past the limit new ones are nobody, until one of those that are known ends; other groups have their own room."""
-    heard = DiscoveredPeers()
+def test_peers_are_bounded_per_group() -> None:
+    discovered = DiscoveredPeers()
     crowd = [Peer("pork", str(number), "h", number) for number in range(MAX_PEERS + 1)]
     for peer in crowd:
-        heard.take(f"peer-{peer.id}", peer)
-    assert heard.count("pork") == len(heard.of("pork")) == MAX_PEERS
-    assert heard.take("peer-0", crowd[0]) == (crowd[0], crowd[0])
-    assert heard.take("other", Peer("beef", "b", "h", 1))[1] is not None
-    assert heard.take("late", crowd[-1]) == (None, None)
-    heard.take("peer-0", None)
-    assert heard.take("late", crowd[-1]) == (None, crowd[-1])
+        discovered.update_peer(f"peer-{peer.id}", peer)
+    assert discovered.count("pork") == len(discovered.of("pork")) == MAX_PEERS
+    assert discovered.update_peer("peer-0", crowd[0]) == (crowd[0], crowd[0])
+    assert discovered.update_peer("other", Peer("beef", "b", "h", 1))[1] is not None
+    assert discovered.update_peer("late", crowd[-1]) == (None, None)
+    discovered.update_peer("peer-0", None)
+    assert discovered.update_peer("late", crowd[-1]) == (None, crowd[-1])
 
 
-def test_about_eight_standbys_of_many_look_when_a_lease_is_free() -> None:
-    """All of a small group do; of a larger one as many as are sure to include one that may lead."""
+def test_about_eight_standbys_poll_when_a_lease_is_free() -> None:
     chances = [number / 1000 for number in range(1000)]
     for peers in (1, 8):
-        assert all(looks(peers, chance) for chance in chances)
+        assert all(should_poll(peers, chance) for chance in chances)
     for peers in (10, 200, 1000):
-        assert sum(looks(peers, chance) for chance in chances) / 1000 * peers == pytest.approx(LOOKERS, rel=0.05)
+        assert sum(should_poll(peers, chance) for chance in chances) / 1000 * peers == pytest.approx(
+            NUDGED_STANDBYS, rel=0.05
+        )
 
 
-class Odd(MemoryRegister):
-    """Says, or raises, what it was made with when it is asked who it is."""
+class FixedIdentity(MemoryRegister):
+    """A store whose `identity` returns or raises a given value."""
 
     def __init__(self, answer: str | Exception) -> None:
         super().__init__()
@@ -185,81 +177,76 @@ class Odd(MemoryRegister):
 
 
 def membership(register: Register | None = None) -> Membership:
-    """A worker's, which has not joined."""
+    """Return a membership that has not joined its group."""
     return Membership(Candidate(MemoryRegister(), "pork"), register or MemoryRegister())
 
 
-def test_a_store_that_cannot_say_who_it_is(caplog: pytest.LogCaptureFixture) -> None:
-    """One that does not answer is the campaign's to report; one that is broken is reported; both count as unknown."""
-    assert membership(Odd(StoreUnavailable("gone"))).ask() == ""
+def test_identity_is_empty_on_errors_and_only_unexpected_ones_are_logged(caplog: pytest.LogCaptureFixture) -> None:
+    assert membership(FixedIdentity(StoreUnavailable("gone"))).fetch_identity() == ""
     assert caplog.text == ""
-    assert membership(Odd(ZeroDivisionError("odd"))).ask() == ""
+    assert membership(FixedIdentity(ZeroDivisionError("odd"))).fetch_identity() == ""
     assert "a split cannot be detected" in caplog.text
 
 
 class Counting(MemoryRegister):
-    """Counts how often it was asked who it is, and whether it is closed."""
+    """Counts `identity` calls, which reopen the store after `close`."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.asked, self.closed = 0, False
+        self.requests, self.closed = 0, False
 
     def identity(self) -> str:
-        self.asked, self.closed = self.asked + 1, False
+        self.requests, self.closed = self.requests + 1, False
         return "one"
 
     def close(self) -> None:
         self.closed = True
 
 
-def test_however_many_peers_differ_the_store_is_asked_once_in_two_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And every half minute while all agree."""
+def test_identity_requests_are_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     moment, store = [100.0], Counting()
     monkeypatch.setattr("politics.peers.membership.now", lambda: moment[0])
-    member, said = membership(store), cast(Beacon, Said())
+    member, beacon = membership(store), cast(Beacon, FakeBeacon())
     crowd: list[Peer] = []
-    monkeypatch.setattr(member, "heard", lambda: crowd)
+    monkeypatch.setattr(member, "mdns_peers", lambda: crowd)
     for _ in range(1000):
-        member.update(said)
+        member.update(beacon)
         moment[0] += 0.1
-    assert store.asked == 4
+    assert store.requests == 4
     for number in range(300):
         crowd.append(Peer("pork", str(number), "h", number, f"other {number}"))
-        member.update(said)
+        member.update(beacon)
         moment[0] += 0.03
-    assert 4 < store.asked <= 4 + 6
+    assert 4 < store.requests <= 4 + 6
 
 
-def test_the_first_announcement_names_the_store() -> None:
-    """So that there is one and not two; but a register of the user's, which may never answer, is not waited for."""
+def test_first_announcement_has_the_identity_of_a_worker_owned_store() -> None:
+    """An application-owned register might hang, so the first announcement does not wait for it."""
     for closes in (True, False):
-        said = Said()
-        Membership(Candidate(MemoryRegister(), "pork"), Counting(), closes=closes).update(cast(Beacon, said))
-        assert said.stores == ["one" if closes else ""]
+        beacon = FakeBeacon()
+        Membership(Candidate(MemoryRegister(), "pork"), Counting(), closes=closes).update(cast(Beacon, beacon))
+        assert beacon.stores == ["one" if closes else ""]
 
 
-def test_a_store_that_its_worker_has_closed_is_not_left_open() -> None:
-    """The peers thread may ask just then; but a register that has other users stays open."""
+def test_identity_request_after_leaving_closes_a_worker_owned_store() -> None:
     for closes in (True, False):
         store = Counting()
         member = Membership(Candidate(MemoryRegister(), "pork"), store, closes=closes)
-        assert member.ask() == "one"
+        assert member.fetch_identity() == "one"
         assert not store.closed
         member.leave()
         store.close()
-        assert member.ask() == "one"
+        assert member.fetch_identity() == "one"
         assert store.closed == closes
 
 
 @pytest.mark.parametrize("name", ["x" * 201, "ü" * 101, "a\nb"])
-def test_an_identity_that_cannot_be_announced_is_hashed(name: str) -> None:
-    """So that it is still equal only where the store is the same."""
-    assert membership(Odd(name)).ask() == hashlib.sha256(name.encode()).hexdigest()
-    assert membership(Odd("x" * 200)).ask() == "x" * 200
+def test_long_or_unprintable_identity_is_hashed(name: str) -> None:
+    assert membership(FixedIdentity(name)).fetch_identity() == hashlib.sha256(name.encode()).hexdigest()
+    assert membership(FixedIdentity("x" * 200)).fetch_identity() == "x" * 200
 
 
-def test_nudges_are_not_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However fast announcements come in, a store is looked at fifty times a second at most."""
+def test_nudges_are_limited_to_fifty_per_second(monkeypatch: pytest.MonkeyPatch) -> None:
     moment, nudges = [100.0], []
     monkeypatch.setattr("politics.peers.membership.now", lambda: moment[0])
     member = membership()
@@ -270,8 +257,8 @@ def test_nudges_are_not_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(nudges) == 5
 
 
-class Said:
-    """A beacon, and its only announcement, that keep what they are told."""
+class FakeBeacon:
+    """Acts as both a beacon and its announcement, and records what is published."""
 
     pace = 4.0
 
@@ -288,46 +275,43 @@ class Said:
         self.fences.append(properties.get("fence"))
 
 
-def test_a_leader_that_cannot_renew_is_no_longer_announced() -> None:
-    """From the moment at which its lease has run out, though nobody has told."""
-    said, world = Said(), World()
+def test_expired_term_is_not_announced_as_leading() -> None:
+    beacon, world = FakeBeacon(), World()
     candidate = world.candidate("pork")
     term = candidate.attempt()
     assert term is not None
     member = Membership(candidate, MemoryRegister())
-    member.tell(term)
-    member.announce(said)  # type: ignore[arg-type]
+    member.set_term(term)
+    member.announce(beacon)  # type: ignore[arg-type]
     world.clock.advance(world.policy.ttl)
-    member.announce(said)  # type: ignore[arg-type]
-    assert said.fences == [str(term.fence), None]
+    member.announce(beacon)  # type: ignore[arg-type]
+    assert beacon.fences == [str(term.fence), None]
 
 
-def test_who_has_not_joined_hears_nobody_and_may_leave() -> None:
-    """No thread is started for it, and nothing is raised."""
+def test_unjoined_member_has_no_peers_and_can_leave() -> None:
     before = dict(_directories)
     member = membership()
-    member.tell(None)
+    member.set_term(None)
     member.leave()
     assert member.peers() == ()
     assert _directories == before
 
 
-def test_the_doctor_on_peers() -> None:
-    """Nobody is fine, and so are members that agree with us and each other; another store is advice, a split danger."""
+def test_doctor_findings_for_peers() -> None:
     apart = Peer("pork", "c1", "carol", 19, "memcached:2")
 
     def worst(peers: list[Peer], ours: dict[str, str], error: str = "") -> tuple[Level, str]:
         found = list(check_peers(peers, ours, error))
         return found[-1].level, found[-1].text
 
-    assert worst([], {}) == (Level.FINE, "no worker is heard")
-    assert worst([ALICE, BOB], {"pork": "memcached:1"}) == (Level.FINE, "2 are heard: pork (2)")
-    assert worst([ALICE, BOB], {}) == (Level.FINE, "2 are heard: pork (2)")
+    assert worst([], {}) == (Level.FINE, "no workers discovered")
+    assert worst([ALICE, BOB], {"pork": "memcached:1"}) == (Level.FINE, "2 discovered: pork (2)")
+    assert worst([ALICE, BOB], {}) == (Level.FINE, "2 discovered: pork (2)")
     level, text = worst([ALICE, BOB], {"pork": "memcached:2"})
-    assert (level, "another store" in text, "alice:17, bob:18" in text) == (Level.ADVICE, True, True)
+    assert (level, "different store" in text, "alice:17, bob:18" in text) == (Level.ADVICE, True, True)
     others = [replace(ALICE, group=f"pork {number:02}") for number in range(12)]
     (_, advice) = check_peers(others, dict.fromkeys((peer.group for peer in others), "memcached:2"))
-    assert advice.subject.endswith("pork 09 and 2 more groups")  # one finding: they all have the same reason
+    assert advice.subject.endswith("pork 09 and 2 more groups")  # merged into one finding
     level, text = worst([ALICE, BOB, apart], {})
     assert (level, "memcached:2: carol:19" in text) == (Level.DANGER, True)
     assert worst([], {}, "no network")[0] is Level.ADVICE
@@ -338,32 +322,27 @@ def test_the_doctor_on_peers() -> None:
 @pytest.mark.parametrize(
     ("last", "heartbeat", "expected", "why"),
     [
-        (None, 4.0, 101.0, "nobody has answered"),
-        (100.05, 4.0, 100.45, "the second question has had its answers too"),
-        (100.4, 4.0, 100.6, "somebody has just answered"),
-        (100.95, 4.0, 101.0, "it listens for a second at most"),
-        (100.05, 60.0, 101.0, "the second question comes late"),
-        (100.05, 0.4, 100.25, "the second question comes early"),
+        (None, 4.0, 101.0, "no reply"),
+        (100.05, 4.0, 100.45, "waits for replies to the retransmitted query"),
+        (100.4, 4.0, 100.6, "recent reply"),
+        (100.95, 4.0, 101.0, "capped at one second"),
+        (100.05, 60.0, 101.0, "late retransmission"),
+        (100.05, 0.4, 100.25, "early retransmission"),
     ],
 )
-def test_who_listens_ends_when_all_have_answered(
-    last: float | None, heartbeat: float, expected: float, why: str
-) -> None:
-    """After a second if nobody does, and sooner if some have answered and then nobody else does."""
-    assert heard_all_at(100.0, last, heartbeat) == pytest.approx(expected), why
+def test_listening_ends_when_replies_stop(last: float | None, heartbeat: float, expected: float, why: str) -> None:
+    assert listen_deadline(100.0, last, heartbeat) == pytest.approx(expected), why
 
 
-def test_all_that_answer_are_heard(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Twenty members of other processes' beacons, by the first call; later calls wait for nothing."""
-
-    class Patient(DiscoveredPeers):
-        """Is empty until all have answered: a busy machine may hold up one for longer than the others are silent."""
+def test_listening_discovers_all_members_by_the_first_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    class WaitsForAll(DiscoveredPeers):
+        """Appears empty until all have replied, because a busy host may delay a reply beyond the quiet period."""
 
         def __bool__(self) -> bool:
             return len({peer.pid for peer in self.all() if peer.id.startswith("id")}) >= 20
 
-    monkeypatch.setattr("politics.peers.directory.DiscoveredPeers", Patient)
-    monkeypatch.setattr("politics.peers.peer.LISTEN", DEADLINE)
+    monkeypatch.setattr("politics.peers.directory.DiscoveredPeers", WaitsForAll)
+    monkeypatch.setattr("politics.peers.peer.DISCOVERY_SECONDS", DEADLINE)
     with Beacon(["127.0.0.1"]) as beacon:
         for number in range(20):
             beacon.announce(ANNOUNCEMENT_KIND, Peer("pork", f"id{number}", "alice", number + 1).properties())

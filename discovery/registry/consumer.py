@@ -1,0 +1,142 @@
+"""The consumer half of `Registry`'s API: look up, list, watch and borrow services."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Self, TypeVar, overload
+
+from discovery._compat.arguments import positional_duration
+from discovery.registry.finder import Finder
+from discovery.registry.loan import DEFAULT_TTL_SECONDS, Loan
+from discovery.registry.offer import Service
+from discovery.registry.url import ServiceURL, check_name
+from discovery.registry.view import ServiceView, Watch
+from discovery.tuples.template import Fields
+from election.durations import Duration, total_seconds
+
+T = TypeVar("T")
+
+
+class ServiceConsumer:
+    """Base class of `Registry`, which creates the view and the finder."""
+
+    _view: ServiceView
+    _finder: Finder
+
+    def start(self) -> Self:
+        """Start discovering services. Idempotent."""
+        raise NotImplementedError
+
+    @overload
+    def lookup(self, url: str, *, timeout: Duration | None = 1.0) -> Any: ...
+
+    @overload
+    def lookup(self, url: str, interface: Callable[..., T], *, timeout: Duration | None = 1.0) -> T: ...
+
+    @overload  # deprecated: a positional duration
+    def lookup(self, url: str, interface: Duration) -> Any: ...
+
+    def lookup(self, url: str, interface: object = None, *, timeout: Duration | None = 1.0) -> Any:
+        """Return a proxy for the service at `url`, or the registered string of a `url=` service.
+
+        This reads the local cache, so the provider may be dead: a killed process stays listed for three heartbeats.
+
+        Args:
+            url: the URL that `register` returned.
+            interface: the service's class or a `Protocol`, which type checkers use as the return type. It is not
+                checked at run time.
+            timeout: seconds to wait for a service that is not known yet. None waits forever.
+
+        Raises:
+            ServiceNotFound: the service has no provider. It is a `ServiceOnLoan` if the service is borrowed.
+            BadURL: `url` is not of the form `distributed://app/Service`.
+        """
+        if interface is not None and not callable(interface):
+            timeout = positional_duration("timeout", interface)
+        return self.start()._finder.find(ServiceURL.parse(url), url, timeout)
+
+    @overload
+    def find(self, name: str, *, timeout: Duration | None = 1.0) -> Any: ...
+
+    @overload
+    def find(self, name: str, interface: Callable[..., T], *, timeout: Duration | None = 1.0) -> T: ...
+
+    @overload  # deprecated: a positional duration
+    def find(self, name: str, interface: Duration) -> Any: ...
+
+    def find(self, name: str, interface: object = None, *, timeout: Duration | None = 1.0) -> Any:
+        """Like `lookup`, but by name in any app. Several providers are returned round-robin."""
+        if interface is not None and not callable(interface):
+            timeout = positional_duration("timeout", interface)
+        return self.start()._finder.find((None, check_name(name, "service")), name, timeout)
+
+    def services(self, template: Fields = (None, None, None, None)) -> list[Service]:
+        """Return the known services in alphabetical order, including those on loan.
+
+        A registry that has just started takes up to a second to discover them all.
+        """
+        self.start()
+        return sorted(known.service for known in self._view.offers(template))
+
+    def on_loan(self, service: Service) -> bool:
+        """Return whether a service is currently borrowed."""
+        return any(known.on_loan for known in self._view.offers(service))
+
+    def watch(self, template: Fields = (None, None, None, None)) -> Watch:
+        """Return a stream of `added`, `changed` and `removed` events, starting with the known services."""
+        self.start()
+        return self._view.watch(template)
+
+    @overload
+    def borrow(self, url: str, *, ttl: Duration = DEFAULT_TTL_SECONDS, timeout: Duration | None = 0.0) -> Loan[Any]: ...
+
+    @overload
+    def borrow(
+        self,
+        url: str,
+        interface: Callable[..., T],
+        *,
+        ttl: Duration = DEFAULT_TTL_SECONDS,
+        timeout: Duration | None = 0.0,
+    ) -> Loan[T]: ...
+
+    @overload  # deprecated: a positional duration
+    def borrow(
+        self, url: str, interface: Duration, *old: Duration | None, timeout: Duration | None = 0.0
+    ) -> Loan[Any]: ...
+
+    def borrow(
+        self,
+        url: str,
+        interface: object = None,
+        *old: Duration | None,
+        ttl: Duration = DEFAULT_TTL_SECONDS,
+        timeout: Duration | None = 0.0,
+    ) -> Loan[Any]:
+        """Return a context manager that gives you exclusive use of a service.
+
+            with registry.borrow("distributed://lab/Phone", timeout=60) as phone:
+                phone.reboot()
+
+        The loan is renewed while the block runs. It ends with the block, when this process dies, or `ttl` seconds after
+        the last renewal. Waiting borrowers are served in arrival order.
+
+        Args:
+            url: a `distributed://` URL, or the name of a service in any app.
+            interface: as for `lookup`.
+            ttl: seconds that the loan lasts without a renewal, 0.1 to 3600.
+            timeout: seconds to wait for a service that is on loan. None waits forever. An unknown service is always
+                given one second to appear.
+
+        Raises:
+            ServiceOnLoan: on entry, if the service did not become free within `timeout`.
+            ServiceNotFound: on entry, if the service has no provider.
+            LoanLost: on exit, if the loan ended early.
+        """
+        if interface is not None and not callable(interface):
+            ttl = positional_duration("ttl", interface)
+        if old:
+            timeout = positional_duration("timeout", *old)
+        wanted = ServiceURL.parse(url) if "://" in url else (None, check_name(url, "service"))
+        length, wait = total_seconds(ttl), total_seconds(timeout)
+        return Loan(url, length, lambda: self.start()._finder.borrow(wanted, url, length, wait))
