@@ -1,7 +1,6 @@
-# memcached and three workers, of which one works. In the folder of the project:
+# memcached and three workers, one of which is the leader. From the project root:
 #     docker compose --file deploy/compose.yaml up --build
-# The log says which of them sends as leader. Kill it, with `docker kill politics-mailer-1` if it is mailer-1, and see
-# another one take over.
+# The log shows which worker is the leader. Kill it (e.g. `docker kill politics-mailer-1`) to see a failover.
 name: politics
 
 services:
@@ -20,10 +19,10 @@ services:
     deploy:
       replicas: 3
     restart: unless-stopped
-    # Longer than the worker's grace, which is 10 seconds unless the class says otherwise.
+    # Must exceed the worker's `grace` (default 10 seconds).
     stop_grace_period: 20s
 
-# A bridge passes on multicast, so the workers hear each other. An overlay network does not; elections work all the same.
+# A bridge network forwards multicast, so workers discover each other over mDNS. Elections also work without it.
 networks:
   default:
     driver: bridge

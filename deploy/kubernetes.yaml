@@ -1,11 +1,11 @@
-# Three pods, of which one works. When its node dies another one works within a lease, long before Kubernetes replaces the
-# pod. The image is that of deploy/Containerfile.
+# Three pods, one of which is the leader. If its node dies, another takes over within one lease, long before Kubernetes
+# replaces the pod. Build the image from deploy/Containerfile.
 apiVersion: v1
 kind: Secret
 metadata:
   name: mailer
 stringData:
-  # It is a secret because the URL of a store may contain a password.
+  # A Secret, because a store URL may contain a password.
   POLITICS_STORE: quorum+memcached://leases-0.leases,leases-1.leases,leases-2.leases
 ---
 apiVersion: apps/v1
@@ -23,9 +23,9 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9469"
     spec:
-      # Longer than the worker's grace, which is 10 seconds unless the class says otherwise.
+      # Must exceed the worker's `grace` (default 10 seconds).
       terminationGracePeriodSeconds: 20
-      # On different nodes, where there are as many.
+      # Spread the pods across nodes where possible.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -38,18 +38,18 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: mailer
-          image: registry.example/mailer:1
+          image: registry.example.com/mailer:1
           args: [politics, run, "mailer.py:Mailer", --metrics-host, 0.0.0.0, --metrics-port, "9469"]
           envFrom:
             - secretRef: {name: mailer}
           ports:
             - {name: metrics, containerPort: 9469}
-          # Whether the worker runs, leading or not. Do not ask /leader here: those that stand by would be restarted.
+          # /healthz passes on leaders and standbys. Probing /leader instead would restart every standby.
           livenessProbe: &running
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 10
             failureThreshold: 3
-          # An update goes on with the next pod when the new one runs.
+          # A rolling update continues once the new pod is running.
           readinessProbe: *running
           resources:
             requests: {cpu: 10m, memory: 64Mi}
@@ -58,8 +58,8 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
 ---
-# The store: three memcacheds, of which one may be lost at any time. Not a Deployment, which may start a second one beside
-# a first that only cannot be reached: then there could be two leaders.
+# The store: a quorum of three memcached servers, which tolerates one failure. This must be a StatefulSet: a Deployment
+# can start a replacement while an unreachable pod is still running, which could allow two leaders.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -68,7 +68,7 @@ spec:
   replicas: 3
   serviceName: leases
   podManagementPolicy: Parallel
-  # An update waits until the leaders have written their leases to the new one.
+  # During a rolling update, give leaders time to write their leases to the new server.
   minReadySeconds: 30
   selector:
     matchLabels: {app: leases}
@@ -102,7 +102,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
 ---
-# Who empties nodes for an update takes one of them at a time.
+# Node drains evict one server at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -112,7 +112,7 @@ spec:
   selector:
     matchLabels: {app: leases}
 ---
-# It gives each of them a name.
+# A headless service gives each server a stable DNS name.
 apiVersion: v1
 kind: Service
 metadata:

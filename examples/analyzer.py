@@ -1,16 +1,14 @@
-"""Analyze all customers once per slot: many daemons, sixteen buckets, everybody works.
+"""Analyze all customers once per iteration, with 16 buckets spread over all workers.
 
-    python examples/analyzer.py                       # in several terminals; then kill one of them
+    python examples/analyzer.py                       # in several terminals; then kill one
     politics run examples/analyzer.py:Analyzer        # the same, under a service manager
-    politics status analyzer --servers 127.0.0.1:11211    # who has which bucket
+    politics status analyzer --servers 127.0.0.1:11211    # shows the assignments
 
-The leases are in memcached at 127.0.0.1:11211, unless `--servers` or `--store` says otherwise. The results are in the
-folder `$ANALYSIS_FOLDER`, or in `analysis` if that is not set. The example has the same structure as the one that came
-with the Ruby gem Politics.
+Leases are stored in memcached at 127.0.0.1:11211; override that with `--servers` or `--store`. Results go to the
+directory `$ANALYSIS_FOLDER` (default `analysis`). The structure follows the example in the Ruby gem Politics.
 
-A customer belongs to the bucket that is left when you divide the customer's number by sixteen. Each bucket writes one
-file. A worker that was paused, and whose bucket somebody else has meanwhile, cannot write over that one's result: the
-guard of the bucket refuses its fence.
+A customer's bucket is their number modulo 16, and each bucket writes one file. A `FenceGuard` stops a paused worker
+from overwriting the result after its bucket has been reassigned.
 """
 
 import argparse
@@ -26,7 +24,7 @@ CUSTOMERS = 1000
 
 
 class Analyzer(StaticQueueWorker):
-    """Sums up what the customers of each bucket have spent."""
+    """Sums the spending of the customers in each bucket."""
 
     group = "analyzer"
     buckets = 16
@@ -35,16 +33,16 @@ class Analyzer(StaticQueueWorker):
 
     def perform(self, bucket: int, term: Term) -> None:
         """Analyze one bucket, and write the result."""
-        folder = Path(os.environ.get("ANALYSIS_FOLDER", "analysis"))
-        folder.mkdir(parents=True, exist_ok=True)
+        directory = Path(os.environ.get("ANALYSIS_FOLDER", "analysis"))
+        directory.mkdir(parents=True, exist_ok=True)
         spent = 0
         for customer in range(bucket, CUSTOMERS, self.buckets):
             term.check()
-            spent += customer * 7 % 100  # a real program would ask its database here
+            spent += customer * 7 % 100  # stands in for a database query
             term.lost.wait(0.001)
         result = {"slot": term.iteration, "spent": spent, "by": os.getpid()}
-        with FenceGuard(f"analyzer/{bucket}").locked(folder, term.fence):
-            (folder / f"{bucket:02}.json").write_text(json.dumps(result))
+        with FenceGuard(f"analyzer/{bucket}").locked(directory, term.fence):
+            (directory / f"{bucket:02}.json").write_text(json.dumps(result))
         print(f"PID ({os.getpid()}) analyzed bucket {bucket} of {self.buckets}: ${spent}", flush=True)
 
 

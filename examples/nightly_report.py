@@ -1,23 +1,21 @@
-"""A nightly job that several machines share and that runs once: cron that survives the loss of a machine.
+"""A fault-tolerant cron job: several hosts share a nightly report, and it is written once.
 
-    python examples/nightly_report.py --store memcached://10.0.0.5:11211     # the same on each machine
-    python examples/nightly_report.py --show                                 # what has been written
+    python examples/nightly_report.py --store memcached://cache.example.com    # on every host
+    python examples/nightly_report.py --show                                   # print the reports
+    politics trigger nightly-report --store memcached://cache.example.com      # run it now
 
-    politics trigger nightly-report --store memcached://10.0.0.5:11211       # now, without waiting for the night
+Three things make it safe:
 
-Three decisions make it safe.
+1. The report's date comes from `term.tick`, which is stored with the lease. Each night gets one report whichever host
+   is the leader, and a missed night is caught up when the hosts are back.
+2. A new leader records its fencing token in the archive before it starts.
+3. The archive rejects a smaller token in the same transaction as the write. A paused leader that resumes after being
+   replaced can therefore do no harm.
 
-1. *The schedule names the night.* Each run is of a tick, an instant that the lease's record keeps. So each night has
-   one report, whoever leads, and a missed night is made up for when the machines are back. No clock decides who works.
-2. *A new leader raises the mark before it begins.* The mark is the highest fence that the archive has seen.
-3. *The write contains the fence, and the archive refuses a smaller one*, in the same transaction as the write. A leader
-   may be paused in the middle for any time. When it wakes up it still believes that it leads, but it can do no harm.
+The archive is an SQLite file, so that you can try this on one host. On several hosts, use a shared database with the
+same `mark` table and statements.
 
-The archive is an SQLite file so that you can try this on one machine. With several machines, use a database that all of
-them reach. You need the table `mark` and the same two statements there.
-
-`$NIGHTLY_ARCHIVE` names the file (nightly.db). `$NIGHTLY_PACE` is the number of seconds that each chapter takes to
-write (2).
+`$NIGHTLY_ARCHIVE` is the file (default nightly.db). `$NIGHTLY_PACE` is the seconds per chapter (default 2).
 """
 
 import argparse
@@ -34,11 +32,11 @@ CHAPTERS = ("income", "spending", "pork")
 
 
 class StaleFence(LeadershipLost):
-    """The archive has seen a later leader. The slot of this leader counts as interrupted."""
+    """The archive has seen a newer leader. As a `LeadershipLost`, this marks the run as interrupted."""
 
 
 class Archive:
-    """Receives the effects: one report for each night. It also keeps the highest fence that it has seen."""
+    """Stores one report per night, and the highest fencing token seen so far."""
 
     def __init__(self, path: str) -> None:
         self.db = sqlite3.connect(path, timeout=5, isolation_level=None)
@@ -46,24 +44,16 @@ class Archive:
         self.db.execute("INSERT OR IGNORE INTO mark VALUES (1, 0)")
         self.db.execute("CREATE TABLE IF NOT EXISTS reports (night TEXT PRIMARY KEY, text TEXT, fence INTEGER)")
 
-    def raise_mark(self, fence: int) -> None:
-        """Refuse every earlier leader from now on.
-
-        Raises:
-            StaleFence: a later leader has been here.
-        """
+    def advance_fence(self, fence: int) -> None:
+        """Reject all earlier leaders from now on. Raises `StaleFence` if a newer leader has been seen."""
         if self.db.execute("UPDATE mark SET fence = ? WHERE fence <= ?", (fence, fence)).rowcount == 0:
-            raise StaleFence(f"the archive refuses the fence {fence}: a later leader has been here")
+            raise StaleFence(f"Fencing token {fence} is stale: the archive has seen a newer leader")
 
     def write(self, night: str, text: str, fence: int) -> None:
-        """Store a night's report. The check of the fence and the write happen together or not at all.
-
-        Raises:
-            StaleFence: a later leader has been here.
-        """
+        """Check the fencing token and store the report in one transaction. Raises `StaleFence`."""
         self.db.execute("BEGIN IMMEDIATE")
         try:
-            self.raise_mark(fence)
+            self.advance_fence(fence)
             self.db.execute("INSERT OR IGNORE INTO reports VALUES (?, ?, ?)", (night, text, fence))
         except BaseException:
             self.db.execute("ROLLBACK")
@@ -71,11 +61,11 @@ class Archive:
         self.db.execute("COMMIT")
 
     def has(self, night: str) -> bool:
-        """Return whether the report of that night exists."""
+        """Return whether that night's report exists."""
         return self.db.execute("SELECT 1 FROM reports WHERE night = ?", (night,)).fetchone() is not None
 
     def reports(self) -> list[tuple[str, str, int]]:
-        """Return all reports: night, text, and the fence of the leader that wrote the report."""
+        """Return (night, text, fencing token) for each report."""
         return self.db.execute("SELECT night, text, fence FROM reports ORDER BY night").fetchall()
 
     def close(self) -> None:
@@ -84,41 +74,41 @@ class Archive:
 
 
 def open_archive() -> Archive:
-    """Open the archive that the environment names."""
+    """Open the archive at `$NIGHTLY_ARCHIVE`."""
     return Archive(os.environ.get("NIGHTLY_ARCHIVE", "nightly.db"))
 
 
 class NightlyReport(TokenWorker):
-    """Writes a report each night at two."""
+    """Writes a report at 02:00 every night."""
 
     group = "nightly-report"
     schedule = "0 2 * * *"
     timezone = "Europe/Berlin"
 
     def perform(self, term: Term) -> None:
-        """Write the report of the night, if it does not exist: an earlier leader may have written it."""
-        assert term.tick is not None  # as there is a schedule
+        """Write the night's report, unless an earlier leader already has."""
+        assert term.tick is not None  # always set when there is a schedule
         night = night_of(term.tick)
         with contextlib.closing(open_archive()) as archive:
             if archive.has(night):
-                print(f"PID ({os.getpid()}) finds the report of {night}", flush=True)
+                print(f"PID ({os.getpid()}) found the report of {night}", flush=True)
                 return
-            archive.raise_mark(term.fence)
-            print(f"PID ({os.getpid()}) begins the report of {night}", flush=True)
+            archive.advance_fence(term.fence)
+            print(f"PID ({os.getpid()}) started the report of {night}", flush=True)
             archive.write(night, compose(night, term), term.fence)
-            print(f"PID ({os.getpid()}) has written the report of {night}", flush=True)
+            print(f"PID ({os.getpid()}) wrote the report of {night}", flush=True)
 
 
 def night_of(tick: datetime) -> str:
-    """Return the date of the night that a run is for; one that was triggered before two is for the night before."""
+    """Return the report date for a tick. A manual run before 02:00 belongs to the previous night."""
     return str((tick.astimezone(ZoneInfo(NightlyReport.timezone)) - timedelta(hours=2)).date())
 
 
 def compose(night: str, term: Term) -> str:
-    """Return the text of a report. This takes some seconds, and stops as soon as the leadership is lost."""
+    """Return the report's text. This takes a few seconds, and stops as soon as leadership is lost."""
     lines = [f"Report of {night}"]
     for chapter in CHAPTERS:
-        term.lost.wait(float(os.environ.get("NIGHTLY_PACE", "2")))  # the work
+        term.lost.wait(float(os.environ.get("NIGHTLY_PACE", "2")))  # simulates work
         term.check()
         lines.append(f"{chapter}: as expected")
     return "\n".join(lines)
@@ -127,8 +117,8 @@ def compose(night: str, term: Term) -> str:
 def main() -> None:
     """Show the reports, or write them until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Write one report for each night.")
-    parser.add_argument("--show", action="store_true", help="print all reports and leave")
-    parser.add_argument("--store", metavar="URL", help="where the leases are ($POLITICS_STORE, else this machine)")
+    parser.add_argument("--show", action="store_true", help="print all reports and exit")
+    parser.add_argument("--store", metavar="URL", help="the lease store (default: $POLITICS_STORE or a local file)")
     options = parser.parse_args()
     if options.show:
         with contextlib.closing(open_archive()) as archive:

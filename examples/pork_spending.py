@@ -1,17 +1,14 @@
-"""Spend the pork barrel: many daemons, one queue, one spender at a time.
+"""Spend the pork barrel: several workers share a queue, and only the leader spends from it.
 
-    python examples/pork_spending.py --fill     # a hundred pieces of pork
-    python examples/pork_spending.py            # in several terminals; then kill the one that spends
+    python examples/pork_spending.py --fill     # create 100 pieces of pork
+    python examples/pork_spending.py            # in several terminals; then kill the leader
     politics run examples/pork_spending.py:PorkSpendingTokenWorker      # the same, under a service manager
 
-The leases are in memcached at 127.0.0.1:11211, unless `--servers` or `--store` says otherwise. The queue is in the
-folder `$PORK_FOLDER`, or in `pork` if that is not set. The example has the same structure as the one that came with the
-Ruby gem Politics.
+Leases are stored in memcached at 127.0.0.1:11211; override that with `--servers` or `--store`. The queue is the
+directory `$PORK_FOLDER` (default `pork`). The structure follows the example in the Ruby gem Politics.
 
-Each piece is spent exactly once, even if the leader is killed at any moment. To spend a piece is one rename of a file
-from `queue` to `spent`. The operating system does this completely or not at all, and only one process can rename a
-file. So a leader that is killed has either spent the piece or left it in the queue. This does not need the lease. The
-lease makes sure that one daemon works while the others stand by.
+Each piece is spent exactly once, even if the leader is killed. That guarantee comes from an atomic rename from `queue`
+to `spent`, not from the lease. The lease ensures that one worker is active while the others are on standby.
 """
 
 import argparse
@@ -27,8 +24,8 @@ from politics import Term, TokenWorker
 class PorkSpendingQueue:
     """A directory of `*.pork` files. Each file contains an amount of money."""
 
-    def __init__(self, folder: Path | None = None) -> None:
-        root = folder or Path(os.environ.get("PORK_FOLDER", "pork"))
+    def __init__(self, directory: Path | None = None) -> None:
+        root = directory or Path(os.environ.get("PORK_FOLDER", "pork"))
         self.queue, self.spent = root / "queue", root / "spent"
         for path in (self.queue, self.spent):
             path.mkdir(parents=True, exist_ok=True)
@@ -39,7 +36,7 @@ class PorkSpendingQueue:
         for number in range(pieces):
             path = self.queue / f"{fill}-{number:03}"
             path.write_text(str(random.randint(1_000, 1_000_000)))
-            path.rename(path.with_suffix(".pork"))  # only now can `pop` see it, with its whole content
+            path.rename(path.with_suffix(".pork"))  # `pop` sees it only once it is complete
 
     def pop(self, spender: str) -> str | None:
         """Remove the piece with the smallest name and return its amount, or None if the queue is empty."""
@@ -54,7 +51,7 @@ class PorkSpendingQueue:
 
 
 class PorkSpendingTokenWorker(TokenWorker):
-    """Spends five pieces per slot, with a tenth of the slot between them: one per second."""
+    """Spends five pieces per iteration, one per second."""
 
     group = "pork_spending_token_worker"
     iteration_length = 10
@@ -75,11 +72,11 @@ class PorkSpendingTokenWorker(TokenWorker):
 def main() -> None:
     """Fill the queue, or spend it until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Spend the pork barrel.")
-    parser.add_argument("--fill", action="store_true", help="put a hundred pieces into the queue and leave")
+    parser.add_argument("--fill", action="store_true", help="add 100 pieces to the queue and exit")
     parser.add_argument("--servers", metavar="HOST:PORT", nargs="+", help="the memcached servers (127.0.0.1:11211)")
     parser.add_argument("--store", metavar="URL", help="another store, such as sqlite:///pork/leases.db")
-    parser.add_argument("--iteration-length", metavar="SECONDS", type=float, help="from one slot to the next (10)")
-    parser.add_argument("--lease-ttl", metavar="SECONDS", type=float, help="a silent leader is replaced after (10)")
+    parser.add_argument("--iteration-length", metavar="SECONDS", type=float, help="time between runs (10)")
+    parser.add_argument("--lease-ttl", metavar="SECONDS", type=float, help="lease duration (10)")
     options = vars(parser.parse_args())
     if options.pop("fill"):
         PorkSpendingQueue().start_spending()

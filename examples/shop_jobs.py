@@ -1,16 +1,16 @@
-"""The jobs of a shop, which all its machines share: each tick of each job is run by one of them.
+"""Several scheduled jobs shared by several hosts. Each tick of each job runs on one host.
 
-    python examples/shop_jobs.py --store memcached://10.0.0.5:11211            # the same on each machine
-    politics run examples/shop_jobs.py:jobs --servers 10.0.0.5:11211           # or so, under systemd
+    python examples/shop_jobs.py --store memcached://cache.example.com         # on every host
+    politics run examples/shop_jobs.py:jobs --servers cache.example.com:11211  # the same, under systemd
 
-Start it twice on your own machine, without arguments, and watch the two share the jobs. Kill one of them in the middle
-of `drain`. The other one begins that tick again within the lease, and `term.takeover` tells it so. In the first
-minute of a new store nobody knows who was there before, so that it says so of every tick.
+Start it twice without arguments to watch two processes share the jobs. If you kill one during `drain`, the other reruns
+that tick within one lease, with `term.takeover` set. For the first minute of a new store, the history is unknown, so
+`term.takeover` is set for every tick.
 
-1. *A job gets the tick that it is for*, so that a bill has the date of its night, however late it is written.
-2. *A job that may take long looks at `term.lost`*, and stops when it has to. An async job is cancelled.
-3. *What must not happen twice has a key*, made from the tick, and its receiver refuses a key that it has. `term.fence`
-   does not do that: it refuses a process that is late (`nightly_report.py` has both).
+1. A job receives its tick, so a bill gets the right date however late it is written.
+2. A long job watches `term.lost` and stops when it is set. An async job is cancelled.
+3. A side effect that must not repeat needs an idempotency key derived from the tick. `term.fence` does not prevent
+   repeats; it rejects a replaced leader. `nightly_report.py` uses both.
 """
 
 import argparse
@@ -25,34 +25,34 @@ jobs = Scheduler("shop")
 
 @jobs.cron("0 3 * * *", timezone="Europe/Berlin", deadline=6 * 3600)
 def bill(term: Term) -> None:
-    """Write the bills of a night. If all machines are down until nine, there are none for that night."""
-    say(f"writes the bills of {term.tick:%d %B}")
+    """Write the night's bills. The run is skipped if it cannot start by 09:00."""
+    report(f"writes the bills of {term.tick:%d %B}")
 
 
 @jobs.cron("* * * * * *", on_error="retry")
 def drain(term: Term) -> None:
     """Empty the queue of orders."""
-    say("looks what is left of an order" if term.takeover else "takes the next order")
-    term.lost.wait(0.5)  # the work
+    report("checks for an interrupted order" if term.takeover else "takes the next order")
+    term.lost.wait(0.5)  # simulates work
     term.check()
 
 
 @jobs.every(2, catch_up="skip")
 async def measure(term: Term) -> None:
-    """Measure something. What was missed is of no interest."""
-    await asyncio.sleep(0.1)  # the work
-    say(f"has measured at {term.tick:%H:%M:%S}")
+    """Take a measurement. Missed ticks are skipped."""
+    await asyncio.sleep(0.1)  # simulates work
+    report(f"measured at {term.tick:%H:%M:%S}")
 
 
-def say(text: str) -> None:
-    """Print who does what."""
+def report(text: str) -> None:
+    """Print a message with this process's pid."""
     print(f"PID ({os.getpid()}) {text}", flush=True)
 
 
 def main() -> None:
     """Run the jobs until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Run the jobs of a shop.")
-    parser.add_argument("--store", metavar="URL", help="where the leases are ($POLITICS_STORE, else this machine)")
+    parser.add_argument("--store", metavar="URL", help="the lease store (default: $POLITICS_STORE or a local file)")
     options = parser.parse_args()
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(message)s")
     jobs.configure(store=options.store)

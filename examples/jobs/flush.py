@@ -1,4 +1,4 @@
-"""What is in which queue, and how to empty one: `python flush.py`."""
+"""Inspect job queues and empty one: `python flush.py`."""
 
 import os
 
@@ -12,11 +12,11 @@ def main() -> None:
         letters.put_many(["Ann", "Bob", "Cid"])
         parcels.put("a book")
         for queue in (letters, parcels):
-            print(f"{queue.name}: {queue.size()} wait")
+            print(f"{queue.name}: {queue.size()} waiting")
         print("all queues:", *letters.queues())
         for job in letters.flush():
             with job:
-                print("burnt:", job.data)
+                print("discarded:", job.data)
         print("letters:", letters.stats())
 
 

@@ -1,8 +1,10 @@
-"""A queue that outlives its processes: one program puts letters, and any number of others send them.
+"""A durable job queue: one process enqueues letters, and any number of others send them.
 
-python letters.py put Ann Bob &  python letters.py send
-Kill a sender in the middle of a letter: another one sends it. Without any argument the program shows this by itself.
-`politics jobs stats --watch --database sqlite:///letters.db` shows the queue meanwhile.
+    python letters.py put Ann Bob
+    python letters.py send
+    politics jobs stats --watch --database sqlite:///letters.db
+
+If you kill a sender mid-letter, another sender retries it. Without arguments, the script demonstrates that itself.
 """
 
 import os
@@ -18,7 +20,7 @@ DATABASE = os.environ.get("POLITICS_JOBS", "sqlite:///letters.db")
 
 def put(queue: Queue, names: list[str]) -> None:
     for name in names:
-        print(f"letter {queue.put(name)} to {name} waits")
+        print(f"queued letter {queue.put(name)} to {name}")
 
 
 def send(queue: Queue, seconds: float = 0.1, timeout: float | None = None) -> None:
@@ -26,10 +28,10 @@ def send(queue: Queue, seconds: float = 0.1, timeout: float | None = None) -> No
         with job:
             print(f"attempt {job.attempt} to send a letter to {job.data}", flush=True)
             time.sleep(seconds)
-            print(f"{job.data} has got a letter", flush=True)
+            print(f"{job.data} received a letter", flush=True)
 
 
-def both(queue: Queue) -> None:
+def demo(queue: Queue) -> None:
     put(queue, ["Ann", "Bob"])
     with subprocess.Popen([sys.executable, __file__, "send", "3600"], stdout=subprocess.PIPE, text=True) as slow:
         assert slow.stdout
@@ -48,7 +50,7 @@ def main() -> None:
             case ["send"]:
                 send(queue)
             case _:
-                both(queue)
+                demo(queue)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,9 @@
-"""A web application puts slow work into the background, and shows the result when it is there.
+"""Run slow work in the background, as a web application would, and fetch the result later.
 
-politics work reports.py:jobs &  python reports.py ask
-Without any argument the program starts the worker by itself.
+    politics work reports.py:jobs &
+    python reports.py ask
+
+Without arguments, the script starts the worker itself.
 """
 
 import os
@@ -12,7 +14,7 @@ import time
 from politics.jobs import Jobs
 
 DATABASE = os.environ.get("POLITICS_JOBS", "sqlite:///reports.db")
-jobs = Jobs(DATABASE)  # results="memcached://10.0.0.5" keeps the results there, as the book does
+jobs = Jobs(DATABASE)  # add results="memcached://cache.example.com" to store results there
 
 
 @jobs.task
@@ -22,22 +24,22 @@ def report(year: int) -> dict[str, int]:
 
 
 def ask() -> None:
-    number = report.later(2009).id  # a request starts the work, and the number goes into the session
+    job_id = report.later(2009).id  # one request enqueues the job and saves its ID in the session
     print("your report is being written")
-    receipt = jobs.receipt(number)  # a later request, maybe in another process
+    receipt = jobs.receipt(job_id)  # a later request, possibly in another process, looks it up
     print("your report:", receipt.result(timeout=60))
 
 
-def ask_for_one_only() -> None:
+def request_twice() -> None:
     first, second = (report.later(2010, key="report-2010").id for _ in range(2))
-    print("asked twice, written once:", first == second)
+    print("requested twice, written once:", first == second)
 
 
 def main() -> None:
     if sys.argv[1:] == ["ask"]:
         ask()
         return
-    ask_for_one_only()
+    request_twice()
     with subprocess.Popen([sys.executable, "-m", "politics", "work", f"{__file__}:jobs"]) as worker:
         try:
             ask()

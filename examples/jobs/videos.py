@@ -1,6 +1,6 @@
-"""Methods of objects that are called later: `python videos.py`.
+"""Call methods of objects in the background: `python videos.py`.
 
-To have them called by another process, put the jobs (`python videos.py put`) and start `politics work videos.py:jobs`.
+To use a separate worker process, run `python videos.py put` and then `politics work videos.py:jobs`.
 """
 
 import os
@@ -17,7 +17,7 @@ jobs = Jobs(DATABASE)
 @jobs.task
 @dataclass
 class Video:
-    """Its fields travel, and the worker makes it anew. With a database only its number would: see docs/tasks.md."""
+    """The worker rebuilds the object from its serialized fields. For database models, see docs/tasks.md."""
 
     name: str
 
@@ -28,14 +28,14 @@ class Video:
 @jobs.task(retries=0)
 @dataclass
 class Newsletter:
-    """What has a `perform` can be put as it is."""
+    """An object with a `perform` method can be enqueued directly."""
 
     to: str
 
     def perform(self) -> str:
         if "@" not in self.to:
-            raise ValueError(f"{self.to!r} is no address")
-        return f"{self.to} has got the newsletter"
+            raise ValueError(f"{self.to!r} is not an email address")
+        return f"{self.to} received the newsletter"
 
 
 def main() -> None:

@@ -1,11 +1,11 @@
-"""What survives a restart of RabbitMQ: persistent messages in durable queues. You need both.
+"""To survive a RabbitMQ restart, a message must be persistent and its queue must be durable.
 
     python examples/rabbitmq/durable.py publish
     sudo systemctl restart rabbitmq-server
     python examples/rabbitmq/durable.py pop
 
-kombu makes queues durable and messages persistent if you say nothing. With `confirm_publish`, `publish` returns when
-RabbitMQ has the message on its disk; without it, a message that was just sent may be lost.
+Both are kombu's defaults. With `confirm_publish`, `publish` returns once RabbitMQ has written the message to disk.
+Without it, a recently sent message can be lost.
 """
 
 import os
@@ -29,11 +29,11 @@ def publish() -> None:
 def pop() -> None:
     with Connection(os.environ.get("BROKER", "amqp://")) as connection:
         for queue in (DURABLE, TRANSIENT):
-            here = queue(connection)
-            here.declare()
-            while message := here.get(no_ack=True):
+            bound = queue(connection)
+            bound.declare()
+            while message := bound.get(no_ack=True):
                 print(f"still there: {message.payload}")
-            here.delete()
+            bound.delete()
 
 
 if __name__ == "__main__":

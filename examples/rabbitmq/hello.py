@@ -1,8 +1,8 @@
-"""Publish a message, and pop it from its queue. RabbitMQ keeps the message in between.
+"""Publish a message to RabbitMQ and pop it from its queue.
 
     python examples/rabbitmq/hello.py
 
-All programs in this folder need `pip install kombu`, and a RabbitMQ at `$BROKER` (by default on this machine).
+The examples in this directory need `pip install kombu` and a RabbitMQ at `$BROKER` (default: localhost).
 """
 
 import os
@@ -12,7 +12,7 @@ from kombu import Connection, Queue
 
 def main() -> None:
     with Connection(os.environ.get("BROKER", "amqp://")) as connection:
-        queue = Queue("hello", exclusive=True)(connection)  # exclusive: it is deleted with this connection
+        queue = Queue("hello", exclusive=True)(connection)  # deleted when this connection closes
         queue.declare()
         connection.Producer().publish("Hello, World!", routing_key="hello")
 

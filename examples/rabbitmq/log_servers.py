@@ -1,4 +1,4 @@
-"""Three log servers on a fanout exchange: each gets every line. Then one is unbound, and gets no more.
+"""A fanout exchange delivers every line to three log servers, until one is unbound.
 
 python examples/rabbitmq/log_servers.py
 """
@@ -22,9 +22,9 @@ def main() -> None:
                 message = server.get(no_ack=True)
                 print(f"{server.name}: {message.payload if message else 'nothing'}")
 
-        log("all hear this")
+        log("first line")
         servers[2].unbind_from(LOG)
-        log("mail does not hear this")
+        log("second line")
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""One logger for many processes: they publish lines, and the server asks for the next one again and again.
+"""A central logger: clients publish lines, and the server polls for them.
 
     python examples/rabbitmq/logger.py server        in one terminal
     python examples/rabbitmq/logger.py client        in others; without an argument it runs both
 
-`subscribing.py` does the same without asking again and again.
+`subscribing.py` does the same without polling.
 """
 
 import os
@@ -18,7 +18,7 @@ LINES = Queue("log lines")
 
 
 def server() -> None:
-    """Print lines until one says that it is the last."""
+    """Print lines until "the end" arrives."""
     with Connection(BROKER) as connection:
         lines = LINES(connection)
         lines.declare()
@@ -34,7 +34,7 @@ def server() -> None:
 
 def client() -> None:
     with Connection(BROKER) as connection:
-        for text in ("somebody came in", "somebody went out", "the end"):
+        for text in ("user logged in", "user logged out", "the end"):
             connection.Producer().publish(text, routing_key=LINES.name, declare=[LINES])
 
 

@@ -1,13 +1,13 @@
-"""Orders are shipped by one of many identical daemons, in their order. When it dies, another one goes on.
+"""One elected consumer ships orders in sequence. If it dies, a standby takes over.
 
-    python examples/rabbitmq/orders.py                 # as often as you like: one ships, the others stand by
-    python examples/rabbitmq/orders.py publish 100     # put a hundred orders into the queue
+    python examples/rabbitmq/orders.py                 # in several terminals
+    python examples/rabbitmq/orders.py publish 100     # enqueue 100 orders
 
-A message may be worked on twice: by a process that was killed or frozen, and by the next one. Still each order is
-shipped once: the table has one row for each order, and the guard refuses the writes of a process that was replaced.
+A message can be processed twice: by a consumer that was killed or paused, and by its successor. Each order still ships
+once, because the order number is the primary key and the guard rejects writes from a replaced consumer.
 
-The table is an SQLite file (`$ORDERS`, by default orders.db) so that you can try this on one machine. With several
-machines, use a database that all of them reach, and give `ElectedConsumer` a `store` that all of them reach.
+The table is in an SQLite file (`$ORDERS`, default orders.db), so that you can try this on one host. On several hosts,
+use a shared database and pass a shared `store` to `ElectedConsumer`.
 """
 
 import logging
@@ -33,7 +33,7 @@ class Shipping(ElectedConsumer):
         self.guard.prepare(self.table)
 
     def perform(self, message: Message, term: LeaseTerm) -> None:
-        """Ship one order: the check and the row are one transaction."""
+        """Check the fencing token and record the shipment in one transaction."""
         with self.table:
             self.guard.check(self.table, term.fence)
             self.table.execute("INSERT OR IGNORE INTO shipped VALUES (?, ?)", (message.payload["order"], os.getpid()))

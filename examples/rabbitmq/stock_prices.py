@@ -2,7 +2,7 @@
 
 python examples/rabbitmq/stock_prices.py
 
-In a pattern `*` stands for one word, and `#` for any number of words.
+In a pattern `*` matches one word, and `#` matches any number of words.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""The logger again. Its server subscribes: RabbitMQ sends each line as soon as it is there.
+"""Like `logger.py`, but the server subscribes, so RabbitMQ pushes each line as it arrives.
 
 python examples/rabbitmq/subscribing.py
 """
@@ -14,12 +14,12 @@ LINES = Queue("log lines to come")
 
 
 def server() -> None:
-    """Print lines until one says that it is the last."""
+    """Print lines until "the end" arrives."""
     seen = list[str]()
 
     def log(text: str, message: Any) -> None:
         print(f"logged: {text}")
-        message.ack()  # if we died before this, RabbitMQ would send the line to another server
+        message.ack()  # without an ack, RabbitMQ redelivers the line if this process dies
         seen.append(text)
 
     with Connection(BROKER) as connection:
@@ -33,7 +33,7 @@ def main() -> None:
     other = threading.Thread(target=server)
     other.start()
     with Connection(BROKER) as connection:
-        for text in ("somebody came in", "somebody went out", "the end"):
+        for text in ("user logged in", "user logged out", "the end"):
             connection.Producer().publish(text, routing_key=LINES.name, declare=[LINES])
     other.join()
 

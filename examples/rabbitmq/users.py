@@ -1,4 +1,4 @@
-"""Send an object of your own. It travels as JSON, so nothing that a stranger sends is executed.
+"""Send a custom object as JSON, so that an untrusted message cannot execute code.
 
 python examples/rabbitmq/users.py
 """
@@ -25,7 +25,7 @@ def main() -> None:
         connection.Producer().publish(asdict(User("Mark", "mark@example.com")), routing_key="users")
 
         message = queue.get(no_ack=True)
-        print(f"travelled: {message.body}")
+        print(f"serialized: {message.body}")
         print(User(**message.payload).greeting())
 
 

@@ -1,8 +1,8 @@
-"""A Celery app whose `celery beat` may run on several machines: one of them sends.
+"""Run `celery beat` on several hosts; only the leader sends tasks.
 
     celery -A celery_shop beat -S politics.integrations.celery:LeaderScheduler
 
-`$BROKER` is the URL of the broker, and `$POLITICS_STORE` that of the store in which the beats compete.
+`$BROKER` is the broker URL, and `$POLITICS_STORE` is the lease store.
 """
 
 import os

@@ -1,12 +1,12 @@
-"""Tasks for Huey. Every consumer enqueues the periodic ones, so let one consumer do it, under a lease.
+"""Every Huey consumer enqueues periodic tasks, so run just one such consumer, under a lease.
 
-On each machine:
+On every host:
 
-    export POLITICS_STORE=memcached://10.0.0.5:11211
-    politics lock shop-huey -- huey_consumer huey_shop.huey      # one of these runs, and enqueues
-    huey_consumer --no-periodic huey_shop.huey                   # all of these run, and only work
+    export POLITICS_STORE=memcached://cache.example.com:11211
+    politics lock shop-huey -- huey_consumer huey_shop.huey      # runs on one host, and enqueues
+    huey_consumer --no-periodic huey_shop.huey                   # runs on every host, and only executes
 
-For several machines use `RedisHuey`. `SqliteHuey` needs no server and is for one machine.
+`SqliteHuey` needs no server but works on one host only. Use `RedisHuey` for several.
 """
 
 import os

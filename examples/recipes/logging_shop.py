@@ -1,4 +1,4 @@
-"""A program that logs as always, and whose lines arrive in the log of `one_log.py`, too."""
+"""An application that logs normally and also forwards each record to `one_log.py`."""
 
 import logging
 import os

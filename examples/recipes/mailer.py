@@ -1,4 +1,4 @@
-"""The worker that the files in `deploy/` run: one of several sends the mail."""
+"""The worker that the files in `deploy/` run. Only the leader sends mail."""
 
 from politics import Term, TokenWorker
 

@@ -1,6 +1,6 @@
-"""Writes what the programs of all machines log into one file.
+"""Collect the logs of all hosts in one file.
 
-`$POLITICS_STORE` is the store through which they find this program. Without it, they find it by multicast.
+Senders discover this process through `$POLITICS_STORE`, or over mDNS if it is unset.
 """
 
 import logging

@@ -1,6 +1,6 @@
-"""A Django command that may run on several machines: one of them sends the reminders.
+"""A Django management command that runs on several hosts; only the leader sends reminders.
 
-Put this file into an app of your project, as `management/commands/remind.py`, and run on each machine:
+Save it in one of your apps as `management/commands/remind.py`, and run this on every host:
 
     python manage.py remind
 """
@@ -19,15 +19,15 @@ class Reminders(TokenWorker):
     sticky = True
 
     def perform(self, term: Term) -> None:
-        from django.contrib.auth.models import User  # here: Django has to be set up first
+        from django.contrib.auth.models import User  # imported late: Django must be set up first
 
         for user in User.objects.filter(is_active=True).iterator():
-            term.check()  # raises when another machine may send
+            term.check()  # raises if leadership was lost
             print(f"reminding {user.username} (fence {term.fence})", flush=True)
 
 
 class Command(BaseCommand):
-    help = "Remind our users, from one machine at a time."
+    help = "Send reminders, from one host at a time."
 
     def handle(self, *_args: Any, **_options: Any) -> None:
         Reminders(store=settings.POLITICS_STORE).process()

@@ -1,10 +1,10 @@
-"""Jobs that RQ enqueues at their times. `rq cron` must run only once, so let it run under a lease.
+"""Periodic RQ jobs. Only one `rq cron` may run at a time, so run it under a lease.
 
-On each machine:
+On every host:
 
-    export POLITICS_STORE=memcached://10.0.0.5:11211
-    politics lock shop-cron -- rq cron --path . rq_cron      # one of these runs, and enqueues
-    rq worker --path .                                       # all of these run, and work
+    export POLITICS_STORE=memcached://cache.example.com:11211
+    politics lock shop-cron -- rq cron --path . rq_cron      # runs on one host, and enqueues
+    rq worker --path .                                       # runs on every host
 """
 
 from rq import cron

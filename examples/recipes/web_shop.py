@@ -1,4 +1,4 @@
-"""A web application with a job at three each night, which one of all its processes runs."""
+"""A web application with a nightly job that runs in only one of its processes."""
 
 import asyncio
 from collections.abc import AsyncGenerator

@@ -1,9 +1,9 @@
-"""Who may connect: one server for each list of rules, and whether it admits this machine.
+"""Access lists: start one server per list, and see whether it admits this host.
 
 python access_list.py
 
-In DRb `allow all` silently overrides every `deny`, in either order. Here the rule for the smallest network that has the
-address decides. A list belongs to its server, not to the process. So one process can have all of these servers.
+The most specific matching rule wins, whatever the order. This differs from DRb, where `allow all` overrides every
+`deny`. Lists are per server, so one process can run servers with different rules.
 """
 
 from discovery import Client, Server
@@ -18,9 +18,9 @@ class HelloWorld:
 
 LISTS = (
     "deny all allow 127.0.0.1",
-    "deny all allow 10.0.0.0/8",
+    "deny all allow 192.0.2.0/24",
     "deny 127.0.0.1",
-    "allow all deny 127.0.0.1",  # the trap: DRb admits us with this list
+    "allow all deny 127.0.0.1",  # DRb would admit us with this list
     "deny 127.0.0.1 allow all",  # and with this one
     "deny 127.0.0.0/8 allow 127.0.0.1",
 )
@@ -33,7 +33,7 @@ def main() -> None:
             try:
                 print(f"{rules}: {hello.say_hello()}")
             except ConnectionLost:
-                print(f"{rules}: refused")
+                print(f"{rules}: rejected")
 
 
 if __name__ == "__main__":

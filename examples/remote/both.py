@@ -1,4 +1,4 @@
-"""Shared by the programs of this folder: run server and client together, or each in its own terminal.
+"""Launcher for the examples in this directory: run the server and the client together or separately.
 
 python hello.py                     both; the server is a separate process
 python hello.py server              prints its address, and serves until Ctrl-C
@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 
 def run(server: Callable[[], str], client: Callable[[str], None]) -> None:
-    """Run what the command line says. `server` starts to serve and returns the address. `client` gets this address."""
+    """Dispatch on the command line. `server` starts serving and returns the address, which `client` receives."""
     match sys.argv[1:]:
         case ["server"]:
             print(server(), flush=True)

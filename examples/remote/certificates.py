@@ -1,8 +1,9 @@
-"""Make an authority and certificates that it signs, with the command `openssl`.
+"""Create a certificate authority (CA) and signed certificates with `openssl`.
 
-python certificates.py FOLDER NAME=HOST...      (python certificates.py certs server=10.0.0.5 client=10.0.0.9)
+    python certificates.py DIRECTORY NAME=HOST...
+    python certificates.py certs server=192.0.2.5 client=192.0.2.9
 
-Keep `ca.key` secret: a person who has it can make certificates in any name.
+Keep `ca.key` secret: anyone who has it can issue a certificate for any name.
 """
 
 import ipaddress
@@ -13,35 +14,35 @@ from pathlib import Path
 NEW = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "365"]
 
 
-def make_authority(folder: Path) -> None:
-    """Make `ca.pem`, which everybody may have, and `ca.key`, which is secret."""
-    purpose = ["-addext", "keyUsage=critical,keyCertSign"]  # for the stores, from Python 3.13 on
-    _openssl(folder, *NEW, *purpose, "-subj", "/CN=our own authority", "-keyout", "ca.key", "-out", "ca.pem")
+def make_authority(directory: Path) -> None:
+    """Create the public `ca.pem` and the secret `ca.key`."""
+    purpose = ["-addext", "keyUsage=critical,keyCertSign"]  # store connections require this since Python 3.13
+    _openssl(directory, *NEW, *purpose, "-subj", "/CN=Example CA", "-keyout", "ca.key", "-out", "ca.pem")
 
 
-def make_certificate(folder: Path, name: str, host: str) -> None:
-    """Make `NAME.pem` and `NAME.key` for the host that others reach as `host`: a name or an address."""
+def make_certificate(directory: Path, name: str, host: str) -> None:
+    """Create `NAME.pem` and `NAME.key` for `host`, which is a hostname or an IP address."""
     try:
         alternative = f"IP:{ipaddress.ip_address(host)}"
     except ValueError:
         alternative = f"DNS:{host}"
     signed = ["-CA", "ca.pem", "-CAkey", "ca.key", "-addext", f"subjectAltName={alternative}"]
     signed += ["-addext", "basicConstraints=critical,CA:FALSE"]
-    _openssl(folder, *NEW, "-subj", f"/CN={name}", *signed, "-keyout", f"{name}.key", "-out", f"{name}.pem")
+    _openssl(directory, *NEW, "-subj", f"/CN={name}", *signed, "-keyout", f"{name}.key", "-out", f"{name}.pem")
 
 
-def _openssl(folder: Path, *arguments: str) -> None:
-    subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True)
+def _openssl(directory: Path, *arguments: str) -> None:
+    subprocess.run(["openssl", *arguments], cwd=directory, check=True, capture_output=True)
 
 
 def main() -> None:
-    folder = Path(sys.argv[1])
-    folder.mkdir(parents=True, exist_ok=True)
-    make_authority(folder)
+    directory = Path(sys.argv[1])
+    directory.mkdir(parents=True, exist_ok=True)
+    make_authority(directory)
     for pair in sys.argv[2:]:
         name, _, host = pair.partition("=")
-        make_certificate(folder, name, host)
-        print(f"{folder / name}.pem and .key, for {host}")
+        make_certificate(directory, name, host)
+        print(f"{directory / name}.pem and .key, for {host}")
 
 
 if __name__ == "__main__":

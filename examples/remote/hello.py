@@ -1,4 +1,4 @@
-"""Hello, world: call an object in another process. You declare no interface.
+"""Call an object in another process, without declaring an interface.
 
 python hello.py [server | client ADDRESS]
 """
@@ -16,7 +16,7 @@ class HelloWorld:
 
 
 def server() -> str:
-    return Server("127.0.0.1").serve(HelloWorld())  # Server() alone listens on every interface
+    return Server("127.0.0.1").serve(HelloWorld())  # Server() would listen on every interface
 
 
 def client(address: str) -> None:

@@ -1,9 +1,9 @@
-"""How long a reference is valid: until the server closes, or for some time after its last use.
+"""The lifetime of remote references.
 
 python keeping.py [server | client ADDRESS]
 
-An object that you serve is valid until the server closes. An object of a class that is marked `@by_reference`, which a
-method returned, is valid for `keep` seconds after its last use.
+An object passed to `serve` stays available until the server closes. A `@by_reference` object returned by a method
+expires `keep` seconds after its last use.
 """
 
 import both
@@ -26,16 +26,16 @@ class Notes:
     now = 0.0
 
     def new(self, text: str) -> Note:
-        return Note(text)  # only the server keeps it, as long as it is used
+        return Note(text)  # the server holds the only reference
 
     def wait(self, seconds: float) -> None:
-        self.now += seconds  # so that the example need not really wait
+        self.now += seconds  # a fake clock, so that the example runs quickly
 
 
 def server() -> str:
     notes = Notes()
-    server = Server("127.0.0.1", keep=600, clock=lambda: notes.now)  # without `clock` it uses a real one
-    return server.serve(notes, "HW:notes")  # an id that we chose, so others can guess it
+    server = Server("127.0.0.1", keep=600, clock=lambda: notes.now)  # omit `clock` to use real time
+    return server.serve(notes, "HW:notes")  # a fixed ID is guessable, unlike the random default
 
 
 def client(address: str) -> None:
@@ -48,7 +48,7 @@ def client(address: str) -> None:
     try:
         note.text()
     except NoSuchObject:
-        print("after 601 s more: let go")
+        print("after 601 s more: expired")
     print(f"still served: {notes.new('buy bread').text()}")
 
 

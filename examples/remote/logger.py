@@ -1,4 +1,4 @@
-"""A logger for many processes: it is Python's standard logger, and the lines appear in the server's process.
+"""Serve a standard `logging.Logger`, so that every client's lines appear in the server process.
 
 python logger.py [server | client ADDRESS]
 """
@@ -18,9 +18,9 @@ def server() -> str:
 
 def client(address: str) -> None:
     logger = connect(address)
-    logger.info("process %d has begun", os.getpid())
+    logger.info("process %d started", os.getpid())
     logger.warning("process %d has nothing to do", os.getpid())
-    print(f"process {os.getpid()} has logged two lines elsewhere")
+    print(f"process {os.getpid()} logged two lines on the server")
 
 
 if __name__ == "__main__":

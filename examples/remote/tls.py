@@ -1,4 +1,4 @@
-"""TLS in both strengths: first only the server proves its identity, then the client must do so too.
+"""TLS with server authentication only, then mutual TLS.
 
 python tls.py
 """
@@ -29,27 +29,27 @@ def attempt(who: str, address: str, tls: TLS | None) -> None:
 def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         ours, theirs = Path(name, "ours"), Path(name, "theirs")
-        for folder in (ours, theirs):
-            folder.mkdir()
-            make_authority(folder)
-            make_certificate(folder, "client", "127.0.0.1")
+        for directory in (ours, theirs):
+            directory.mkdir()
+            make_authority(directory)
+            make_certificate(directory, "client", "127.0.0.1")
         make_certificate(ours, "server", "127.0.0.1")
         ca, certificate, key = ours / "ca.pem", ours / "client.pem", ours / "client.key"
 
-        print("The server proves itself:")
+        print("Server authentication:")
         with Server("127.0.0.1", tls=TLS(ours / "server.pem", ours / "server.key")) as server:
             address = server.serve(HelloWorld())
-            attempt("a client that has the authority's certificate", address, TLS(authority=ca))
-            attempt("one that trusts another authority", address, TLS(authority=theirs / "ca.pem"))
+            attempt("a client that trusts the CA", address, TLS(authority=ca))
+            attempt("one that trusts another CA", address, TLS(authority=theirs / "ca.pem"))
             attempt("one without TLS", address, None)
 
-        print("And so does the client:")
+        print("Mutual TLS:")
         with Server("127.0.0.1", tls=TLS(ours / "server.pem", ours / "server.key", authority=ca)) as server:
             address = server.serve(HelloWorld())
             attempt("a client with a certificate", address, TLS(certificate, key, ca))
             attempt("one without", address, TLS(authority=ca))
-            stranger = TLS(theirs / "client.pem", theirs / "client.key", ca)
-            attempt("one with a certificate of another authority", address, stranger)
+            untrusted = TLS(theirs / "client.pem", theirs / "client.key", ca)
+            attempt("one with a certificate from another CA", address, untrusted)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""What a hostile client can reach: the public methods of served objects, and nothing else.
+"""A hostile client can reach the public methods of served objects, and nothing else.
 
 python unsafe_evaluation.py [server | client ADDRESS]
 
-In Ruby every object has `instance_eval`. So everybody who could connect could run a program. Here you need not turn
-anything off: no object has a method that evaluates code, unless you write one.
+In Ruby's DRb, every object has `instance_eval`, so any client can run code. Here there is nothing to disable: an object
+cannot evaluate code unless you give it such a method.
 """
 
 import both
@@ -28,10 +28,10 @@ def server() -> str:
 
 
 def client(address: str) -> None:
-    # A proxy would refuse a private name itself. A hostile client would not use a proxy:
-    vault, burglar = Address.parse(address), Client()
+    # A proxy rejects private names locally, so bypass it as a hostile client would.
+    vault, attacker = Address.parse(address), Client()
     for name, arguments in (
-        ("knock", ["__import__('os').getpid()"]),  # is a text, and is not evaluated
+        ("knock", ["__import__('os').getpid()"]),  # just a string, never evaluated
         ("_open", []),
         ("combination", []),
         ("eval", ["self.combination"]),
@@ -42,11 +42,11 @@ def client(address: str) -> None:
         ("__init__.__globals__", []),
     ):
         try:
-            print(f"{name}: {burglar.call(vault, name, arguments)}")
+            print(f"{name}: {attacker.call(vault, name, arguments)}")
         except DiscoveryError as exc:
             print(f"{name}: {type(exc).__name__}: {exc}")
     try:
-        burglar.call(vault._replace(object_id="everything"), "list")
+        attacker.call(vault._replace(object_id="everything"), "list")
     except DiscoveryError as exc:
         print(f"a guess: {type(exc).__name__}: {exc}")
 

@@ -1,4 +1,4 @@
-"""Users sent by reference: a client changes a user at the server, and the next client sees the change.
+"""Pass by reference: a client changes an object on the server, and later lookups see the change.
 
 python users_by_reference.py [server | client ADDRESS]
 """
@@ -38,10 +38,10 @@ def client(address: str) -> None:
     user = users.find(1)
     print(f"found {user.username()}")
     try:
-        user.username = "somebody else"  # only methods can be used from another process
+        user.username = "alice"  # proxies expose only methods
     except AttributeError as exc:
         print(f"cannot be set: {exc}")
-    user.rename("somebody else")
+    user.rename("alice")
     print(f"found again: {users.find(1).username()}")
     print(f"the same object: {users.find(1) == user}")
 

@@ -1,8 +1,8 @@
-"""Users sent by value: a client that does not know their class can read their fields, but call no method.
+"""Pass by value: a client that has not registered the class can read its fields, but cannot call methods.
 
 python users_by_value.py [server | client ADDRESS]
 
-Then the client names the class with `by_value`. It gets a copy. Changes to the copy do not reach the server.
+After registering the class with `by_value`, the client gets a full copy. Changes to it do not reach the server.
 """
 
 from dataclasses import dataclass
@@ -44,9 +44,9 @@ def client(address: str) -> None:
     except UnknownClass as exc:
         print(f"the call fails: {exc}")
 
-    by_value(User)  # usually a decorator; here it comes late to show the case without it
+    by_value(User)  # usually a decorator; applied late here to show both cases
     user = users.find(1)
-    user.username = "somebody else"
+    user.username = "alice"
     print(f"the copy says: {user.greeting()}")
     print(f"the server still says: {users.find(1).greeting()}")
 

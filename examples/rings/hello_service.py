@@ -1,8 +1,8 @@
-"""A service that writes itself into a ring, and answers calls until you stop it.
+"""Register a service in a ring, and serve calls until stopped.
 
-politics ring &  python hello_service.py &  python hello_client.py
-You can add the hosts on which to look for a ring (localhost:7647). Without them the service looks on the local network
-and on this machine.
+    politics ring &  python hello_service.py &  python hello_client.py
+
+Optional arguments are the hosts to search for a ring (e.g. localhost:7647). The default is the LAN and this host.
 """
 
 import os
@@ -22,8 +22,8 @@ class HelloWorld:
 def main() -> None:
     ring = RingFinger(sys.argv[1:] or [BROADCAST, "localhost"]).lookup_ring_any()
     hello = HelloWorld()
-    serve(hello)  # so it is sent by reference
-    ring.write(("name", "HelloWorld", hello, "says hello"), SimpleRenewer(30))  # gone within 30 s of this process
+    serve(hello)  # served objects are passed by reference
+    ring.write(("name", "HelloWorld", hello, "says hello"), SimpleRenewer(30))  # expires within 30 s of our exit
     print(f"HelloWorld is in {ring}")
     threading.Event().wait()
 

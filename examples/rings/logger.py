@@ -1,8 +1,9 @@
-"""A logger: one line registers it in a ring, and clients find it by the name of its class.
+"""Register a logger in a ring with one line. Clients find it by class name.
 
-politics ring &  python logger.py service &  python logger.py client
-You can add the hosts on which to look for a ring (localhost:7647). Without them the program looks on the local network
-and on this machine. Without any argument it runs all three. The service stays registered while rings start and stop.
+    politics ring &  python logger.py service &  python logger.py client
+
+Further arguments are the hosts to search for a ring (e.g. localhost:7647). The default is the LAN and this host.
+Without any arguments, the script runs all three parts. The registration survives restarts of the ring.
 """
 
 import os
@@ -16,7 +17,7 @@ from discovery.rings import BROADCAST, Registration, find, services
 
 class Logger:
     def info(self, text: str) -> None:
-        print(f"INFO {text}\n", end="", flush=True)  # one write, whatever other threads print
+        print(f"INFO {text}\n", end="", flush=True)  # a single write, so that threads cannot interleave
 
 
 def service(finger: RingFinger) -> None:

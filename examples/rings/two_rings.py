@@ -1,12 +1,12 @@
-"""Choose between two rings. Each contains a tuple that says which ring it is."""
+"""Choose between two rings. Each holds a tuple with its name."""
 
 from discovery import RingFinger, RingServer
 from discovery.errors import RingNotFound
 
 
 def main() -> None:
-    here = "127.0.0.1"  # leave it out to share the rings with the whole network
-    with RingServer(port=0, host=here) as first, RingServer(port=0, host=here) as second:
+    host = "127.0.0.1"  # omit `host` to share the rings with the network
+    with RingServer(port=0, host=host) as first, RingServer(port=0, host=host) as second:
         first.space.write(("ring", "first"))
         second.space.write(("ring", "second"))
 

@@ -1,4 +1,4 @@
-"""Borrow a service: others are refused meanwhile, and the service is free again even if its borrower dies.
+"""Borrow a service for exclusive use. It is released even if the borrower crashes.
 
 python borrowing.py provider        in one terminal
 python borrowing.py borrower        in another terminal; without an argument it runs both
@@ -14,8 +14,8 @@ from discovery.errors import ServiceOnLoan
 URL = "distributed://hello_app/HelloWorld"
 
 
-def here(app: str = "") -> Registry:
-    """Return a registry for this machine only. A plain `Registry(app)` is for the whole network."""
+def local_registry(app: str = "") -> Registry:
+    """Return a registry limited to this host. A plain `Registry(app)` covers the whole network."""
     return Registry(app, interfaces=["127.0.0.1"], secret=os.environ.get("POLITICS_SECRET", ""))
 
 
@@ -25,13 +25,13 @@ class HelloWorld:
 
 
 def provider() -> None:
-    registry = here("hello_app")
+    registry = local_registry("hello_app")
     registry.register("HelloWorld", HelloWorld())
     registry.serve_forever()
 
 
 def borrower() -> None:
-    with here() as registry:
+    with local_registry() as registry:
         hello = registry.lookup(URL, timeout=30)
         print(f"before: {hello.say_hi()}")
         with registry.borrow(URL) as ours:
@@ -52,10 +52,10 @@ def borrower() -> None:
 
 
 def careless_borrower() -> None:
-    with here() as registry:
+    with local_registry() as registry:
         registry.lookup(URL, timeout=30)
         with registry.borrow(URL, timeout=30):
-            print("borrowed by somebody who dies", flush=True)
+            print("borrowed by a process that crashes", flush=True)
             os._exit(1)
 
 

@@ -1,4 +1,4 @@
-"""Hello, world, by name: one process offers a class, and another process, which does not have it, uses it.
+"""Service discovery by name: one process publishes a class, and another uses it without having its code.
 
 python hello.py provider        in one terminal
 python hello.py user            in another terminal; without an argument it runs both
@@ -12,13 +12,13 @@ from discovery import Distributed, Registry, distributable
 from discovery.registry import use_registry
 
 
-def here(app: str = "") -> Registry:
-    """Return a registry for this machine only. A plain `Registry(app)` is for the whole network."""
+def local_registry(app: str = "") -> Registry:
+    """Return a registry limited to this host. A plain `Registry(app)` covers the whole network."""
     return Registry(app, interfaces=["127.0.0.1"], secret=os.environ.get("POLITICS_SECRET", ""))
 
 
 def provider() -> None:
-    registry = use_registry(here("hello_app"))
+    registry = use_registry(local_registry("hello_app"))
 
     @distributable
     class HelloWorld:
@@ -38,8 +38,8 @@ def provider() -> None:
 
 
 def user() -> None:
-    registry = use_registry(here())
-    registry.find("HelloWorld", timeout=30)  # waits until the provider is there
+    registry = use_registry(local_registry())
+    registry.find("HelloWorld", timeout=30)  # waits for the provider to start
     print(Distributed.HelloWorld().say_hi())
     print(Distributed.HelloWorld("Alice").say_hi())
     print(Distributed.HelloWorld.languages())

@@ -1,4 +1,4 @@
-"""One logger for all processes: a client calls the class, or the only instance that the class has.
+"""A central logger as a service. Clients call either the class or its singleton instance.
 
 python logger.py server        in one terminal
 python logger.py client        in another terminal; without an argument it runs both
@@ -12,8 +12,8 @@ import sys
 from discovery import Registry
 
 
-def here(app: str = "") -> Registry:
-    """Return a registry for this machine only. A plain `Registry(app)` is for the whole network."""
+def local_registry(app: str = "") -> Registry:
+    """Return a registry limited to this host. A plain `Registry(app)` covers the whole network."""
     return Registry(app, interfaces=["127.0.0.1"], secret=os.environ.get("POLITICS_SECRET", ""))
 
 
@@ -24,7 +24,7 @@ class Logger:
 
     @classmethod
     def new(cls) -> "Logger":
-        return _the_one
+        return _instance
 
     @classmethod
     def debug(cls, text: str) -> None:
@@ -47,19 +47,19 @@ class Logger:
         cls._log.fatal(text)
 
 
-_the_one = Logger()
+_instance = Logger()
 
 
 def server() -> None:
     logging.basicConfig(format=f"{os.getpid()} %(levelname)s %(message)s")
     logging.getLogger("distributed").setLevel(logging.DEBUG)
-    registry = here("logs")
+    registry = local_registry("logs")
     registry.register("Logger", Logger)
     registry.serve_forever()
 
 
 def client() -> None:
-    with here() as registry:
+    with local_registry() as registry:
         logger_class = registry.find("Logger", timeout=30)
         logger_class.info(f"the class was called by {os.getpid()}")
         logger = logger_class.new()

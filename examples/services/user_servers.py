@@ -1,4 +1,4 @@
-"""Two servers that offer the same class. They choose their names, and clients tell them apart by URL.
+"""Two servers publish the same class under different app names, and clients select one by URL.
 
 python user_servers.py server        in two terminals
 python user_servers.py client        in a third; without an argument the program runs all of them
@@ -13,8 +13,8 @@ from discovery import Registry
 from discovery.errors import ServiceNotFound, ServiceTaken
 
 
-def here(app: str = "") -> Registry:
-    """Return a registry for this machine only. A plain `Registry(app)` is for the whole network."""
+def local_registry(app: str = "") -> Registry:
+    """Return a registry limited to this host. A plain `Registry(app)` covers the whole network."""
     return Registry(app, interfaces=["127.0.0.1"], secret=os.environ.get("POLITICS_SECRET", ""))
 
 
@@ -29,8 +29,8 @@ class User:
 
 
 def serve_users(number: int) -> Registry:
-    """Offer users as `user_server_NUMBER`, or with the next number if this one is in use."""
-    registry = here(f"user_server_{number}")
+    """Publish `User` as `user_server_NUMBER`, or with the next number if that one is taken."""
+    registry = local_registry(f"user_server_{number}")
     User.app = registry.app
     try:
         registry.register("User", User, description=f"users of server {number}")
@@ -41,9 +41,9 @@ def serve_users(number: int) -> Registry:
 
 
 def server() -> None:
-    with here() as scout:
+    with local_registry() as scout:
         with contextlib.suppress(ServiceNotFound):
-            scout.find("User", timeout=1)  # who has just begun to listen knows nobody
+            scout.find("User", timeout=1)  # a new registry needs a moment to discover services
         running = scout.services((None, "User", None, None))
     registry = serve_users(1 + len(running))
     print(f"{registry.app} is ready", flush=True)
@@ -51,13 +51,13 @@ def server() -> None:
 
 
 def client() -> None:
-    with here() as registry:
+    with local_registry() as registry:
         first = registry.lookup("distributed://user_server_1/User", timeout=30)
         second = registry.lookup("distributed://user_server_2/User", timeout=30)
         print(first("Alice").where())
         print(second("Bob").where())
         for name in ("Carol", "Dave"):
-            print(registry.find("User")(name).where())  # the servers in turn
+            print(registry.find("User")(name).where())  # round-robin
         for service in registry.services((None, "User", None, None)):
             print(f"distributed://{service.app}/{service.service}: {service.description}")
 
@@ -75,7 +75,7 @@ def main() -> None:
                     other = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
                     stack.callback(other.terminate)
                     assert other.stdout is not None
-                    print(other.stdout.readline(), end="")  # it is ready
+                    print(other.stdout.readline(), end="")  # wait until it is ready
                 client()
 
 

@@ -1,7 +1,7 @@
-"""Count clicks in as many processes as you like. Each click is counted by one of them, also if some are killed.
+"""Count clicks in parallel with a feed. Each click is counted once, even if processes are killed.
 
-python clicks.py access.log          in several terminals; or clicks.db, which has the clicks in a table
-python clicks.py                     makes both, and counts each with three processes
+python clicks.py access.log          in several terminals; or pass clicks.db to read a table
+python clicks.py                     creates both inputs, and counts each with three processes
 """
 
 import random
@@ -20,15 +20,15 @@ QUERY = "SELECT id, page FROM clicks WHERE id > ? ORDER BY id LIMIT ?"
 
 
 def clicks_in(path: Path) -> Source:
-    """Return the clicks, a hundred at a time: lines such as "17 /apples", or rows such as (17, "/apples")."""
+    """Return the clicks in chunks of 100: lines like "17 /apples", or rows like (17, "/apples")."""
     if path.suffix == ".db":
         return rows(lambda: sqlite3.connect(path), QUERY, window=100)
     return lines(path, per_item=100)
 
 
 def count(path: Path) -> None:
-    """Take part until all are counted. Whoever has fed the others has the sum."""
-    store = f"sqlite:///{path.absolute()}.leases"  # on several machines: a store that all of them reach
+    """Count chunks until the feed is exhausted. The leader collects and prints the total."""
+    store = f"sqlite:///{path.absolute()}.leases"  # use a shared store for several hosts
     total: Counter[str] = Counter()
     with feed("clicks", clicks_in(path), reduce=total.update, store=store, lease_ttl=3.0) as clicks:
         chunks = items(clicks)
@@ -39,10 +39,10 @@ def count(path: Path) -> None:
         print(path.name, sorted(total.items()), flush=True)
 
 
-def make(folder: Path) -> list[Path]:
-    """Write the same three thousand clicks into a log and into a table."""
+def create_inputs(directory: Path) -> list[Path]:
+    """Write the same 3,000 clicks to a log file and to a table."""
     clicks = [(number, random.choice(PAGES)) for number in range(1, 3001)]
-    log, table = folder / "access.log", folder / "clicks.db"
+    log, table = directory / "access.log", directory / "clicks.db"
     log.write_text("".join(f"{number} {page}\n" for number, page in clicks))
     with sqlite3.connect(table) as db:
         db.execute("CREATE TABLE clicks (id INTEGER PRIMARY KEY, page TEXT)")
@@ -54,8 +54,8 @@ def main() -> None:
     if sys.argv[1:]:
         count(Path(sys.argv[1]))
         return
-    with tempfile.TemporaryDirectory() as folder:
-        for path in make(Path(folder)):
+    with tempfile.TemporaryDirectory() as directory:
+        for path in create_inputs(Path(directory)):
             counters = [subprocess.Popen([sys.executable, __file__, path]) for _ in range(3)]
             for counter in counters:
                 counter.wait()

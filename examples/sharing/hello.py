@@ -1,8 +1,8 @@
-"""A server and its client in one file, which finds its other processes by its name.
+"""A server and its client in one file. Processes that run the same file name find each other.
 
-    politics share examples/sharing/hello.py     # as often as you like
+    politics share examples/sharing/hello.py     # in several terminals
 
-The first process makes the object. All greet through it.
+The first process creates the object, and every process calls it.
 """
 
 import os

@@ -1,6 +1,6 @@
-"""One logger for all processes: the lines appear in the terminal of the process that serves.
+"""A shared logger: every process's lines appear in the terminal of the serving process.
 
-politics share examples/sharing/logger.py     # in several terminals; then end the one with the lines
+politics share examples/sharing/logger.py     # in several terminals; then stop the one that prints
 """
 
 import logging

@@ -1,14 +1,12 @@
-"""A folder of task files: each is handed to one process, which works on it; then it is removed.
+"""Distribute a directory of task files: each goes to one process, and is deleted when done.
 
     mkdir tasks; for n in 1 2 3 4 5 6; do echo "task $n" > tasks/$n.task; done
     politics share examples/sharing/tasks.py     # in several terminals; kill any of them
 
-The folder is `$TASKS_FOLDER`, or `tasks` if that is not set. All machines that may serve must have it, for example over
-NFS; those that only work need not.
+The directory is `$TASKS_FOLDER` (default `tasks`). Every host that may become the server needs it, e.g. over NFS.
 
-What the server knows is lost with it. So what must not be lost is in the folder: a file is removed when its task is
-done, and the next server begins with the files that are left. A task whose process dies is handed out again after a
-minute, or by the next server. So a task may be done twice, but it is never lost.
+The server's memory is lost when it dies, so the directory is the source of truth: the next server starts from the
+remaining files. If a worker dies, its task is reassigned after a minute. Tasks therefore run at least once.
 """
 
 import os
@@ -20,34 +18,34 @@ from typing import TypeVar
 
 from discovery.errors import ConnectionLost
 
-LONGEST = 60.0
-"""Seconds after which a task that is not done is handed out again."""
+REASSIGN_AFTER_SECONDS = 60.0
+"""An unfinished task is reassigned after this long."""
 
 T = TypeVar("T")
 
 
 class Tasks:
-    """The files in a folder. Each call runs in a thread of its own."""
+    """The task files in a directory. Each remote call runs in its own thread."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder, self._lock = folder, threading.Lock()
-        self._given: dict[str, float] = {}  # when each was handed out
+    def __init__(self, directory: Path) -> None:
+        self._directory, self._lock = directory, threading.Lock()
+        self._assigned_at: dict[str, float] = {}  # when each task was assigned
 
     def next(self) -> tuple[str, str] | None:
-        """Return the name and the text of a task that nobody works on; None if there is none."""
+        """Return the name and text of an unassigned task, or None."""
         with self._lock:
             now = time.monotonic()
-            for path in sorted(self._folder.glob("*.task")):
-                if now - self._given.get(path.name, now - LONGEST) >= LONGEST:
-                    self._given[path.name] = now
+            for path in sorted(self._directory.glob("*.task")):
+                if now - self._assigned_at.get(path.name, now - REASSIGN_AFTER_SECONDS) >= REASSIGN_AFTER_SECONDS:
+                    self._assigned_at[path.name] = now
                     return path.name, path.read_text()
         return None
 
     def done(self, name: str) -> None:
         """Remove a task."""
         with self._lock:
-            (self._folder / Path(name).name).unlink(missing_ok=True)
-            self._given.pop(name, None)
+            (self._directory / Path(name).name).unlink(missing_ok=True)
+            self._assigned_at.pop(name, None)
 
 
 def server() -> Tasks:
@@ -55,15 +53,15 @@ def server() -> Tasks:
 
 
 def client(tasks: Tasks) -> None:
-    while task := again(tasks.next):
+    while task := retry(tasks.next):
         name, text = task
         print(f"process {os.getpid()} works on {name}: {text.strip()}", flush=True)
         time.sleep(0.2)
-        again(tasks.done, name)
+        retry(tasks.done, name)
 
 
-def again(method: Callable[..., T], *args: object) -> T:
-    """Call a method until it is answered, although it may run twice if the server dies meanwhile. Here it may."""
+def retry(method: Callable[..., T], *args: object) -> T:
+    """Retry a call until it succeeds. It may run twice if the server dies, so the method must tolerate that."""
     while True:
         try:
             return method(*args)

@@ -1,4 +1,4 @@
-"""Ten threads count to a hundred and do not get there: between a read and a write of one thread, others read too."""
+"""Lost updates: ten threads increment a counter with `read`, and the total falls short of 100."""
 
 import time
 from threading import Thread

@@ -1,4 +1,4 @@
-"""Ten threads count to a hundred. A thread that takes the counter has it alone; the others wait until it is back."""
+"""Ten threads increment a counter to 100. `take` removes the tuple, so the others wait until it is written back."""
 
 import time
 from threading import Thread

@@ -1,10 +1,10 @@
-"""A queue of jobs that survives a failing worker: a job leaves the queue when it is done, not when it is begun."""
+"""A job queue that survives failures: `taking` removes a job only when it succeeds."""
 
 from discovery import TupleSpace
 
 
 class Disk:
-    """Full when the second job comes for the first time."""
+    """Fails the first attempt to store job 2."""
 
     full = True
 

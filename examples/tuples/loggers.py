@@ -1,4 +1,4 @@
-"""Find three loggers with templates that each fix another field. A read returns the oldest match."""
+"""Select among three loggers with templates that match different fields. `read` returns the oldest match."""
 
 import re
 from collections.abc import Callable
@@ -25,7 +25,7 @@ def main() -> None:
             _, _, log, description = space.read(template)
             log(description)
 
-        # The same with named fields, which is easier to read. A template must have the same names.
+        # Named fields are easier to read. The template must have the same keys.
         space.write({"name": "Logger", "log": logger("named"), "level": 3})
         space.read({"name": "Logger", "log": None, "level": range(1, 5)})["log"]("level 1 to 4")
 

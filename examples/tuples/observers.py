@@ -1,4 +1,4 @@
-"""Observe what happens to a tuple: it is written, taken, written back, and expires. Then the stream ends."""
+"""Observe a tuple as it is written, taken, written back and expired."""
 
 from threading import Thread
 

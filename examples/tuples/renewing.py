@@ -1,4 +1,4 @@
-"""How long tuples live: a number of seconds, for ever, or as long as a renewer says."""
+"""Tuple lifetimes: a fixed duration, forever, or controlled by a renewer."""
 
 from time import monotonic
 
@@ -7,26 +7,26 @@ from discovery.tuples import SimpleRenewer
 
 
 class LimitedRenewer:
-    """Gives a tuple five lives of a twentieth of a second each. `renew` gets the tuple that it is asked about.
+    """Renews a tuple five times, for 0.05 s each.
 
-    It is asked on a thread of the space, so it prints nothing itself.
+    `renew` runs on one of the space's threads, so it collects its messages instead of printing them.
     """
 
     def __init__(self) -> None:
-        self.lives = 5
-        self.said: list[str] = []
+        self.renewals = 5
+        self.messages: list[str] = []
 
     def renew(self, fields: tuple[str]) -> float | bool:
-        if self.lives == 0:
+        if self.renewals == 0:
             return False
-        self.lives -= 1
-        self.said.append(f"{fields[0]} lives on, {self.lives} left")
+        self.renewals -= 1
+        self.messages.append(f"{fields[0]} renewed, {self.renewals} left")
         return 0.05
 
 
 def main() -> None:
     with TupleSpace() as space:
-        begun = monotonic()
+        started = monotonic()
         deletions = space.notify("delete", (None,))
         space.write(("numeric",), expires=0.8)
         space.write(("eternal",))
@@ -34,8 +34,8 @@ def main() -> None:
         limited = LimitedRenewer()
         space.write(("limited",), expires=limited)
         for _ in range(2):
-            print(f"{deletions.get().tuple[0]} is gone after {monotonic() - begun:.2f} s")
-        print(*limited.said, sep="\n")
+            print(f"{deletions.get().tuple[0]} is gone after {monotonic() - started:.2f} s")
+        print(*limited.messages, sep="\n")
         for name in ("eternal", "simple"):  # `read` waits for a tuple whose renewer is late
             print(f"{space.read((name,), timeout=10)[0]} is still there")
 

@@ -1,13 +1,12 @@
-"""A web application with several worker processes, of which exactly one runs a background task.
+"""A web application with several worker processes, exactly one of which runs a background task.
 
     uvicorn --app-dir examples/web app:app --workers 4
     gunicorn --chdir examples/web app:app --workers 4 --worker-class asgi
 
-Then look at http://127.0.0.1:8000/ a few times: the request is answered by any of the workers, the task runs in one.
-Kill that one (`kill -9 PID`): within a lease another goes on, and the pages say so. No server is needed for this; the
-workers elect the leader by a file. $POLITICS_STORE names another store, for workers on several machines.
+Any worker can answer http://127.0.0.1:8000/, but the task runs in only one. Kill that one (`kill -9 PID`), and another
+takes over within one lease. The election uses a local file; set $POLITICS_STORE for workers on several hosts.
 
-It needs fastapi, and uvicorn or gunicorn.
+Requires fastapi, and uvicorn or gunicorn.
 """
 
 import asyncio
@@ -21,39 +20,39 @@ from fastapi import FastAPI
 from politics.integrations.asgi import AsyncTerm, leading
 
 JOURNAL = Path(os.environ.get("WEB_JOURNAL", "journal.txt"))
-LEASE = float(os.environ.get("WEB_LEASE", "10"))
+LEASE_SECONDS = float(os.environ.get("WEB_LEASE", "10"))
 
 
-def note(text: str) -> None:
+def log(text: str) -> None:
     """Append a line to the journal, in one write."""
     with JOURNAL.open("a") as journal:
         journal.write(f"{os.getpid()} {text}\n")
 
 
 async def poll(term: AsyncTerm) -> None:
-    """The background task: poll something that must not be polled by two. It is cancelled when leadership is lost."""
-    note(f"begins {term.fence}")
+    """The background task. It runs in one process at a time, and is cancelled when leadership is lost."""
+    log(f"started {term.fence}")
     try:
         while True:
             term.check()
-            note(f"polls {term.fence}")
+            log(f"polls {term.fence}")
             await asyncio.sleep(0.1)
     finally:
-        note(f"ends {term.fence}")
+        log(f"stopped {term.fence}")
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncGenerator[None]:
-    """What this application opens for itself. It is open before the task begins, and until the task has ended."""
+    """The application's own lifespan. It starts before the task, and finishes after it."""
     app.state.greeting = "hello"
     yield
 
 
-app = FastAPI(lifespan=leading("poller", poll, lifespan=lifespan, lease_ttl=LEASE))
+app = FastAPI(lifespan=leading("poller", poll, lifespan=lifespan, lease_ttl=LEASE_SECONDS))
 
 
 @app.get("/")
 async def home() -> dict[str, str | int]:
-    """Say who answers, and what was polled last."""
+    """Report which process handled the request, and the latest journal entry."""
     last = JOURNAL.read_text().splitlines()[-1] if JOURNAL.exists() else "nothing yet"
     return {"greeting": app.state.greeting, "answered_by": os.getpid(), "journal": last}

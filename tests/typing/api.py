@@ -1,4 +1,4 @@
-"""The public API of `election` as its users write it. Only the type checkers read this file."""
+"""The public API of `election` in typical use. Type-checked, never run."""
 
 import sqlite3
 import threading
@@ -35,7 +35,7 @@ from election.rules import View
 from election.term import Note
 from election.testing import Claim, FakeClock, Fault, FaultyRegister, FaultyStore, Scenario, Verifier
 
-register: Register = open_register("memcached://10.0.0.5:11211,10.0.0.6")
+register: Register = open_register("memcached://192.0.2.5:11211,192.0.2.6")
 assert_type(register.read("name"), Cell | None)
 assert_type(register.versions(["name"]), list[Any | None])
 assert_type(register.remembers(1.5), bool)
@@ -48,7 +48,6 @@ assert_type(candidate.view, View)
 
 
 def work(term: LeaseTerm) -> None:
-    """A leader's work."""
     assert_type(term.fence, int)
     assert_type(term.valid, bool)
     assert_type(term.remaining(), float)
@@ -60,7 +59,6 @@ def work(term: LeaseTerm) -> None:
 
 
 def stand_by(view: View) -> Note | None:
-    """A plan."""
     assert_type(view.record, Record | None)
     return None if view.record and view.record.state is State.VACANT else {"why": "it is free"}
 
@@ -88,14 +86,13 @@ Verifier().claim(Claim(0, 1, 1, "me"))
 Scenario().run("candidates 3\ntick 1\nleader? 1")
 
 
-def hear(event: Event) -> None:
-    """A hook."""
+def on_event(event: Event) -> None:
     assert_type(event.kind, EventKind)
     assert_type(event.fence, int | None)
 
 
-Candidate(register, "billing", on_event=hear)
-hook: OnEvent = hear
+Candidate(register, "billing", on_event=on_event)
+hook: OnEvent = on_event
 guard = FenceGuard("billing", table="fences", paramstyle="qmark")
 try:
     guard.check(sqlite3.connect(":memory:"), 7)
@@ -107,12 +104,11 @@ except StaleFence as stale:
 
 @exclusive("billing", store=register, ttl=5, timeout=0.5)
 def bill(customer: str, amount: int = 1) -> bool:
-    """One call at a time."""
     return bool(customer) and amount > 0
 
 
 assert_type(bill("Alice", amount=2), bool)
-catalogue = ReadWriteLock("catalogue", store="memcached://10.0.0.5:11211")
+catalogue = ReadWriteLock("catalogue", store="memcached://192.0.2.5:11211")
 for lock in (Lock("billing"), Semaphore("api", 5, store=register), catalogue.read, catalogue.write):
     with lock as held:
         assert_type(held, LeaseTerm)

@@ -1,4 +1,4 @@
-"""Feeds, as users write them. Only the type checkers read this file."""
+"""Feeds, in typical use. Type-checked, never run."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ log = lines("access.log", 10, rescan=True, encoding="latin-1", errors="strict")
 table = rows(lambda: sqlite3.connect("shop.db"), "SELECT …", window=5, vigilant=True, after="", per_item=1)
 for source in (log, table, Countdown(), numbers, numbers(), [1, 2]):
     with feed(
-        "numbers", source, reduce=total.append, progress=False, servers=["10.0.0.5:11211"], lease_ttl=2
+        "numbers", source, reduce=total.append, progress=False, servers=["192.0.2.5:11211"], lease_ttl=2
     ) as offered:
         found = items(offered)
         for item in found:

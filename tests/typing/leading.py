@@ -1,4 +1,4 @@
-"""Async work and leading in a program of one's own, as users write them. Only the type checkers read this file."""
+"""Async jobs and the leadership helpers, in typical use. Type-checked, never run."""
 
 from contextlib import asynccontextmanager
 from typing import assert_type
@@ -27,7 +27,7 @@ async def bill() -> None:
             await term.wait_lost()
     except LeadershipLost:
         pass
-    async with lead("billing", cancel=False, servers=["10.0.0.5:11211"]):
+    async with lead("billing", cancel=False, servers=["192.0.2.5:11211"]):
         pass
 
 

@@ -1,4 +1,4 @@
-"""Old names, as programs of the first release use them. Only the type checkers read this file."""
+"""Old names, as used by applications written for the first release. Type-checked, never run."""
 
 from typing import Any, assert_type
 
@@ -27,7 +27,6 @@ from politics.peers import Peer
 
 
 def lead(term: Term, kind: Kind, view: View) -> Note | None:
-    """What a candidate calls."""
     assert_type(term.fence, int)
     assert_type(kind is Kind.ELECTED, bool)
     assert_type(view.record, Record | None)
@@ -45,10 +44,7 @@ assert_type(ask_to_resign(register, "billing"), Record | None)
 
 
 class Mailer(SameWorker):
-    """A worker."""
-
     def perform(self, term: WorkTerm) -> None:
-        """Look who else is there."""
         assert_type(self.peers(), tuple[Peer, ...])
 
 
@@ -68,8 +64,7 @@ except ServiceNotFound:
     Beacon().doubt("ring-1")
 
 
-def hear(event: Event, template: Template, url: ServiceURL) -> discovery.Entry | None:
-    """What a tuple space says."""
+def on_event(event: Event, template: Template, url: ServiceURL) -> discovery.Entry | None:
     same: OldTupleEvent = event
     assert_type(same.missed, int)
     assert_type(template.matches(url), bool)

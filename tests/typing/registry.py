@@ -1,4 +1,4 @@
-"""Services with an interface, as their users write it. Only the type checkers read this file."""
+"""Services with an interface, in typical use. Type-checked, never run."""
 
 from typing import Any, Protocol, assert_type
 
@@ -7,21 +7,14 @@ from politics import Shared
 
 
 class Stock(Protocol):
-    """What a client knows of a service."""
-
-    def count(self, item: str) -> int:
-        """Return how many there are."""
-        ...
+    def count(self, item: str) -> int: ...
 
 
 class Counter:
-    """A class that both sides know."""
-
     def __init__(self, start: int) -> None:
         self.number = start
 
     def next(self) -> int:
-        """Count."""
         self.number += 1
         return self.number
 

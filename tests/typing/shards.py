@@ -1,4 +1,4 @@
-"""A `ShardWorker` as its users write it. Only the type checkers read this file."""
+"""A `ShardWorker` in typical use. Type-checked, never run."""
 
 from typing import assert_type
 
@@ -6,35 +6,30 @@ from politics import Event, Peer, ShardWorker, Term
 
 
 class Mailer(ShardWorker):
-    """Work with a thread for each shard."""
-
     group = "mailer"
     shards = 64
     weight = 2
 
     def perform(self, shard: int, term: Term) -> int:
-        """The work of a shard."""
         assert_type(term.lost.wait(0.5), bool)
         return term.fence
 
     def on_assigned(self, shard: int, term: Term) -> None:
-        """A shard is ours."""
+        pass
 
     def on_revoked(self, shard: int) -> None:
-        """A shard goes."""
+        pass
 
     def on_event(self, event: Event) -> None:
-        """Something happened."""
+        pass
 
 
 class Poller(ShardWorker):
-    """Work with a task for each shard."""
-
     async def perform(self, shard: int, term: Term) -> None:
-        """The work of a shard."""
+        pass
 
 
-worker = Mailer(servers=["10.0.0.5:11211"], weight=0.5, lease_ttl=2, grace=1, on_event=print, announce=False)
+worker = Mailer(servers=["192.0.2.5:11211"], weight=0.5, lease_ttl=2, grace=1, on_event=print, announce=False)
 assert_type(worker.owned, tuple[int, ...])
 assert_type(worker.peers(), tuple[Peer, ...])
 with worker as running:

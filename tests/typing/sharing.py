@@ -1,4 +1,4 @@
-"""Workers that share buckets, as users write them. Only the type checkers read this file."""
+"""Workers that share buckets, in typical use. Type-checked, never run."""
 
 from politics import Event, StaticQueueWorker, Term
 
@@ -19,7 +19,7 @@ class Awaited(StaticQueueWorker):
 
 
 class Wrong(StaticQueueWorker):
-    def perform(self, term: Term) -> None:  # type: ignore[override]  # which bucket?
+    def perform(self, term: Term) -> None:  # type: ignore[override]  # missing `bucket`
         pass
 
 
@@ -27,7 +27,7 @@ def work(bucket: int, term: Term) -> None:
     print(bucket, term.fence)
 
 
-Analyzer(servers=["10.0.0.5:11211"], buckets=32, lease_ttl=2).process()
+Analyzer(servers=["192.0.2.5:11211"], buckets=32, lease_ttl=2).process()
 StaticQueueWorker(group="analyzer", buckets=2, store="memory://").start(work)
 Analyzer(stor="memory://")  # type: ignore[call-arg]
 Analyzer().process(print)

@@ -1,4 +1,4 @@
-"""Tasks as their users write them. Only the type checkers read this file."""
+"""Tasks in typical use. Type-checked, never run."""
 
 from dataclasses import dataclass
 from datetime import timedelta
@@ -6,30 +6,27 @@ from typing import Any, assert_type
 
 from politics.jobs import Job, Jobs, JobWorker, Receipt, Task, current_job
 
-jobs = Jobs("sqlite:///jobs.db", results="memcached://10.0.0.5", lease=10)
+jobs = Jobs("sqlite:///jobs.db", results="memcached://192.0.2.5", lease=10)
 
 
 @jobs.task
 def encode(video: int, *, quality: str = "720p") -> str:
-    """A task without options."""
     assert_type(current_job(), Job)
     return f"{video} {quality}"
 
 
 @jobs.task(retries=3, backoff=0.5, timeout=60, queue="mail", keep=0, name="mail.send")
 async def send(to: str) -> None:
-    """A task with all of them."""
+    pass
 
 
 @jobs.task
 @dataclass
 class Letter:
-    """What travels as its fields."""
-
     to: str
 
     def perform(self) -> None:
-        """What `enqueue` wants."""
+        pass
 
 
 assert_type(encode(7, quality="1080p"), str)

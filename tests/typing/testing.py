@@ -1,4 +1,4 @@
-"""Tests of a worker, as users write them. Only the type checkers read this file."""
+"""Tests of a worker, in typical use. Type-checked, never run."""
 
 from datetime import UTC, datetime
 from typing import assert_type
@@ -8,13 +8,10 @@ from politics.testing import Rehearsal, TwoWorkers, WorkerClock, WorkerStore
 
 
 class Report(TokenWorker):
-    """A worker with an attribute of its own."""
-
     group = "report"
     written = 0
 
     def perform(self, term: Term) -> None:
-        """Write."""
         self.written += 1
 
 
@@ -22,7 +19,6 @@ jobs = Scheduler("shop")
 
 
 def test_the_report(two_workers: TwoWorkers, fake_store: WorkerStore, fake_clock: WorkerClock) -> None:
-    """Workers have the type that they are made of."""
     first, second = two_workers(Report, iteration_length=60)
     assert_type(first, Report)
     assert_type(two_workers(lambda: Report(sticky=True)), tuple[Report, Report])

@@ -1,4 +1,4 @@
-"""The files in `deploy/`: right for the programs that read them, and with commands that do as they say."""
+"""The files in `deploy/` are valid, and the commands in them work."""
 
 import contextlib
 import http.client
@@ -26,13 +26,13 @@ POLITICS = Path(sys.executable).with_name("politics")
 
 
 def adapted(words: list[str], port: int) -> list[str]:
-    """Return a command of the files for this machine: our `politics` and worker, and a port that is free."""
+    """Adapt a deployment command to run here, with our executable, the example worker and a free port."""
     assert words[0] == "politics"
     return [str(POLITICS), *(word.replace("mailer.py", str(MAILER)).replace("9469", str(port)) for word in words[1:])]
 
 
 def container() -> dict[str, list[list[str]]]:
-    """Return what the Containerfile says, by instruction."""
+    """Parse the Containerfile into arguments by instruction."""
     found: dict[str, list[list[str]]] = {}
     for line in (DEPLOY / "Containerfile").read_text().splitlines():
         if line and not line.startswith("#"):
@@ -42,17 +42,16 @@ def container() -> dict[str, list[list[str]]]:
 
 
 def manifests() -> dict[tuple[str, str], dict[str, Any]]:
-    """Return what the file for Kubernetes makes, by kind and name."""
+    """Parse the Kubernetes objects, keyed by kind and name."""
     documents = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
     return {(document["kind"], document["metadata"]["name"]): document for document in documents}
 
 
-def test_the_unit(tmp_path: Path, old_store: str) -> None:
-    """systemd takes it. The command for which its first lines are, says that it is ready and lives."""
+def test_systemd_unit_is_valid_and_its_command_sends_notifications(tmp_path: Path, old_store: str) -> None:
     text = (DEPLOY / "politics@.service").read_text()
-    said = dict(re.findall(r"^(\w+)=(.*)$", text, re.MULTILINE))
-    assert "%i" in said["User"], "otherwise all instances share one dynamic user"
-    program = said["ExecStart"].split()[0]
+    output = dict(re.findall(r"^(\w+)=(.*)$", text, re.MULTILINE))
+    assert "%i" in output["User"], "otherwise all instances share one dynamic user"
+    program = output["ExecStart"].split()[0]
     (tmp_path / "politics@.service").write_text(text.replace(program, sys.executable))
     verify = ["systemd-analyze", "verify", str(tmp_path / "politics@mailer.service")]
     done = subprocess.run(verify, capture_output=True, text=True, timeout=DEADLINE)
@@ -68,27 +67,25 @@ def test_the_unit(tmp_path: Path, old_store: str) -> None:
             assert process.stop() == 0
 
 
-def test_the_checks_for_nagios(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They find that nobody leads and that nothing has run."""
+def test_nagios_and_icinga_checks_report_missing_groups(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(check, "PATIENCE", 0.0)
     text = (DEPLOY / "nagios.cfg").read_text()
     (line,) = re.findall(r"command_line +/\S+/politics (.*) --store ", text)
     checks = re.findall(r"check_politics!(.*)", text)
     assert len(checks) == 2
-    for each in checks:
-        said = politics(*line.replace("$ARG1$", each).split(), "--store", old_store).out
-        assert re.search(f"{each.split()[0]}: The store (does not know it|knows of no run)", said)
+    for entry in checks:
+        output = politics(*line.replace("$ARG1$", entry).split(), "--store", old_store).out
+        assert re.search(f"{entry.split()[0]}: (Not found|The store has no record)", output)
     options = re.findall(r'"(--[a-z-]+)"', (DEPLOY / "icinga2.conf").read_text())
     assert {*options} == {*re.findall(r"--[a-z-]+", text)}
 
 
-def test_what_the_image_is_made_of_is_enough(tmp_path: Path) -> None:
-    """The package can be built from the files that are copied, and nothing else."""
+def test_wheel_builds_from_the_files_copied_into_the_image(tmp_path: Path) -> None:
     for *sources, target in container()["COPY"]:
         if sources[0].startswith("--from"):
             break
         for source in sources:
-            if (ROOT / source).is_dir():  # without what other tests are just compiling there
+            if (ROOT / source).is_dir():  # other tests may be writing to __pycache__
                 shutil.copytree(ROOT / source, tmp_path / target, ignore=shutil.ignore_patterns("__pycache__"))
             else:
                 shutil.copy(ROOT / source, tmp_path / target / source)
@@ -97,8 +94,7 @@ def test_what_the_image_is_made_of_is_enough(tmp_path: Path) -> None:
     assert list(tmp_path.glob("dist/*.whl"))
 
 
-def test_compose() -> None:
-    """The file is as the specification has it, and its workers find the store by name."""
+def test_compose_file_is_valid_and_points_at_its_store() -> None:
     file = DEPLOY / "compose.yaml"
     check = [sys.executable, "-m", "check_jsonschema", "--builtin-schema", "vendor.compose-spec", str(file)]
     done = subprocess.run(check, capture_output=True, text=True, timeout=DEADLINE)
@@ -111,8 +107,7 @@ def test_compose() -> None:
 
 
 @pytest.mark.parametrize("kind", manifests(), ids="/".join)
-def test_kubernetes_takes_it(kind: tuple[str, str]) -> None:
-    """Each object is as the schema of Kubernetes has it, without unknown fields, and selects the pods that it means."""
+def test_kubernetes_object_is_valid_and_selects_its_pods(kind: tuple[str, str]) -> None:
     document = manifests()[kind]
     kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
     if "template" in document.get("spec", {}):
@@ -120,8 +115,7 @@ def test_kubernetes_takes_it(kind: tuple[str, str]) -> None:
         assert document["spec"]["selector"]["matchLabels"] == labels
 
 
-def test_kubernetes_names_the_store() -> None:
-    """The URL in the secret names each pod of the set, as its service does, and is one that can be used."""
+def test_kubernetes_secret_lists_every_store_pod() -> None:
     made = manifests()
     stores = made["StatefulSet", "leases"]["spec"]
     url = made["Secret", "mailer"]["stringData"]["POLITICS_STORE"]
@@ -132,8 +126,7 @@ def test_kubernetes_names_the_store() -> None:
     open_register(url).close()
 
 
-def test_the_command_of_the_pods(old_store: str) -> None:
-    """It is that of the image, and answers its probes, whether it leads or not."""
+def test_pod_command_passes_its_probes_as_leader_and_standby(old_store: str) -> None:
     pod = manifests()["Deployment", "mailer"]["spec"]["template"]["spec"]
     (mailer,) = pod["containers"]
     assert mailer["args"] == yaml.safe_load(" ".join(container()["CMD"][0]))
@@ -150,7 +143,6 @@ def test_the_command_of_the_pods(old_store: str) -> None:
 
 
 def status(port: int, path: str) -> int:
-    """Return what a probe is answered."""
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE)) as probing:
         probing.request("GET", path)
         return probing.getresponse().status

@@ -1,4 +1,4 @@
-"""The programs in `examples/`, run as a user runs them."""
+"""The top-level scripts in `examples/`, run as a user would run them."""
 
 import contextlib
 import datetime
@@ -28,7 +28,6 @@ POLITICS = (sys.executable, "-c", "from politics.cli import main; main()")
 
 
 def load(path: Path) -> ModuleType:
-    """An example as a module."""
     spec = importlib.util.spec_from_file_location(path.stem, path)
     assert spec is not None
     assert spec.loader is not None
@@ -37,8 +36,7 @@ def load(path: Path) -> ModuleType:
     return module
 
 
-def test_pork_is_spent_exactly_once_though_its_spender_is_killed(tmp_path: Path, own_memcached: Memcached) -> None:
-    """Three daemons on memcached spend a hundred pieces, each once, though one is killed on the way."""
+def test_pork_is_spent_exactly_once_when_the_leader_is_killed(tmp_path: Path, own_memcached: Memcached) -> None:
     env = {"PORK_FOLDER": str(tmp_path)}
     warm.run([sys.executable, PORK, "--fill"], env={**os.environ, **env}, check=True, timeout=DEADLINE)
     todo, spent = tmp_path / "queue", tmp_path / "spent"
@@ -61,8 +59,7 @@ def test_pork_is_spent_exactly_once_though_its_spender_is_killed(tmp_path: Path,
     assert len({pid for _, _, pid in pieces}) > 1
 
 
-def test_pork_spending_runs_as_a_script_and_stops_politely(tmp_path: Path, old_store: str) -> None:
-    """The script says who spent what, and a signal ends it with status 0."""
+def test_pork_spending_runs_as_a_script_and_stops_gracefully(tmp_path: Path, old_store: str) -> None:
     env = {"PORK_FOLDER": str(tmp_path)}
     warm.run([sys.executable, PORK, "--fill"], env={**os.environ, **env}, check=True, timeout=DEADLINE)
     with running(sys.executable, PORK, "--store", old_store, env=env) as program:
@@ -70,43 +67,39 @@ def test_pork_spending_runs_as_a_script_and_stops_politely(tmp_path: Path, old_s
         assert program.stop() == 0
 
 
-def test_pork_spending_without_options_asks_the_memcached_of_this_machine() -> None:
-    """The times and the server are those of the original."""
+def test_pork_spending_defaults_to_the_local_memcached() -> None:
     worker = load(PORK).PorkSpendingTokenWorker
     assert (worker.group, worker.iteration_length) == ("pork_spending_token_worker", 10)
     assert list(worker.servers) == ["127.0.0.1:11211"]
 
 
-def test_nobody_reads_half_of_a_price_list() -> None:
-    """Three processes read while two rewrite the file in place."""
+def test_price_list_readers_never_see_a_partial_write() -> None:
     env = {name: value for name, value in os.environ.items() if name != "POLITICS_STORE"}
     command = [sys.executable, "-m", "tests.support.programs.warm_parent", EXAMPLES / "price_list.py"]
     done = warm.run(command, env=env, capture_output=True, text=True, timeout=DEADLINE)
     assert (done.returncode, done.stderr) == (0, "")
-    assert (done.stdout.count("has read 10"), done.stdout.count("has written 5")) == (3, 2)
+    assert (done.stdout.count("read 10"), done.stdout.count("wrote 5")) == (3, 2)
 
 
-def nightly(folder: Path) -> tuple[tuple[str, ...], dict[str, str]]:
-    """The command of a reporter on a store that is shared in `folder`, and its environment."""
-    command = (*POLITICS, "run", f"{NIGHTLY}:NightlyReport", "--store", f"sqlite:///{folder}/leases.db")
-    env = {"NIGHTLY_ARCHIVE": str(folder / "nightly.db"), "NIGHTLY_PACE": "0.3"}
+def nightly(directory: Path) -> tuple[tuple[str, ...], dict[str, str]]:
+    """Return the command and environment of a report worker that keeps its files in `directory`."""
+    command = (*POLITICS, "run", f"{NIGHTLY}:NightlyReport", "--store", f"sqlite:///{directory}/leases.db")
+    env = {"NIGHTLY_ARCHIVE": str(directory / "nightly.db"), "NIGHTLY_PACE": "0.3"}
     return (*command, "--lease-ttl", "0.5"), env
 
 
-def trigger(folder: Path) -> None:
-    """Order a report, without waiting for the night or for the report."""
-    command = (*POLITICS, "trigger", "nightly-report", "--store", f"sqlite:///{folder}/leases.db", "--wait", "0")
+def trigger(directory: Path) -> None:
+    command = (*POLITICS, "trigger", "nightly-report", "--store", f"sqlite:///{directory}/leases.db", "--wait", "0")
     warm.run(command, check=True, timeout=DEADLINE)
 
 
-def reports(folder: Path) -> list[tuple[str, int]]:
-    """Each report's night and fence."""
-    with contextlib.closing(sqlite3.connect(folder / "nightly.db")) as db:
+def reports(directory: Path) -> list[tuple[str, int]]:
+    with contextlib.closing(sqlite3.connect(directory / "nightly.db")) as db:
         return db.execute("SELECT night, fence FROM reports").fetchall()
 
 
 @pytest.mark.parametrize("wakes", [False, True], ids=["killed", "paused"])
-def test_a_report_whose_writer_stops_in_the_middle_is_written_once_by_the_next(
+def test_interrupted_report_is_written_once_by_the_next_leader(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -114,7 +107,6 @@ def test_a_report_whose_writer_stops_in_the_middle_is_written_once_by_the_next(
     fake_clock: WorkerClock,
     wakes: bool,
 ) -> None:
-    """The second machine begins the night's report again. The first, if it wakes up, leaves that alone."""
     monkeypatch.setenv("NIGHTLY_ARCHIVE", str(tmp_path / "nightly.db"))
     fake_clock.advance_to(datetime.datetime(2030, 6, 1, 1, 59, 59, tzinfo=ZoneInfo("Europe/Berlin")))
     first, _ = two_workers(load(NIGHTLY).NightlyReport)
@@ -128,26 +120,24 @@ def test_a_report_whose_writer_stops_in_the_middle_is_written_once_by_the_next(
         fake_clock.resume(first)
         fake_clock.advance(30)
         assert reports(tmp_path) == written
-    assert capsys.readouterr().out.count("has written the report") == 1
+    assert capsys.readouterr().out.count("wrote the report") == 1
 
 
-def test_nightly_report_runs_as_a_script(tmp_path: Path) -> None:
-    """A report that was ordered while nobody led is written by the script, which then stops politely."""
+def test_nightly_report_runs_a_trigger_sent_while_it_was_down(tmp_path: Path) -> None:
     command, env = nightly(tmp_path)
     with running(*command, env=env) as earlier:
         earlier.line("elected leader")
     trigger(tmp_path)
     with running(sys.executable, NIGHTLY, "--store", f"sqlite:///{tmp_path}/leases.db", env=env) as program:
-        program.line("has written the report")
+        program.line("wrote the report")
         assert program.stop() == 0
 
 
-def test_the_archive_refuses_a_leader_whose_successor_was_there(tmp_path: Path) -> None:
-    """A write with a smaller fence is refused even if nobody looked at the lease in between."""
+def test_archive_rejects_a_stale_fencing_token(tmp_path: Path) -> None:
     module = load(NIGHTLY)
     with contextlib.closing(module.Archive(str(tmp_path / "nightly.db"))) as archive:
-        archive.raise_mark(7)
-        archive.raise_mark(8)
+        archive.advance_fence(7)
+        archive.advance_fence(8)
         with pytest.raises(module.StaleFence):
             archive.write("2030-01-01", "from yesterday", fence=7)
         assert not archive.has("2030-01-01")
@@ -163,45 +153,40 @@ def test_the_archive_refuses_a_leader_whose_successor_was_there(tmp_path: Path) 
         ("2030-06-30T00:00:00Z", "2030-06-30"),  # two o'clock in summer
     ],
 )
-def test_a_report_is_of_the_night_of_its_tick(tick: str, night: str) -> None:
-    """Whenever it is written."""
+def test_report_date_comes_from_the_tick(tick: str, night: str) -> None:
     assert load(NIGHTLY).night_of(datetime.datetime.fromisoformat(tick)) == night
 
 
-def test_a_late_write_is_refused() -> None:
-    """The paused leader's last writes are neither in the table nor in the file."""
+def test_paused_leader_cannot_write_to_the_table_or_the_file() -> None:
     command = [sys.executable, EXAMPLES / "fenced_writes.py"]
     run = warm.run(command, capture_output=True, text=True, timeout=DEADLINE, check=True)
-    assert run.stdout.count("refused: ") == 2
-    assert all("once more" not in line for line in run.stdout.splitlines()[-2:])
+    assert run.stdout.count("rejected: ") == 2
+    assert all("again" not in line for line in run.stdout.splitlines()[-2:])
 
 
-def test_the_jobs_of_a_shop_run_as_a_script(old_store: str) -> None:
-    """Until a signal stops them."""
+def test_shop_jobs_run_as_a_script(old_store: str) -> None:
     with running(sys.executable, SHOP, "--store", old_store) as program:
         program.line("takes the next order")
-        program.line("has measured at")
+        program.line("measured at")
         assert program.stop() == 0
 
 
-def test_two_workers_share_the_jobs_of_a_shop(
+def test_two_workers_share_the_shop_jobs_and_survive_a_failure(
     capsys: pytest.CaptureFixture[str], two_workers: TwoWorkers, fake_clock: WorkerClock
 ) -> None:
-    """Each tick is run by one of them. When one dies, the other does all that is left."""
     fake_clock.advance_to(datetime.datetime(2030, 6, 1, 2, 59, 55, tzinfo=ZoneInfo("Europe/Berlin")))
     first, _ = two_workers(load(SHOP).jobs)
     fake_clock.advance(10.5)
-    said = capsys.readouterr().out
-    assert said.count("writes the bills of 01 June") == 1
-    assert said.count("takes the next order") == 10
-    assert said.count("has measured at") == 5
+    output = capsys.readouterr().out
+    assert output.count("writes the bills of 01 June") == 1
+    assert output.count("takes the next order") == 10
+    assert output.count("measured at") == 5
     fake_clock.pause(first)
     fake_clock.advance(60)
     assert capsys.readouterr().out.count("takes the next order") > 40
 
 
-def test_the_letters_of_a_customer_are_answered_in_their_order(tmp_path: Path, old_store: str) -> None:
-    """Two processes share the customers, and all letters are answered."""
+def test_letters_are_answered_in_order_per_customer(tmp_path: Path, old_store: str) -> None:
     letters, env = EXAMPLES / "letters.py", {"LETTERS_FOLDER": str(tmp_path / "letters")}
     write = (sys.executable, letters, "--write")
     command = (sys.executable, letters, "--store", old_store)
@@ -217,10 +202,9 @@ def test_the_letters_of_a_customer_are_answered_in_their_order(tmp_path: Path, o
         assert [name for _, name in answered if name.startswith(customer)] == [f"{customer}-{n:02}" for n in range(20)]
 
 
-def test_all_buckets_are_analyzed_though_a_worker_dies(
+def test_all_buckets_are_analyzed_when_a_worker_dies(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, two_workers: TwoWorkers, fake_clock: WorkerClock
 ) -> None:
-    """Two workers share sixteen buckets. One dies in the middle, and the other does the rest, and the next slots."""
     monkeypatch.setenv("ANALYSIS_FOLDER", str(tmp_path))
 
     def results() -> list[dict[str, int]]:
@@ -238,8 +222,7 @@ def test_all_buckets_are_analyzed_though_a_worker_dies(
     assert [result["slot"] for result in results()] == [2] * 16
 
 
-def test_the_analyzer_runs_as_a_script(tmp_path: Path, old_store: str) -> None:
-    """It says what it has done, and stops politely."""
+def test_analyzer_runs_as_a_script(tmp_path: Path, old_store: str) -> None:
     env = {"ANALYSIS_FOLDER": str(tmp_path)}
     with running(sys.executable, ANALYZER, "--store", old_store, env=env) as program:
         program.line("analyzed bucket 0 of 16")

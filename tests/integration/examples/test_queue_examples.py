@@ -1,4 +1,4 @@
-"""The programs of the book on Starling, BackgrounDRb and Delayed Job run, and print what they are about."""
+"""The job queue examples in `examples/jobs`."""
 
 import sys
 from pathlib import Path
@@ -11,57 +11,51 @@ from tests.support.waiting import DEADLINE
 EXAMPLES = ROOT / "examples"
 
 
-def example(folder: Path, name: str, *arguments: str) -> list[str]:
-    """Run a program in this folder, and return its lines."""
+def example(directory: Path, name: str, *arguments: str) -> list[str]:
     command = [sys.executable, "-m", "tests.support.programs.warm_parent", str(EXAMPLES / f"{name}.py"), *arguments]
-    done = warm.run(command, cwd=folder, capture_output=True, text=True, timeout=DEADLINE, check=True)
+    done = warm.run(command, cwd=directory, capture_output=True, text=True, timeout=DEADLINE, check=True)
     return str(done.stdout).splitlines()
 
 
-def test_a_letter_is_not_lost_with_its_sender(tmp_path: Path) -> None:
-    """One is killed in the middle of a letter, and the next one sends it as its second attempt."""
+def test_letter_is_retried_when_its_sender_is_killed(tmp_path: Path) -> None:
     lines = example(tmp_path, "jobs/letters")
-    assert lines[:3] == ["letter 1 to Ann waits", "letter 2 to Bob waits", "attempt 1 to send a letter to Ann"]
+    assert lines[:3] == ["queued letter 1 to Ann", "queued letter 2 to Bob", "attempt 1 to send a letter to Ann"]
     sent = list(zip(lines[3::2], lines[4::2], strict=True))
-    assert sorted(sent) == [  # which is the first depends on when Ann's letter is free again
-        ("attempt 1 to send a letter to Bob", "Bob has got a letter"),
-        ("attempt 2 to send a letter to Ann", "Ann has got a letter"),
+    assert sorted(sent) == [  # the order depends on when the killed sender's lease expires
+        ("attempt 1 to send a letter to Bob", "Bob received a letter"),
+        ("attempt 2 to send a letter to Ann", "Ann received a letter"),
     ]
 
 
-def test_letters_in_two_terminals(tmp_path: Path) -> None:
-    """A sender waits for letters that another process puts."""
+def test_sender_waits_for_letters_from_another_process(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/letters.db"
     with (
         running(sys.executable, EXAMPLES / "jobs/letters.py", "send", env={"POLITICS_JOBS": url}) as sender,
         Queue(url, "letters") as letters,
     ):
         letters.put("Cid")
-        sender.line("Cid has got a letter")
+        sender.line("Cid received a letter")
 
 
-def test_a_report_is_written_in_the_background(tmp_path: Path) -> None:
-    """The program asks for it, goes on, and gets it by its number. What is asked for twice is written once."""
+def test_report_runs_in_the_background_and_is_deduplicated(tmp_path: Path) -> None:
     assert example(tmp_path, "jobs/reports") == [
-        "asked twice, written once: True",
+        "requested twice, written once: True",
         "your report is being written",
         "your report: {'year': 2009, 'income': 20090}",
     ]
 
 
-def test_methods_are_called_later(tmp_path: Path) -> None:
-    """With priorities and times; one that fails for good says why."""
+def test_methods_are_called_later_and_failures_are_reported(tmp_path: Path) -> None:
     assert example(tmp_path, "jobs/videos") == [
         "holidays is encoded with 720p",
         "holidays is encoded with 1080p",
-        "ann@example.com has got the newsletter",
-        "job 4 is a dead letter: ValueError: 'bob' is no address",
+        "ann@example.com received the newsletter",
+        "job 4 is a dead letter: ValueError: 'bob' is not an email address",
     ]
 
 
-def test_a_queue_is_emptied(tmp_path: Path) -> None:
-    """The program shows the sizes, and then each letter."""
+def test_flush_empties_a_queue(tmp_path: Path) -> None:
     lines = example(tmp_path, "jobs/flush")
-    assert lines[:3] == ["letters: 3 wait", "parcels: 1 wait", "all queues: letters parcels"]
-    assert lines[3:6] == ["burnt: Ann", "burnt: Bob", "burnt: Cid"]
+    assert lines[:3] == ["letters: 3 waiting", "parcels: 1 waiting", "all queues: letters parcels"]
+    assert lines[3:6] == ["discarded: Ann", "discarded: Bob", "discarded: Cid"]
     assert "waiting=0" in lines[6]

@@ -1,4 +1,4 @@
-"""What docs/recipes.md shows, with the real libraries, run as it says there."""
+"""The recipes in docs/recipes.md, run with the real libraries."""
 
 import contextlib
 import os
@@ -22,27 +22,25 @@ POLITICS = (sys.executable, "-c", "from politics.cli import main; main()")
 
 
 def leader(store: str, group: str) -> int:
-    """The process that leads; 0 if nobody does."""
+    """Return the leader's pid, or 0 if there is none."""
     with contextlib.closing(open_register(store)) as register:
         record = look(register, group)
     return record.pid if record and record.state == "held" else 0
 
 
 def successor(store: str, group: str, *processes: Process) -> Process:
-    """Wait until one of these processes leads, and return it."""
+    """Wait until one of these processes is the leader, and return it."""
     return until(lambda: next((p for p in processes if p.popen.pid == leader(store, group)), None), "a leader")
 
 
-def test_the_page_shows_the_files() -> None:
-    """Each program on docs/recipes.md is a file, word for word but for its first lines, and each file is linked."""
+def test_docs_page_matches_and_links_the_recipe_files() -> None:
     page, files = (ROOT / "docs/recipes.md").read_text(), [path for path in RECIPES.iterdir() if path.is_file()]
     texts = [re.sub(r'\A""".*?"""\n+', "", path.read_text(), flags=re.DOTALL) for path in files]
     assert [code for code in re.findall(r"^```python\n(.*?)^```$", page, re.M | re.S) if code not in texts] == []
     assert [path for path in files if f"](../examples/recipes/{path.name})" not in page] == []
 
 
-def test_celery(tmp_path: Path, old_store: str) -> None:
-    """Two beats of the app compete, and the tasks of the one that leads arrive at a worker."""
+def test_celery_beat_fails_over(tmp_path: Path, old_store: str) -> None:
     with RedisServer() as broker, contextlib.ExitStack() as stack:
         env = {"BROKER": broker.url, "POLITICS_STORE": old_store}
         celery = (sys.executable, "-m", "celery", "--workdir", RECIPES, "-A", "celery_shop")
@@ -59,25 +57,23 @@ def test_celery(tmp_path: Path, old_store: str) -> None:
         worker.stop()
 
 
-def test_fastapi(old_store: str) -> None:
-    """Of two processes of a web server, one runs the job, when it is told to; the night would be long to wait for."""
+def test_fastapi_job_runs_in_one_of_two_processes(old_store: str) -> None:
     command = (BIN / "uvicorn", "--app-dir", RECIPES, "web_shop:app", "--workers", "2", "--port", free_port())
     with running(*command, env={"POLITICS_STORE": old_store}) as server:
         try:
             until(lambda: sum("startup complete" in line for line in server.lines) == 2, "both processes")
             assert politics("trigger", "shop/send_reports", "--store", old_store, "--wait", DEADLINE).status == 0
         finally:
-            server.stop()  # ends the processes that it has started, too
+            server.stop()  # also stops its worker processes
         assert sum("sending the reports of" in line for line in server.result()[1].splitlines()) == 1
 
 
-def test_django(tmp_path: Path, old_store: str) -> None:
-    """The command runs in a Django project twice, and when one process ends the other goes on."""
+def test_django_command_fails_over(tmp_path: Path, old_store: str) -> None:
     warm.run([sys.executable, "-m", "django", "startproject", "shop", tmp_path], check=True, timeout=DEADLINE)
     commands = tmp_path / "reminders" / "management" / "commands"
     commands.mkdir(parents=True)
-    for folder in (commands, commands.parent, commands.parents[1]):
-        (folder / "__init__.py").touch()
+    for directory in (commands, commands.parent, commands.parents[1]):
+        (directory / "__init__.py").touch()
     shutil.copy(RECIPES / "remind.py", commands)
     with (tmp_path / "shop" / "settings.py").open("a") as file:
         file.write(f"INSTALLED_APPS.append('reminders')\nPOLITICS_STORE = {old_store!r}\n")
@@ -92,8 +88,7 @@ def test_django(tmp_path: Path, old_store: str) -> None:
         successor(old_store, "shop.reminders", one, other)
 
 
-def test_rq(old_store: str) -> None:
-    """Of two `rq cron` under a lease one runs; when `politics lock` is killed the other enqueues."""
+def test_rq_cron_fails_over(old_store: str) -> None:
     with RedisServer() as broker, contextlib.ExitStack() as stack:
         cron = (BIN / "rq", "cron", "--path", RECIPES, "--url", broker.url, "rq_cron")
         lock = (*POLITICS, "lock", "shop-cron", "--store", old_store, "--ttl", "6", "--", *cron)
@@ -109,14 +104,13 @@ def test_rq(old_store: str) -> None:
         successor(old_store, "shop-cron", *locks)
         seen = jobs()
         until(lambda: jobs() >= seen + 2, "more jobs")
-        # It is killed, since its own end may take a minute: it waits for a thread that waits for a message.
+        # The worker is killed, because its graceful shutdown can block on a pub/sub thread for a minute.
         with running(BIN / "rq", "worker", "--path", RECIPES, "--url", broker.url, "default") as worker:
             worker.line("Job OK")
         locks[0].stop()
 
 
-def test_huey(tmp_path: Path, old_store: str) -> None:
-    """Of two consumers under a lease one runs; when `politics lock` is killed the other does. No server is needed."""
+def test_huey_consumer_fails_over(tmp_path: Path, old_store: str) -> None:
     consumer = (BIN / "huey_consumer", "huey_shop.huey", "--workers", "1")
     env = {"HUEY_FILE": str(tmp_path / "huey.db"), "PYTHONPATH": f"{RECIPES}{os.pathsep}{ROOT}"}
     lock = (*POLITICS, "lock", "shop-huey", "--store", old_store, "--ttl", "6", "--", *consumer)
@@ -130,8 +124,7 @@ def test_huey(tmp_path: Path, old_store: str) -> None:
         second.stop()
 
 
-def test_one_log(tmp_path: Path, old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The line of one program is in the file of the other."""
+def test_log_lines_reach_the_collector(tmp_path: Path, old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     env = {"POLITICS_STORE": old_store}
     monkeypatch.chdir(tmp_path)
     with running(sys.executable, RECIPES / "one_log.py", env=env):

@@ -1,4 +1,4 @@
-"""The examples about rings run, and print what they are about."""
+"""The examples in `examples/rings`."""
 
 import subprocess
 import sys
@@ -25,8 +25,7 @@ def example(name: str, *arguments: str) -> list[str]:
     return warm.run(command, stdout=subprocess.PIPE, text=True, timeout=DEADLINE, check=True).stdout.splitlines()
 
 
-def test_hello_and_the_service_list(ring: str) -> None:
-    """The client is greeted by the service's process, and the list names the service."""
+def test_client_calls_the_service_and_the_list_shows_it(ring: str) -> None:
     with running(sys.executable, "-u", str(EXAMPLES / "hello_service.py"), ring) as service:
         greeting, proxy = example("hello_client", ring)
         assert greeting == f"says hello: Hello, world! Yours, {service.popen.pid}"
@@ -35,8 +34,7 @@ def test_hello_and_the_service_list(ring: str) -> None:
         assert where.strip() == proxy
 
 
-def test_two_rings() -> None:
-    """One is chosen by its port, both are found, and neither when they are closed."""
+def test_rings_are_selected_by_port_and_gone_once_closed() -> None:
     before, chosen, both, closed = example("two_rings")
     assert before == "before the lookup: None"
     assert chosen == "by its port: second"

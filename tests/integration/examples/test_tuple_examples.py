@@ -1,4 +1,4 @@
-"""The examples about tuples run by themselves, and print what they are about."""
+"""The examples in `examples/tuples`."""
 
 import re
 import subprocess
@@ -17,21 +17,18 @@ def lines(name: str) -> list[str]:
 
 
 def test_counting_with_read_loses_updates() -> None:
-    """Ten threads that read, wait and write back end far from a hundred."""
     (line,) = lines("counter_with_read")
-    said = re.fullmatch(r"counted to (\d+); (\d+) updates were lost", line)
-    assert said is not None
-    assert int(said[1]) < 50
-    assert int(said[1]) + int(said[2]) == 100
+    output = re.fullmatch(r"counted to (\d+); (\d+) updates were lost", line)
+    assert output is not None
+    assert int(output[1]) < 50
+    assert int(output[1]) + int(output[2]) == 100
 
 
 def test_counting_with_take_loses_none() -> None:
-    """The same with take in place of read counts to exactly a hundred."""
     assert lines("counter_with_take") == ["counted to 100"]
 
 
-def test_loggers_are_told_apart_by_template() -> None:
-    """The vague template reads the oldest, the others the one that they describe."""
+def test_templates_select_the_oldest_match() -> None:
     assert lines("loggers") == [
         "disk: keeps a week",
         "console: forgets",
@@ -41,8 +38,7 @@ def test_loggers_are_told_apart_by_template() -> None:
     ]
 
 
-def test_observers_hear_everything_in_order() -> None:
-    """Writes and takes, the expiry, and one close at the end."""
+def test_observer_sees_every_event_in_order() -> None:
     assert lines("observers") == [
         "write: ('service', 'hello')",
         "take: ('service', 'hello')",
@@ -52,20 +48,20 @@ def test_observers_hear_everything_in_order() -> None:
     ]
 
 
-def test_tuples_live_as_long_as_they_were_given() -> None:
-    """The limited one five times, the numeric one its time; the eternal and the simple one are still there."""
-    *said, eternal, simple = lines("renewing")
+def test_tuples_expire_by_duration_or_renewer() -> None:
+    *output, eternal, simple = lines("renewing")
     assert (eternal, simple) == ("eternal is still there", "simple is still there")
-    lived = [line for line in said if "lives on" in line]
-    assert lived == [f"limited lives on, {number} left" for number in (4, 3, 2, 1, 0)]
-    gone = dict(re.findall(r"(\w+) is gone after (\d+\.\d\d) s", "\n".join(said)))  # a slow machine may swap them
+    lived = [line for line in output if "renewed" in line]
+    assert lived == [f"limited renewed, {number} left" for number in (4, 3, 2, 1, 0)]
+    gone = dict(
+        re.findall(r"(\w+) is gone after (\d+\.\d\d) s", "\n".join(output))
+    )  # the order can vary on a slow host
     assert gone.keys() == {"limited", "numeric"}
     assert float(gone["limited"]) >= 0.25
     assert float(gone["numeric"]) >= 0.8
 
 
-def test_a_job_that_fails_is_tried_again() -> None:
-    """In its old place, before the jobs that came after it."""
+def test_failed_job_is_retried_before_later_jobs() -> None:
     assert lines("jobs") == [
         "job 1 is done",
         "job 2 failed, disk full, and is still there",

@@ -1,4 +1,4 @@
-"""The tutorial, followed step by step: its programs as they stand there, with shorter times."""
+"""The quickstart's code blocks, run step by step with shorter timings."""
 
 import re
 import signal
@@ -12,18 +12,17 @@ from tests.support.processes import ROOT, running, suspend
 
 STEPS = re.findall(r"^```python\n(.*?)^```$", (ROOT / "docs/quickstart.md").read_text(), re.MULTILINE | re.DOTALL)
 RUN = (sys.executable, "-c", "from politics.cli import main; main()", "run", "billing.py:Billing")
-QUICK = (*RUN, "--lease-ttl", "1")  # where a leader is replaced
+QUICK = (*RUN, "--lease-ttl", "1")  # for tests with a failover
 
 
 @pytest.fixture(autouse=True)
 def tutorial(tmp_path: Path, old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Work in an empty folder, and name a store as the tutorial does."""
+    """Work in an empty directory, with the store configured as in the quickstart."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("POLITICS_STORE", old_store)
 
 
-def test_when_the_leader_is_killed_the_other_worker_goes_on() -> None:
-    """Steps 2 and 3: two workers, one leads, and the other one after it."""
+def test_standby_takes_over_when_the_leader_is_killed() -> None:
     Path("billing.py").write_text(STEPS[0])
     with running(*QUICK) as first:
         first.line("writing bills, iteration 1")
@@ -33,18 +32,16 @@ def test_when_the_leader_is_killed_the_other_worker_goes_on() -> None:
             second.line("writing bills, iteration ")
 
 
-def test_a_tick_can_be_run_without_waiting_for_it() -> None:
-    """Step 4: the next minutes are shown, and `politics trigger` has one billed now."""
+def test_next_lists_ticks_and_trigger_runs_one() -> None:
     Path("billing.py").write_text(STEPS[1])
     assert politics("next", "billing.py:Billing", "-n", 3).out.count("CE") == 3
     with running(*RUN) as worker:
         worker.line("elected leader")
-        assert "has run it" in politics("trigger", "billing").out  # "as …", unless a minute has just begun
+        assert "has run it" in politics("trigger", "billing").out  # the rest depends on whether a tick just fired
         worker.line("writing the bills of 2")
 
 
-def test_the_bill_of_a_leader_that_was_paused_is_refused() -> None:
-    """Step 5: paused in its work, the first leader wakes up beside the second one, and writes nothing."""
+def test_ledger_rejects_a_paused_leader() -> None:
     Path("billing.py").write_text(STEPS[2])
     with running(*QUICK, "--schedule", "* * * * * *") as first:
         first.line("writing the bill of")

@@ -1,4 +1,4 @@
-# What we use of kombu, with any members: it says that it has types, and has some.
+# Minimal stubs, because kombu declares itself typed but is only partly annotated.
 from typing import Any, Self
 
 class Connection:

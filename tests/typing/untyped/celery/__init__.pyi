@@ -1,4 +1,4 @@
-# What the examples use of celery, with any members: it has no types.
+# Minimal stubs for the examples, because celery ships no type hints.
 from typing import Any
 
 class Celery(Any): ...
