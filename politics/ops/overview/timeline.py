@@ -157,7 +157,7 @@ class GroupHistory:
             if last.end == SILENT:
                 during = ""
                 if before.get("work") == "running":
-                    during = " during a tick" if before.get("tick") else f" during slot {before['slot']}"
+                    during = " during a tick" if before.get("tick") else f" during iteration {before['slot']}"
                 self._incidents.drop(self.group, "leaderless")
                 outcome = "leads again" if who == last.leader else "took over"
                 text = f"{self._explain_expiry(last, during)}. {who} {outcome}."
@@ -281,16 +281,16 @@ class GroupHistory:
 
 def _job_problems(row: dict[str, Any], now: float, *, led: bool) -> Iterator[tuple[str, tuple[float | None, str]]]:
     """Yield the problems with the job, as items of `Problems`. `led` is whether the group has a leader."""
-    what, work, failures = "tick" if "tick" in row else "slot", row.get("work"), row.get("failures", 0)
+    what, work, failures = "tick" if "tick" in row else "iteration", row.get("work"), row.get("failures", 0)
     why = f": {row['error']}" if row.get("error") else "."
     if failures >= FAILURES_BEFORE_YIELDING:
         yield "failing", (None, f"The job has failed {failures} times in a row{why}")
     elif work == "failed" or (failures and work != "running"):
-        yield "failed", (None, f"A {what} failed{why}")
+        yield "failed", (None, f"The last {what} failed{why}")
     elif work == "running" and row.get("crashes", 0) > 1:  # a single crash is an ordinary failover
         yield "failed", (None, f"The process that runs this {what} has crashed {row['crashes']} times.")
     elif work == "interrupted":
-        yield "failed", (None, f"A {what} was interrupted.")
+        yield "failed", (None, f"The last {what} was interrupted.")
     due = row.get("due" if what == "tick" else "ends", math.inf)
     if not led or due >= now:
         return

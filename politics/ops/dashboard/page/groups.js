@@ -81,7 +81,7 @@ function describeJob({ slot, tick, work, scheduled, shards, ran }) {
   if (scheduled) return tick === null ? "no tick yet" : `tick ${time(tick)} ${work}`;
   if (shards !== null) return `${shards} shards`;
   if (ran !== null) return `last ran ${time(ran)}`;
-  return slot === null ? "" : `slot ${slot} ${work}`;
+  return slot === null ? "" : `iteration ${slot} ${work}`;
 }
 
 /** Show the named groups. `changed` maps a name to its new state. */

@@ -156,7 +156,7 @@ def test_failover_is_shown_with_the_real_pids_tokens_and_gap(
         dead = time.time()
         _, second = stage.elected(after=sent)
         expect(led.locator(".leader")).to_contain_text(f":{second['pid']}")
-        expect(page.locator("#past .incidents li", has_text="during slot 1")).to_have_count(1)
+        expect(page.locator("#past .incidents li", has_text="during iteration 1")).to_have_count(1)
         terms = terms_of(page, group)
     assert [(term["pid"], term["fence"]) for term in terms] == [
         (entry["pid"], entry["fence"]) for entry in (first, second)

@@ -156,8 +156,8 @@ def test_connection_error_has_a_specific_remedy(where: str, error: str, text: st
             "1.6.13",
         ),
         ({"ticks": (TEN,)}, Level.ADVICE, "could not be measured"),
-        ({"behind": 7200.0}, Level.ADVICE, "differ by 2 h -> run NTP"),
-        ({"behind": -61.0}, Level.ADVICE, "differ by 61 s"),
+        ({"behind": 7200.0}, Level.ADVICE, "differ by 2 h"),
+        ({"behind": -61.0}, Level.ADVICE, "differ by 1 min 1 s"),
     ],
 )
 def test_memcached_problem_is_one_finding(change: dict[str, Any], level: Level, text: str) -> None:

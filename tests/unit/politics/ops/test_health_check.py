@@ -62,10 +62,10 @@ def test_ran_within_checks_the_last_successful_run(ran: str | None, status: str,
         (row(split=True), 1, "CRITICAL", "mailer: Its members use different stores"),
         (row(elsewhere=True, **FREE), 1, "CRITICAL", "mailer: Its members use a different store"),
         (row(failures=1), 1, "OK", "mailer: web:1 leads."),
-        (row(failures=1, work="done"), 1, "WARNING", "mailer: A slot failed."),
+        (row(failures=1, work="done"), 1, "WARNING", "mailer: The last iteration failed."),
         (row(failures=3), 1, "CRITICAL", "mailer: The job has failed 3 times in a row."),
-        (row(failures=1, error="ValueError: no", work="done"), 1, "WARNING", "mailer: A slot failed: ValueError: no"),
-        (row(**FREE, **TICK, work="failed", failures=1), 1, "WARNING", "mailer: A tick failed."),
+        (row(failures=1, error="ValueError: no", work="done"), 1, "WARNING", "mailer: The last iteration failed: ValueError: no"),
+        (row(**FREE, **TICK, work="failed", failures=1), 1, "WARNING", "mailer: The last tick failed."),
         (row(**FREE, **TICK, work="ran"), NEXT - 1, "OK", "mailer: the next tick is due at 2027-01-15T09:00:00Z."),
         (row(**FREE, **TICK, work="ran"), NEXT + 60, "CRITICAL", "mailer: No leader: the last leader has handed over."),
         (row(**FREE, **TICK, work="ran", due=NOON + NEXT + 600), NEXT + 60, "OK", "mailer: the next tick is due at"),
@@ -85,13 +85,13 @@ def test_named_group_needs_a_leader_and_a_healthy_job(found: Any, after: float, 
     assert check(found, after=after)[1].startswith(text)
 
 
-@pytest.mark.parametrize("what", ["slot", "tick"])
+@pytest.mark.parametrize("what", ["iteration", "tick"])
 def test_late_job_escalates_from_warning_to_critical(what: str) -> None:
     """There is a grace period for clock skew, and a paused group is never late."""
 
     def at(after: float, work: str, **more: Any) -> tuple[Status, str]:
         due, now = NOON + 60, NOON + 60 + after
-        times = {"ends": due} if what == "slot" else {**TICK, "due": due}
+        times = {"ends": due} if what == "iteration" else {**TICK, "due": due}
         return check(row(sign=now, work=work, **times, **more), after=60 + after)
 
     text = f"mailer: The job is still running although the next {what} is due. It may be hung."

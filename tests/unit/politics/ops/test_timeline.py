@@ -41,7 +41,7 @@ def test_failover_gap_starts_at_the_last_renewal() -> None:
     assert leaderships(page) == [("web:1", 0, 3.5), ("web:2", pytest.approx(13.7), None)]
     assert page["wrong"] == []
     (past,) = page["past"]
-    assert past["text"] == "web:1 stopped responding during slot 7. web:2 took over."
+    assert past["text"] == "web:1 stopped responding during iteration 7. web:2 took over."
     assert (past["since"], past["until"]) == (NOON + 3.5, NOON + 13.7)
 
 
@@ -102,7 +102,7 @@ def test_clock_skew_does_not_turn_a_failover_into_a_handover() -> None:
     """The dead leader's clock is ahead, so its renewal at 6.05 is clamped to the next poll."""
     polls = [(at, row(sign=NOON + sign + 90)) for at, sign in ((6, 2.7), (7, 6.05), (16, 6.05))]
     _, page = replay(*polls, (17, row(pid=2, since=NOON + 16.1, sign=NOON + 16.1)))
-    assert texts(page["past"]) == ["web:1 stopped responding during slot 7. web:2 took over."]
+    assert texts(page["past"]) == ["web:1 stopped responding during iteration 7. web:2 took over."]
 
 
 def test_record_restored_by_its_leader_is_not_an_incident() -> None:
@@ -152,7 +152,7 @@ def test_lease_lost_in_a_store_outage_is_blamed_on_the_store(pid: int, successor
             "Not found in the store",
         ),
         (row(split=True), "Its members use different stores"),
-        (row(slot=None, tick="2027-01-15T03:00:00Z", work="failed", next=None), "A tick failed."),
+        (row(slot=None, tick="2027-01-15T03:00:00Z", work="failed", next=None), "tick failed."),
         (row(paused=True), "Paused"),
         (row(**HANDED_OVER), "No leader: the last leader has handed over. No members discovered."),
         (
