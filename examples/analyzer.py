@@ -17,8 +17,7 @@ import logging
 import os
 from pathlib import Path
 
-from election import FenceGuard
-from politics import StaticQueueWorker, Term
+from politics import FenceGuard, StaticQueueWorker, Term
 
 CUSTOMERS = 1000
 

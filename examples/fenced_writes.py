@@ -10,7 +10,8 @@ import sqlite3
 import tempfile
 from pathlib import Path
 
-from election import Candidate, FenceGuard, LeasePolicy, StaleFence, open_register
+from election import Candidate, LeasePolicy, StaleFence, open_register
+from politics import FenceGuard
 
 guard = FenceGuard("accounts")
 

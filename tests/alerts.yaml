@@ -1,4 +1,4 @@
-# What the alerts say, by Prometheus itself: promtool test rules tests/alerts.yaml
+# Unit tests for deploy/alerts.yaml: promtool test rules tests/alerts.yaml
 rule_files: [../deploy/alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -15,7 +15,7 @@ tests:
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
             exp_annotations:
-              summary: "mailer: no worker can be scraped. All may be dead: `politics status --check` says more."
+              summary: "mailer: no worker can be scraped. All may be down. Run `politics status --check`."
       - {eval_time: 20m, alertname: PoliticsTwoLeaders}
 
   - name: nobody leads the mailer; shop/bill waits for its next tick; two lead the report, and two take turns
@@ -39,13 +39,13 @@ tests:
         alertname: PoliticsNoLeader
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
-            exp_annotations: {summary: "mailer: its workers know of no leader. Run `politics doctor`."}
+            exp_annotations: {summary: "mailer: the workers see no leader. Run `politics doctor`."}
       - eval_time: 5m
         alertname: PoliticsTwoLeaders
         exp_alerts:
           - exp_labels: {group: report, severity: critical}
             exp_annotations:
-              summary: "report: two lead, since they use different stores. Run `politics doctor` on both machines."
+              summary: "report: two leaders on different stores (split brain). Run `politics doctor` on both hosts."
 
   - name: the mailer fails on both machines; the report fails now and then
     interval: 1m
@@ -62,7 +62,7 @@ tests:
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
             exp_annotations:
-              summary: "mailer: the work fails again and again. The log of its leader says why."
+              summary: "mailer: the job keeps failing. See the leader's log."
 
   - name: the work of the mailer hangs; that of the report has taken a bit long once
     interval: 1m
@@ -77,7 +77,7 @@ tests:
         exp_alerts:
           - exp_labels: {group: mailer, severity: warning}
             exp_annotations:
-              summary: "mailer: the work still runs, although the next is due. The log says where it stands."
+              summary: "mailer: the job is overdue and may be hung. The log shows where it is blocked."
 
   - name: the mailer was last done at the beginning, and its process has died; the report has never been due
     interval: 1h
@@ -90,7 +90,7 @@ tests:
         alertname: PoliticsNothingDone
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
-            exp_annotations: {summary: "mailer: no work was done for 1d 3h 0m 0s."}
+            exp_annotations: {summary: "mailer: no successful run for 1d 3h 0m 0s."}
 
   - name: the mailer has failed each night since it is new; the report has failed once, and ended well an hour ago
     interval: 1h
@@ -106,4 +106,4 @@ tests:
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
             exp_annotations:
-              summary: "mailer: the work has failed, and has not ended well in a week. The log says why."
+              summary: "mailer: the job has failed and has not succeeded in a week. See the log."

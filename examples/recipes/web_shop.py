@@ -13,7 +13,7 @@ jobs = Scheduler("shop")
 
 @jobs.cron("0 3 * * *", timezone="Europe/Berlin")
 def send_reports(term: Term) -> None:
-    """Send the reports of a day."""
+    """Send the daily reports."""
     print(f"sending the reports of {term.tick:%d %B}", flush=True)
 
 
@@ -22,7 +22,7 @@ async def lifespan(_: FastAPI) -> AsyncGenerator[None]:
     """Run the jobs while the application is served."""
     jobs.start()
     yield
-    await asyncio.to_thread(jobs.stop)  # it waits for a job that is under way
+    await asyncio.to_thread(jobs.stop)  # blocks until a running job finishes
 
 
 app = FastAPI(lifespan=lifespan)

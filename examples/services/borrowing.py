@@ -8,8 +8,8 @@ import os
 import subprocess
 import sys
 
-from discovery import Registry
 from discovery.errors import ServiceOnLoan
+from politics import Registry
 
 URL = "distributed://hello_app/HelloWorld"
 

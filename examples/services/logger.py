@@ -9,7 +9,7 @@ import os
 import subprocess
 import sys
 
-from discovery import Registry
+from politics import Registry
 
 
 def local_registry(app: str = "") -> Registry:

@@ -9,8 +9,8 @@ import os
 import subprocess
 import sys
 
-from discovery import Registry
 from discovery.errors import ServiceNotFound, ServiceTaken
+from politics import Registry
 
 
 def local_registry(app: str = "") -> Registry:

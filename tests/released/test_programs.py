@@ -26,7 +26,7 @@ PAGES = "unit/test_documentation"
 RUN = {
     "0b556fe": [PAGES, *(f"integration/test_{about}examples" for about in ("", "book_", "rinda_", "ring_"))],
     "f83f0f4": [PAGES, *(f"integration/test_{about}examples" for about in ("", "recipe_", "book_"))],
-    "5d01fb4": [PAGES],
+    "5d01fb4": [PAGES, *(f"integration/test_{about}examples" for about in ("queue_", "ring_", "tuple_"))],
 }
 """Those of a version's tests that run its programs."""
 
@@ -109,16 +109,30 @@ def test_released_programs_run(commit: str, tests: str, tmp_path: Path) -> None:
     assert "SKIPPED" not in done.stdout
 
 
-@pytest.mark.parametrize("commit", RELEASED)
-def test_every_released_example_is_run(commit: str, tmp_path: Path) -> None:
-    """One of these tests runs it; or, if it is the same today, a test of today does."""
-    unpack(commit, tmp_path, "tests", "examples")
-    texts = [(tmp_path / "tests" / f"{tests}.py").read_text() for tests in RUN[commit]]
-    today = {path.read_bytes() for path in ROOT.glob("examples/**/*.py")}
-    for example in tmp_path.glob("examples/**/*.py"):
-        same = example.read_bytes() in today
-        run = same or "__main__" not in example.read_text() or any(runs(example, text) for text in texts)
-        assert run, f"{example.relative_to(tmp_path)} has changed since {commit}: add the test that runs it to RUN"
+def code_of(script: Path) -> str:
+    """Return a script's syntax tree, ignoring comments and docstrings."""
+    tree = ast.parse(script.read_text())
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
+            node.value.value = ""
+    return ast.dump(tree)
+
+
+def test_every_released_example_is_run(tmp_path: Path) -> None:
+    """Each released script that uses our packages is run, or has the same code as one that is run."""
+    covered, scripts = {code_of(path) for path in ROOT.glob("examples/**/*.py")}, []
+    for commit in RELEASED:
+        (tmp_path / commit).mkdir()
+        unpack(commit, tmp_path / commit, "tests", "examples")
+        texts = [(tmp_path / commit / "tests" / f"{tests}.py").read_text() for tests in RUN[commit]]
+        for example in (tmp_path / commit).glob("examples/**/*.py"):
+            source = example.read_text()
+            if any(runs(example, text) for text in texts):
+                covered.add(code_of(example))
+            elif "__main__" in source and re.search(r"(from|import) (politics|election|discovery)\b", source):
+                scripts.append(example)
+    missing = [str(script.relative_to(tmp_path)) for script in scripts if code_of(script) not in covered]
+    assert missing == [], "these examples have changed: add the released tests that run them to RUN"
 
 
 def test_what_was_exported_is_found_where_it_was(tmp_path: Path) -> None:
