@@ -1,22 +1,23 @@
-"""Leases and leader election over any store that can compare and swap a small cell.
+"""Leases, leader election and locks on top of any store that supports compare-and-swap.
 
-    register = open_register("memcached://10.0.0.5:11211")
+    register = open_register("memcached://localhost:11211")
     with Candidate(register, "billing").campaign() as term:
         while term.valid:
             bill_next(fence=term.fence)
 
-**Promised**: of all candidates of one name, at most one has a `term.valid` that is true at any moment, and `term.fence`
-is larger than in every earlier term. This holds whatever the network does, however long a process pauses, and also when
-the store restarts, is flushed or evicts the record.
+**Guaranteed:** at most one candidate for a lease has a valid term at any moment, and its fencing token (`term.fence`)
+is larger than that of every earlier term. This holds under network faults and process pauses, and when the store
+restarts, is flushed or evicts the record.
 
-**Assumed**: clocks may show any time, but their rates differ by at most `LeasePolicy.drift` (1 %). All candidates of a
-name use the same ttl, drift and store. Nobody else deletes or edits the cells. For `fence` to grow after a record was
-lost, wall clocks must not be set back beyond the last election.
+**Assumed:** clock rates differ by at most `LeasePolicy.drift` (1%). All candidates for a lease use the same TTL, drift
+and store, and nothing else edits their records. For tokens to keep increasing after a record is lost, wall clocks must
+not be set back to before the last election.
 
-**Not promised**: that a process does nothing after its lease has ended. It may be paused after it has looked at `valid`
-and before it acts. `fence` is for that case: the place where the effect lands refuses a smaller number (`FenceGuard`).
+**Not guaranteed:** that a process does nothing after its lease has expired. It can be paused between checking `valid`
+and acting, so the receiver of a side effect should reject stale fencing tokens (`FenceGuard`).
 
-docs/leases.md says how to choose the times, and docs/proof.md why the promise holds.
+Start reading at `candidate.py` and `term.py`. The decisions are in `rules.py`, and docs/proof.md explains why they are
+safe.
 """
 
 from typing import TYPE_CHECKING

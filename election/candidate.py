@@ -1,4 +1,4 @@
-"""Campaign for a lease, and watch who holds it."""
+"""`Candidate`: campaigns for a lease and observes who holds it."""
 
 import contextlib
 import logging
@@ -17,7 +17,7 @@ from election.durations import Duration, total_seconds
 from election.errors import BadRecord, NotElected, StoreUnavailable
 from election.events import Event, EventKind, OnEvent, emit_event
 from election.lease import Lease, LeasePolicy
-from election.record import MAX_NUMBER, Record, State, check_name, no_room
+from election.record import MAX_NUMBER, Record, State, check_name, fence_overflow_error
 from election.register import Register, with_default_methods
 from election.renewer import renew_in_background
 from election.retries import OutageTracker
@@ -31,12 +31,12 @@ log = logging.getLogger("election")
 T = TypeVar("T")
 
 Plan = Callable[[View], Note | None]
-"""Called after each look at the cell. Returns the metadata to write if the lease is taken now; None to stand by."""
+"""Called after each poll. Returns the metadata to write if the lease can be taken now, or None to stay on standby."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """The leader, as an observer sees it."""
+    """The current leader, as seen by `Candidate.observe`."""
 
     holder: str
     host: str
@@ -46,28 +46,33 @@ class Leader:
 
 
 class Candidate:
-    """One contender for the lease `name` in a store.
+    """A contender for the lease `name`.
 
-    The constructor does no I/O. Use a candidate from one thread at a time, but `nudge` and the terms that it returns
-    from any. In a forked child it is another candidate, which holds nothing.
+        candidate = Candidate(open_register("memcached://localhost"), "billing")
+        with candidate.campaign() as term:
+            bill(fence=term.fence)
+
+    The constructor does no I/O. Use a candidate from one thread at a time; only `nudge` and the returned terms are
+    thread-safe. In a forked child it becomes a new candidate that holds nothing.
 
     Args:
         register: the store, from `open_register`.
-        name: the lease; printable, at most 80 bytes of UTF-8.
-        policy: the timings, the same for every candidate of this name.
-        clock: for tests.
-        renew_with: called with the register and each new term, to have it renewed; by default one thread renews all
-            leases that are held through `register`.
-        on_event: called with each `Event`, in the thread in which it happens. It must return at once.
-        chance: for tests: returns a random number, at least 0 and less than 1, for the jitter of retries.
-        keep: the old name of `renew_with`.
+        name: the lease name: printable, at most 80 bytes of UTF-8.
+        policy: the lease timings. All candidates for a lease must use the same ones.
+        clock: the time source, for tests.
+        renew_with: called with the register and each new term to arrange its renewal. By default one background
+            thread renews all leases in `register`.
+        on_event: called with each `Event` in the thread where it occurs. It must not block.
+        rng: returns a random number in [0, 1) for retry jitter, for tests.
+        chance: deprecated alias of `rng`.
+        keep: deprecated alias of `renew_with`.
 
     Raises:
-        BadPolicy: the name or the timings cannot work.
+        BadPolicy: the name or the timings are invalid.
     """
 
     term_type: type[LeaseTerm] = LeaseTerm
-    """The class of its terms."""
+    """The class of the terms that this candidate creates."""
 
     def __init__(
         self,
@@ -78,6 +83,7 @@ class Candidate:
         clock: Clock | None = None,
         renew_with: Callable[[Register, LeaseTerm], None] = renew_in_background,
         on_event: OnEvent | None = None,
+        rng: Callable[[], float] | None = None,
         chance: Callable[[], float] = random.random,
         keep: Callable[[Register, LeaseTerm], None] | None = None,
     ) -> None:
@@ -88,18 +94,18 @@ class Candidate:
         self.policy = policy or LeasePolicy()
         self._register = with_default_methods(register.shard(name))
         self._clock = clock or SystemClock()
-        self._renew_with, self._on_event, self._rng = renew_with, on_event, chance
-        self._begin()
+        self._renew_with, self._on_event, self._rng = renew_with, on_event, rng or chance
+        self._init_process_state()
 
-    def _begin(self) -> None:
+    def _init_process_state(self) -> None:
         self._forked = fork_detector()
         self._cell = LeaseCell(self._register, self.name)
         self.view = View()
-        """What it has seen of the cell."""
-        self._leftover: tuple[Record, Any, float, str] | None = None
+        """What this candidate has observed of the lease."""
+        self._resigned_record: tuple[Record, Any, float, str] | None = None
         self._wake = threading.Event()
-        self._hints_full = 0.0
-        self._silence = OutageTracker(
+        self._hint_bucket_full_at = 0.0
+        self._outage = OutageTracker(
             log,
             self.name,
             self._clock,
@@ -109,41 +115,40 @@ class Candidate:
             on_event=self._on_event,
             leases=[self.name],
         )
-        self._seen_to_lead: int | None = None
+        self._reported_fence: int | None = None
 
-    def _begin_in_child(self) -> None:
-        """In a forked child, begin anew as another candidate."""
+    def _reset_if_forked(self) -> None:
         if self._forked():
-            self._begin()
+            self._init_process_state()
 
     @property
     def id(self) -> str:
-        """The random id of this candidate, which its records name as `holder`."""
+        """This candidate's random ID, which appears as `holder` in its records."""
         return self._cell.id
 
     def attempt(self, plan: Plan = lambda _view: {}) -> LeaseTerm | None:
-        """Look at the cell once, and lead if it can be taken now.
+        """Read the lease once and take it if it is free. Return the new term, or None.
 
-        Just after a term of this candidate has resigned, the first look is left out. Its record is known, and the swap
-        fails if somebody has written since.
+        Right after this candidate has resigned, the read is skipped: the record is known, and the compare-and-swap
+        fails if it has changed since.
 
         Args:
-            plan: see `Plan`.
+            plan: called with the current view. Returns the metadata to write, or None to stay on standby.
 
         Raises:
-            StoreUnavailable: the store did not answer; the next attempt finds out whether a takeover has landed.
-            BadRecord: the cell holds something that is not ours.
+            StoreUnavailable: the store is unreachable. The next attempt detects whether the takeover landed.
+            BadRecord: the store holds something other than a lease under this name.
         """
         return self._attempt(plan, polled=False)
 
     def _attempt(self, plan: Plan, *, polled: bool) -> LeaseTerm | None:
-        """Do what `attempt` says. If the cell is only `polled`, ask for its version first: it has hardly changed."""
-        self._begin_in_child()
-        leftover, self._leftover = self._leftover, None
-        if leftover and self._clock.now() - leftover[2] > self.policy.poll:
-            leftover = None  # others have looked since, and one of them has probably taken the lease
-        if leftover:
-            self.view = self.view.see(*leftover)
+        """Implement `attempt`. If `polled`, the record has probably not changed, so check its version first."""
+        self._reset_if_forked()
+        resigned_record, self._resigned_record = self._resigned_record, None
+        if resigned_record and self._clock.now() - resigned_record[2] > self.policy.poll:
+            resigned_record = None  # other candidates have polled since, so the lease is probably taken
+        if resigned_record:
+            self.view = self.view.see(*resigned_record)
         else:
             self._look(polled=polled)
         if self.view.record and self._cell.restore_orders(self.view.record, self.view.version):
@@ -159,14 +164,14 @@ class Candidate:
                 case Ask(seconds):
                     remembers = self._register.remembers(seconds)
                 case PostVacancy(fence):
-                    if not self._post(fence):
+                    if not self._post_vacancy(fence):
                         return None
                     if self.view.record and self.view.record.orders:  # the plan has not seen the restored orders
                         note = plan(self.view)
                 case Take(fence):
-                    self._refuse_without_room(fence)
+                    self._check_fence_limit(fence)
                     term = self._take(fence, note)
-                    return self._attempt(plan, polled=False) if leftover and not term else term
+                    return self._attempt(plan, polled=False) if resigned_record and not term else term
                 case Adopt(sent):
                     assert self.view.record is not None
                     return self._lead(Lease(self.view.record, self.view.version, sent, self.policy), note)
@@ -178,37 +183,35 @@ class Candidate:
                 record, version = self._cell.read()
                 self._see(record, version)
         except BadRecord:
-            self._report(None)
+            self._report_leader(None)
             raise
         record = self.view.record
-        self._report(record if record is not None and self._is_led(record) else None)
+        self._report_leader(record if record is not None and self._has_leader(record) else None)
 
     def _see(self, record: Record | None, version: Any) -> None:
-        """Take note of what is in the cell, as the store has just said."""
         self.view = self.view.see(record, version, self._clock.now(), self._cell.generation(version))
 
-    def _report(self, leader: Record | None) -> None:
-        """Tell who is seen to lead, once for each leader. The store has answered."""
-        self._silence.answered = True
+    def _report_leader(self, leader: Record | None) -> None:
+        """Record a successful read, and emit an event if the leader has changed."""
+        self._outage.answered = True
         fence = leader.fence if leader else 0
-        if fence != self._seen_to_lead:
-            self._seen_to_lead = fence
+        if fence != self._reported_fence:
+            self._reported_fence = fence
             if not (self._on_event or log.isEnabledFor(logging.DEBUG)):
                 return
             event = Event(EventKind.LED, self.name, fence) if leader else Event(EventKind.LEADERLESS, self.name)
-            log.debug("%s: %s leads", self.name, leader or "nobody", extra=emit_event(self._on_event, event))
+            log.debug("%s: %s is the leader", self.name, leader or "nobody", extra=emit_event(self._on_event, event))
 
-    def _post(self, fence: int) -> bool:
+    def _post_vacancy(self, fence: int) -> bool:
         posted = self._cell.post_vacancy(fence, ttl=self.policy.ttl, note={}, before=None)
         if posted:
             self._see(*posted)
         return posted is not None
 
-    def _refuse_without_room(self, fence: int) -> None:
-        """Raise `BadRecord` for a fence that nobody could read."""
+    def _check_fence_limit(self, fence: int) -> None:
         if fence > MAX_NUMBER:
-            self.view = View()  # forget the largest fence seen, so that it does not count once the record is replaced
-            raise no_room(self.name)
+            self.view = View()  # forget the oversized token, so that replacing the record fixes the problem
+            raise fence_overflow_error(self.name)
 
     def _take(self, fence: int, note: Note) -> LeaseTerm | None:
         before, over, sent = self.view.record, self.view.version, self._clock.now()
@@ -225,9 +228,9 @@ class Candidate:
 
     def _lead(self, lease: Lease, note: Note, takeover: bool | None = None) -> LeaseTerm | None:
         term = self.term_type(
-            self._cell, lease, note=note, clock=self._clock, on_open=self._keep_leftover, on_event=self._on_event
+            self._cell, lease, note=note, clock=self._clock, on_open=self._remember_resignation, on_event=self._on_event
         )
-        self._seen_to_lead = term.fence
+        self._reported_fence = term.fence
         if self._on_event or log.isEnabledFor(logging.DEBUG):
             event = Event(EventKind.ELECTED, self.name, term.fence, takeover=takeover, until=lease.deadline)
             log.debug("%s: elected (fence %d)", self.name, term.fence, extra=emit_event(self._on_event, event))
@@ -235,17 +238,16 @@ class Candidate:
             term.ask_to_stop(RESIGN_REQUESTED)
         try:
             self._renew_with(self._register, term)
-        except BaseException:  # there is no thread left, say: others need not wait for the end of the lease
+        except BaseException:  # e.g. out of threads: release the lease so that others need not wait
             term.resign()
             raise
         self.view = self.view.after_trying(None)
         return term if term.valid else None
 
     def withdraw(self) -> None:
-        """Hand over what an `attempt` may have taken that was interrupted, by Ctrl-C for example.
+        """Release a lease that an interrupted `attempt` may have taken, e.g. after Ctrl-C.
 
-        Call this if you do not try again. Otherwise nobody could lead until that lease is over. If the store does not
-        answer, this does nothing.
+        Call this if you will not try again; otherwise the lease is blocked until it expires. Store errors are ignored.
         """
 
         def plan(view: View) -> Note | None:
@@ -256,8 +258,8 @@ class Candidate:
                 if term := Candidate._attempt(self, plan, polled=False):
                     term.resign()
 
-    def _keep_leftover(self, record: Record, version: Any) -> None:
-        self._leftover = record, version, self._clock.now(), self._cell.generation(version)
+    def _remember_resignation(self, record: Record, version: Any) -> None:
+        self._resigned_record = record, version, self._clock.now(), self._cell.generation(version)
 
     def campaign(
         self,
@@ -266,24 +268,23 @@ class Candidate:
         plan: Plan = lambda _view: {},
         stop: threading.Event | None = None,
     ) -> LeaseTerm:
-        """Wait until this candidate leads, and return its term: `with candidate.campaign() as term: …`.
+        """Block until this candidate is elected, and return its term.
 
-        While the store does not answer, it is asked again after pauses that grow and are random, which is logged: see
-        `election.retries.OutageTracker`.
+        An unreachable store is logged and retried with jittered exponential backoff.
 
         Args:
-            timeout: seconds to wait at most; None: for as long as it takes.
-            plan: see `Plan`.
-            stop: ends the campaign at its next look, once it is set; call `nudge` as well to end it at once.
+            timeout: the most seconds to wait, or None to wait indefinitely.
+            plan: as for `attempt`.
+            stop: ends the campaign at the next poll once it is set. Call `nudge` to end it immediately.
 
         Raises:
-            NotElected: the time is over, or `stop` is set.
-            StoreUnusable: this candidate has not seen the store yet, and waiting would change nothing.
-            BadRecord: the cell holds something that is not ours.
+            NotElected: the timeout expired, or `stop` is set.
+            StoreUnusable: the store has never responded, and the error is permanent.
+            BadRecord: the store holds something other than a lease under this name.
         """
 
-        def look(nudged: bool) -> LeaseTerm | None:
-            if nudged or type(self).attempt is not Candidate.attempt:  # which a subclass may extend
+        def poll(nudged: bool) -> LeaseTerm | None:
+            if nudged or type(self).attempt is not Candidate.attempt:  # respect an override of `attempt`
                 return self.attempt(plan)
             return self._attempt(plan, polled=True)
 
@@ -293,51 +294,52 @@ class Candidate:
         def remaining() -> float:
             return end - self._clock.now()
 
-        with contextlib.closing(self._looks(look, stop, remaining)) as looks:
-            for term in looks:
+        with contextlib.closing(self._poll_loop(poll, stop, remaining)) as results:
+            for term in results:
                 if term:
                     return term
-        raise NotElected(f"{self.name}: {'told to stop' if remaining() > 0 else f'not elected within {timeout:g} s'}")
+        reason = "the campaign was stopped" if remaining() > 0 else f"not elected within {timeout:g} s"
+        raise NotElected(f"{self.name}: {reason}")
 
-    def _looks(
+    def _poll_loop(
         self,
-        look: Callable[[bool], T],
+        poll: Callable[[bool], T],
         stop: threading.Event | None,
         remaining: Callable[[], float] = lambda: math.inf,
     ) -> Generator[T]:
-        """Call `look` whenever there is a reason to look at the cell, and yield what it returns.
+        """Call `poll` on every poll interval, hint or nudge, and yield its results.
 
         Args:
-            look: called with True if something may have changed, and with False if it is only time to look again. If
-                it raises `StoreUnavailable`, it is called again after a pause.
-            stop: ends this, once it is set.
-            remaining: returns for how many seconds this may go on.
+            poll: receives True if the record may have changed, and False for a routine poll. It is retried with
+                backoff if it raises `StoreUnavailable`.
+            stop: ends the loop once it is set.
+            remaining: returns the seconds until the loop should end.
 
         Raises:
             StoreUnusable: as for `campaign`.
         """
         stop = stop or threading.Event()
-        self._begin_in_child()
+        self._reset_if_forked()
         forked, hints, nudged = self._forked, self._register.watch(self.name, self.nudge), True
         try:
             while True:
-                self._begin_in_child()  # this replaces `_wake`, for which the pauses wait
-                if self._wake.is_set() and not stop.is_set():  # many hints must not cause as many looks
+                self._reset_if_forked()  # this replaces `_wake`, so it must come first
+                if self._wake.is_set() and not stop.is_set():  # rate-limit the polls that hints cause
                     now = self._clock.now()
-                    look_at, self._hints_full = after_hint(self._hints_full, self.policy, now)
-                    if look_at > now:
-                        self._clock.wait(stop, min(look_at - now, remaining()))
+                    poll_at, self._hint_bucket_full_at = after_hint(self._hint_bucket_full_at, self.policy, now)
+                    if poll_at > now:
+                        self._clock.wait(stop, min(poll_at - now, remaining()))
                 self._wake.clear()
                 if stop.is_set():
                     return
                 try:
-                    found = look(nudged)
+                    found = poll(nudged)
                 except StoreUnavailable as exc:
                     if stop.is_set() or remaining() <= 0:
                         return
-                    self._clock.wait(self._wake, min(self._silence.goes_on(exc), remaining()))
+                    self._clock.wait(self._wake, min(self._outage.record_failure(exc), remaining()))
                     continue
-                self._silence.ends()
+                self._outage.record_success()
                 yield found
                 if remaining() <= 0:
                     return
@@ -349,31 +351,30 @@ class Candidate:
                 hints.close()
 
     def nudge(self) -> None:
-        """Make a running campaign or observation look at once. This is only a hint; it decides nothing."""
-        self._begin_in_child()
+        """Make a running `campaign` or `observe` poll immediately. This never affects who is elected."""
+        self._reset_if_forked()
         self._wake.set()
 
     def observe(self, stop: threading.Event | None = None) -> Iterator[Leader | None]:
-        """Yield who leads, now and at each change; None while nobody does. Ends once `stop` is set, as a campaign does.
+        """Yield the current leader, and again on every change, until `stop` is set. None means there is no leader.
 
         Raises:
-            StoreUnusable: as for `campaign`.
-            BadRecord: the cell holds something that is not ours.
+            StoreUnusable, BadRecord: as for `campaign`.
         """
         seen: Leader | str | None = "nothing yet"
-        with contextlib.closing(self._looks(lambda nudged: self._look(polled=not nudged), stop)) as looks:
-            for _ in looks:
+        with contextlib.closing(self._poll_loop(lambda nudged: self._look(polled=not nudged), stop)) as polls:
+            for _ in polls:
                 leader = self._leader()
                 if leader != seen:
                     seen = leader
                     yield leader
 
-    def _is_led(self, record: Record) -> bool:
+    def _has_leader(self, record: Record) -> bool:
         return record.state is State.HELD and self._clock.now() < self.view.free_at(self.policy)
 
     def _leader(self) -> Leader | None:
         record = self.view.record
-        if record is None or not self._is_led(record):
+        if record is None or not self._has_leader(record):
             return None
         return Leader(record.holder, record.host, record.pid, record.fence, record.note)
 

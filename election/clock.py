@@ -1,7 +1,4 @@
-"""Where the time comes from: a clock that nobody sets and that keeps counting while the machine sleeps.
-
-Also `LostEvent`, which is set when a lease is over.
-"""
+"""Time sources for leases, and `LostEvent`, an event that is set when a deadline passes."""
 
 import sys
 import threading
@@ -11,26 +8,25 @@ from functools import partial
 from typing import Protocol
 
 from election.durations import Duration, total_seconds
-from election.runtime.overrides import current_fake_machine, handed_in
+from election.runtime.overrides import active_overrides, current_fake_machine
 
-# time.monotonic() stands still on Linux and macOS while a laptop or a virtual machine sleeps: a leader would wake up
-# and believe in a lease that others took over long ago. macOS has no CLOCK_BOOTTIME. Its CLOCK_MONOTONIC counts through
-# sleep, but jumps for a moment when the wall clock is set; CLOCK_MONOTONIC_RAW does not. Windows has none of these, and
-# its time.monotonic() counts through sleep.
+# On Linux and macOS, time.monotonic() stops while a laptop or VM is suspended, so a leader would wake up and trust a
+# lease that expired long ago. macOS lacks CLOCK_BOOTTIME. Its CLOCK_MONOTONIC counts through a suspend but jumps
+# briefly when the wall clock is set; CLOCK_MONOTONIC_RAW does not. On Windows, time.monotonic() is already correct.
 CLOCK_NAME = next((n for n in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW", "CLOCK_MONOTONIC") if hasattr(time, n)), "")
-"""The name that the clock for leases has in the module `time`; empty where that is `time.monotonic()`, on Windows."""
+"""The name of the lease clock in the `time` module. Empty on Windows, where `time.monotonic()` is used."""
 
-_NUMBER: int = getattr(time, CLOCK_NAME, 0)
+_CLOCK_ID: int = getattr(time, CLOCK_NAME, 0)
 
-_SLICE = 0.1
-"""Seconds for which the main thread waits at a time on Windows."""
+_WINDOWS_WAIT_SLICE_SECONDS = 0.1
+"""The longest uninterrupted wait of the main thread on Windows."""
 
 
 class Clock(Protocol):
-    """Seconds since some fixed moment, and a way to wait. Two clocks never need to agree, only to run equally fast."""
+    """A monotonic time source. Clocks on different hosts need not agree; they only need to run at the same rate."""
 
     def now(self) -> float:
-        """Return the time in seconds; it never goes back."""
+        """Return the seconds since an arbitrary fixed point. The value never decreases."""
         ...
 
     def wait(self, event: threading.Event, seconds: float) -> bool:
@@ -39,39 +35,39 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """The machine's own clock: CLOCK_BOOTTIME on Linux, CLOCK_MONOTONIC_RAW on macOS."""
+    """The host's monotonic clock: CLOCK_BOOTTIME on Linux, CLOCK_MONOTONIC_RAW on macOS."""
 
     def now(self) -> float:
-        """Return the seconds since the machine started, including those in which it slept."""
-        if handed_in and (test := current_fake_machine()):
-            return test.now()
-        return time.clock_gettime(_NUMBER) if CLOCK_NAME else time.monotonic()  # tests of programs may replace these
+        """Return the seconds since boot, including time spent suspended."""
+        if active_overrides and (fake := current_fake_machine()):
+            return fake.now()
+        return time.clock_gettime(_CLOCK_ID) if CLOCK_NAME else time.monotonic()  # users' tests may patch these
 
     def wait(self, event: threading.Event, seconds: float) -> bool:
-        """Wait for `event`, at most `seconds`. Signal handlers run meanwhile, so Ctrl-C is prompt."""
-        if handed_in and (test := current_fake_machine()):
-            return test.wait(event, seconds)
+        """Wait up to `seconds` for `event`, and return whether it is set. Ctrl-C interrupts the wait."""
+        if active_overrides and (fake := current_fake_machine()):
+            return fake.wait(event, seconds)
         if sys.platform == "win32" and threading.current_thread() is threading.main_thread():
             # On Windows, Ctrl-C is handled only after the main thread has stopped waiting.
             end = self.now() + seconds
-            while (seconds := end - self.now()) > _SLICE:
-                if event.wait(_SLICE):
+            while (seconds := end - self.now()) > _WINDOWS_WAIT_SLICE_SECONDS:
+                if event.wait(_WINDOWS_WAIT_SLICE_SECONDS):
                     return True
         return event.wait(max(0.0, min(seconds, threading.TIMEOUT_MAX)))
 
 
-uptime: Callable[[], float] = partial(time.clock_gettime, _NUMBER) if CLOCK_NAME else time.monotonic
-"""Return the same as `SystemClock.now`, in less time. Tuple spaces use it. Tests of workers do not replace it."""
+uptime: Callable[[], float] = partial(time.clock_gettime, _CLOCK_ID) if CLOCK_NAME else time.monotonic
+"""A faster `SystemClock.now` that `politics.testing` does not override."""
 
 
 def wall_ms() -> int:
-    """Return the wall clock in milliseconds: for people to read, and as the least that a new fence can be."""
-    test = current_fake_machine()
-    return (test.time_ns() if test else time.time_ns()) // 1_000_000
+    """Return the wall clock in milliseconds. Used for display, and as the lower bound of a new fencing token."""
+    fake = current_fake_machine()
+    return (fake.time_ns() if fake else time.time_ns()) // 1_000_000
 
 
-class Limited(Protocol):
-    """What a `LostEvent` looks at: a `LeaseTerm`, or something else that is ours for a limited time."""
+class Expiring(Protocol):
+    """A `LeaseTerm`, or anything else that is held for a limited time."""
 
     _clock: Clock
 
@@ -85,19 +81,18 @@ class Limited(Protocol):
 
 
 class LostEvent:
-    """An event that is set the moment its term's deadline passes. No thread has to set it."""
+    """An event that becomes set when its term ends or is asked to stop. It is computed on demand, without a thread."""
 
-    def __init__(self, term: Limited) -> None:
+    def __init__(self, term: Expiring) -> None:
         self._term = term
 
     def is_set(self) -> bool:
-        """Whether the work must stop."""
+        """Return whether the work must stop."""
         return bool(self._term._asked) or not self._term.valid
 
     def wait(self, timeout: Duration | None = None) -> bool:
-        """Wait until it is set, at most `timeout` seconds (None: for as long as it takes); return whether it is set."""
-        # The first thread that waits makes the event, before it checks `is_set`. So `wake` finds the event if the
-        # reason is set after that check.
+        """Wait until the event is set or `timeout` seconds have passed, and return whether it is set."""
+        # Create the underlying event lazily, but before checking `is_set`, so that a concurrent `wake` finds it.
         event: threading.Event = vars(self).setdefault("_event", threading.Event())
         clock = self._term._clock
         end = float("inf") if timeout is None else clock.now() + total_seconds(timeout)
@@ -108,20 +103,20 @@ class LostEvent:
             clock.wait(event, min(end - now, self._term.remaining()))
         return True
 
-    def subscribe(self, news: Callable[[], object]) -> Callable[[], object]:
-        """Have `news` called by each `wake`; return a function that ends this.
+    def subscribe(self, callback: Callable[[], object]) -> Callable[[], object]:
+        """Call `callback` on every `wake`, and return a function that unsubscribes.
 
-        It is called in the thread that calls `wake`, and must return at once. No thread calls it when the deadline
+        The callback runs in the thread that calls `wake` and must not block. Nothing calls it when the deadline
         passes, so check `is_set` again after `remaining()` seconds.
         """
         subscribers: dict[object, Callable[[], object]] = vars(self).setdefault("_subscribers", {})
         key = object()
-        subscribers[key] = news
+        subscribers[key] = callback
         return lambda: subscribers.pop(key, None)
 
     def wake(self) -> None:
-        """Wake all waiting threads and tell all subscribers, which then look again."""
+        """Wake all waiting threads and call all subscribers."""
         if event := vars(self).get("_event"):
             event.set()
-        for news in tuple(vars(self).get("_subscribers", {}).values()):
-            news()
+        for callback in tuple(vars(self).get("_subscribers", {}).values()):
+            callback()

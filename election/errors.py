@@ -1,4 +1,4 @@
-"""The errors of an election; `ElectionError` is the root of all."""
+"""The exceptions of the `election` package."""
 
 from typing import TYPE_CHECKING
 
@@ -7,26 +7,27 @@ from election.runtime.lazy_imports import lazy_getattr
 
 
 class ElectionError(Exception):
-    """The root of all errors that `election` raises on purpose."""
+    """Base class of all exceptions that `election` raises."""
 
 
 class BadPolicy(ElectionError, ValueError):
-    """A name or a time cannot work. The message names it, and says what would."""
+    """Raised when a worker or lease setting is invalid."""
 
 
 class BadStoreURL(ElectionError, ValueError):
-    """A store URL cannot be parsed. The message names it, and shows URLs that can."""
+    """Raised when a store URL is invalid or unsupported."""
 
 
 class BadRecord(ElectionError):
-    """A cell holds something that is not a lease. It is never taken for a free one; `politics forget` replaces it."""
+    """Raised when a stored value is not a valid lease. It never counts as free; `politics forget` replaces it."""
 
 
 class StoreUnavailable(ElectionError):
-    """The store did not answer. Whether the write that was under way has landed is unknown.
+    """Raised when the store does not respond. A write that was in flight may or may not have landed.
 
-    `permanent`: waiting will not help, for example if this user may not write the file.
-    An error of the network never is permanent.
+    Args:
+        message: what failed.
+        permanent: retrying will not help, e.g. because a file is not writable. Network errors are never permanent.
     """
 
     def __init__(self, message: str, *, permanent: bool = False) -> None:
@@ -35,26 +36,25 @@ class StoreUnavailable(ElectionError):
 
 
 class StoreUnusable(ElectionError):
-    """The store could not be used at the start, and waiting would not have helped. The message says why.
+    """Raised when the store fails permanently on first use, which indicates a configuration error.
 
-    Somebody has just started the program and made a mistake. The same trouble later counts as an outage: the store has
-    worked before, and somebody may be about to mend it.
+    Once the store has worked, the same failure is treated as an outage and retried.
     """
 
 
 class LeadershipLost(ElectionError):
-    """Leadership can no longer be proven, or the holder was asked to stop. The message says which."""
+    """Raised when the lease has ended, or the leader was asked to stop."""
 
 
 class NotElected(ElectionError):
-    """The campaign ended, by its timeout or because it was told to stop, before this candidate led."""
+    """Raised when a campaign or lock acquisition times out or is stopped."""
 
 
 class StaleFence(ElectionError):
-    """An effect was refused: its fence is smaller than the largest one seen, so there is a later leader."""
+    """Raised when a side effect is rejected because a later leader has used a larger fencing token."""
 
     def __init__(self, name: str, fence: int, largest: int) -> None:
-        super().__init__(f"{name}: fence {fence} is refused, {largest} has been here")
+        super().__init__(f"{name}: stale fence {fence} rejected, because fence {largest} has already been used")
         self.name, self.fence, self.largest = name, fence, largest
 
     def __reduce__(self) -> tuple[type["StaleFence"], tuple[str, int, int]]:

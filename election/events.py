@@ -1,4 +1,4 @@
-"""What happens to a lease, as one frozen object for hooks and for the fields of log lines."""
+"""Lease and worker events, which are passed to `on_event` hooks and attached to log records."""
 
 import enum
 import logging
@@ -13,64 +13,57 @@ log = logging.getLogger("election")
 
 
 class EventKind(enum.StrEnum):
-    """What has happened. "We" is the process that reports it."""
+    """The type of an `Event`. Each member describes the fields that it sets."""
 
     ELECTED = "elected"
-    """We lead until `until`; `takeover`: we replaced a leader that fell silent."""
+    """This process holds the lease until `until`. `takeover`: it replaced an unresponsive leader."""
     RENEWED = "renewed"
-    """The renewal took `seconds`; we lead until `until`."""
+    """A renewal took `seconds` and extended the lease to `until`."""
     RENEWAL_FAILED = "renewal_failed"
-    """A renewal failed, for this `reason`; it is tried again."""
+    """A renewal failed for this `reason`, and will be retried."""
     ENDED = "ended"
-    """Our term is over, for this `reason`. This is reported when the term resigns, which may be later than `until`."""
+    """The term ended for this `reason`. Emitted when the term resigns, which may be after the lease expired."""
     LED = "led"
-    """Somebody else was seen to lead, with this `fence`."""
+    """Another process was observed as the leader, with this `fence`."""
     LEADERLESS = "leaderless"
-    """Nobody was seen to lead."""
+    """The lease was observed to have no leader."""
     STORE_SILENT = "store_silent"
-    """The store stopped answering a candidate, for this `reason`."""
+    """The store became unreachable for this `reason`."""
     STORE_ANSWERS = "store_answers"
-    """The store answers again."""
+    """The store is reachable again."""
     SLOT_STARTED = "slot_started"
-    """The work of `slot` begins; `takeover`: an earlier leader was interrupted, and may have begun it before."""
+    """Iteration `slot` started. `takeover`: an interrupted leader may have started it before."""
     SLOT_DONE = "slot_done"
-    """The work returned, after `seconds`."""
+    """The job returned after `seconds`."""
     SLOT_FAILED = "slot_failed"
-    """The work raised, after `seconds`; `reason` is what it raised."""
+    """The job raised the exception in `reason` after `seconds`."""
     SLOT_INTERRUPTED = "slot_interrupted"
-    """The work was cut short after `seconds`, for this `reason`.
-
-    Leadership was lost, or somebody asked the work to stop, or the work itself ended its worker.
-    """
+    """The job was interrupted after `seconds`. The `reason` is a lost lease, a stop request or the job's own exit."""
     SLOT_OVERDUE = "slot_overdue"
-    """The work still runs after `seconds`, although the next slot or tick has come due. It is told again, less and less
-    often."""
+    """The job is still running after `seconds`, although the next run is due. Repeated at growing intervals."""
     SLOTS_SKIPPED = "slots_skipped"
-    """The last `count` slots before `slot` have passed without a run. With a schedule, `count` ticks were skipped for
-    this `reason`, and `tick` is the latest of them. `count` is None if they are too many to be counted. `takeover`: an
-    earlier leader may have reported them already."""
+    """The `count` iterations before `slot` were skipped. With a schedule, `count` ticks up to `tick` were skipped for
+    this `reason`. `count` is None if there are too many to count. `takeover`: an earlier leader may have reported
+    them already."""
     BUCKET_STARTED = "bucket_started"
-    """The work on `bucket` begins in this process; `takeover`: another process may have begun it before."""
+    """This process started work on `bucket`. `takeover`: another process may have started it before."""
     BUCKET_DONE = "bucket_done"
-    """The work on `bucket` returned, after `seconds`."""
+    """The work on `bucket` returned after `seconds`."""
     BUCKET_FAILED = "bucket_failed"
-    """The work on `bucket` raised, after `seconds`; `reason` is what it raised."""
+    """The work on `bucket` raised the exception in `reason` after `seconds`."""
     BUCKET_INTERRUPTED = "bucket_interrupted"
-    """The work on `bucket` was cut short after `seconds`, for this `reason`.
-
-    The bucket is not ours any more, or somebody asked the work to stop.
-    """
+    """The work on `bucket` was interrupted after `seconds`. The `reason` is a reassignment or a stop request."""
     BUCKETS_RETURNED = "buckets_returned"
-    """`count` buckets came back undone to us, the coordinator, for this `reason`. `bucket` is the first of them. They
-    are assigned to others."""
+    """`count` unfinished buckets, starting with `bucket`, returned to the coordinator for this `reason`. They will be
+    reassigned."""
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One thing that has happened to the lease `group`; fields that do not apply are None.
+    """Something that happened to the lease `group`. Fields that do not apply to its `kind` are None.
 
-    `until` is a moment in seconds on the clock of `SystemClock`. `tick` is a scheduled instant, such as
-    2026-11-24T03:00:00Z. Workers with a schedule report `tick` instead of `slot`.
+    `until` is in seconds on `SystemClock`. Workers with a schedule report `tick`, a timestamp such as
+    2026-11-24T03:00:00Z, instead of `slot`.
     """
 
     kind: EventKind
@@ -87,17 +80,17 @@ class Event:
 
     @property
     def fields(self) -> dict[str, Any]:
-        """The fields that apply, for `extra` of a log line; `kind` is called `event` there."""
+        """The fields that are set, for a log record's `extra`. `kind` is renamed to `event`."""
         given = {name: getattr(self, name) for name in self.__slots__ if name != "kind"}
         return {"event": str(self.kind)} | {name: value for name, value in given.items() if value is not None}
 
 
 OnEvent = Callable[[Event], object]
-"""A hook for events. It must return at once: the thread that calls it may be the one that renews leases."""
+"""An event hook. It must not block, because it may run in the thread that renews leases."""
 
 
 def emit_event(hook: OnEvent | None, event: Event) -> dict[str, Any]:
-    """Pass `event` to the hook, and return the fields of the event. What the hook raises is only logged."""
+    """Pass `event` to the hook and return the event's fields. Exceptions from the hook are logged, not raised."""
     try:
         if hook is not None:
             hook(event)

@@ -1,7 +1,7 @@
-"""Refuse the effects of a leader that does not know yet that there is a later one.
+"""Fencing: rejects the side effects of a leader that has been replaced but does not know it yet.
 
-A lease alone cannot stop a process that was paused between its last look at the lease and its write. The place that it
-writes to can. The idea is Martin Kleppmann's ("How to do distributed locking", 2016).
+A lease cannot stop a process that was paused between checking the lease and writing. Only the receiver of the write
+can. See Martin Kleppmann, "How to do distributed locking" (2016).
 """
 
 import contextlib
@@ -21,69 +21,73 @@ from election.clock import Clock, SystemClock
 from election.errors import BadPolicy, BadRecord, StaleFence
 from election.record import check_name
 from election.retries import retrying
+from election.validation import check_number
 
 log = logging.getLogger("election")
 
-# What is between /*! and */ is read by MySQL and MariaDB alone. Otherwise "Ledger" and "ledger" could be one name
-# there, the table might have no transactions, and a transaction that has read before would read an old number.
+# Only MySQL and MariaDB execute /*! ... */ comments. Without them, names could be case-insensitive, the table might
+# not be transactional, and a transaction could read a stale token from its snapshot.
 _CREATE = (
     "CREATE TABLE IF NOT EXISTS {} (name VARCHAR(80) /*! CHARACTER SET utf8mb4 COLLATE utf8mb4_bin */ PRIMARY KEY, "
     "fence BIGINT NOT NULL, admitted BIGINT NOT NULL) /*! ENGINE=InnoDB */"
 )
 _SELECT = "SELECT fence FROM {} WHERE name = [name] /*! LOCK IN SHARE MODE */"
 _INSERT = "INSERT INTO {} (name, fence, admitted) VALUES ([name], 0, 0)"
-# `admitted` grows so that the row changes each time. Some drivers count the rows that an UPDATE changes, not those that
-# it finds.
+# `admitted` makes every UPDATE change the row, because some drivers count changed rows instead of matched rows.
 _ADMIT = "UPDATE {} SET fence = [fence], admitted = admitted + 1 WHERE name = [name] AND fence <= [fence]"
 
-_MARKS = {"qmark": "?", "format": "%s", "numeric": ":{number}", "named": ":{name}", "pyformat": "%({name})s"}
-_DIGITS = 20
+_PLACEHOLDERS = {"qmark": "?", "format": "%s", "numeric": ":{number}", "named": ":{name}", "pyformat": "%({name})s"}
+_FILE_TOKEN_WIDTH = 20
 
 
 class FenceGuard:
-    """Remembers the largest fence that has had an effect on `name`, and refuses every smaller one.
+    """Rejects fencing tokens that are smaller than the largest one already used for `name`.
 
-    The largest fence is kept beside the effect, and is compared in one step with it: in a row of the same database
-    (`check`), or in a file under a lock (`locked`). An equal fence passes, since one leader has many effects. Fences of
-    different leases cannot be compared, so each lease needs a guard with a name of its own.
+        guard = FenceGuard("ledger")
+        guard.prepare(connection)  # once
+        guard.check(connection, term.fence)
+        connection.execute("INSERT INTO ledger ...")
+        connection.commit()
 
-    A guard has no state of its own, and its constructor does no I/O. It may be used from any thread.
+    The largest token is stored next to the protected data and checked atomically with the write: in a row of the same
+    database (`check`), or in a locked file (`locked`). An equal token is accepted. Tokens of different leases are not
+    comparable, so use one guard name per lease. Guards are stateless and thread-safe.
 
     Args:
-        name: what is guarded; printable, at most 80 bytes. The lease's own name is a good one.
-        table: the SQL table with a row for each name.
-        paramstyle: how the database's driver marks parameters (PEP 249), if the connection does not tell, as behind a
-            wrapper: "qmark", "format", "numeric", "named" or "pyformat".
+        name: the protected resource, typically the lease name. Printable, at most 80 bytes.
+        table: the SQL table that has one row per name.
+        paramstyle: the driver's PEP 249 parameter style, if it cannot be detected from the connection: "qmark",
+            "format", "numeric", "named" or "pyformat".
 
     Raises:
-        BadPolicy: one of these cannot work; the message names it.
+        BadPolicy: an argument is invalid.
     """
 
     def __init__(self, name: str, *, table: str = "politics_fences", paramstyle: str | None = None) -> None:
         self.name = check_name(name)
         if not re.fullmatch(r"\w+(\.\w+)?", table):
             raise BadPolicy(f"table must be a plain SQL name, not {table!r}")
-        if paramstyle is not None and paramstyle not in _MARKS:
-            raise BadPolicy(f"paramstyle must be one of {', '.join(_MARKS)}, not {paramstyle!r}")
+        if paramstyle is not None and paramstyle not in _PLACEHOLDERS:
+            raise BadPolicy(f"paramstyle must be one of {', '.join(_PLACEHOLDERS)}, not {paramstyle!r}")
         self.table, self.paramstyle = table, paramstyle
 
     def prepare(self, connection: Any, *, clock: Clock | None = None) -> None:
-        """Make the table and the row for `name` if they are missing, and commit. A second call changes nothing.
+        """Create the table and this guard's row if they are missing, and commit. This is idempotent.
 
-        Somebody else may just be making the same table, or hold a lock. So a try that fails is rolled back and
-        repeated, four tries in all within half a second.
+        Another process may be creating the same table, so failures are rolled back and retried, for up to four
+        attempts within half a second.
 
         Args:
             connection: as for `check`.
-            clock: for tests.
+            clock: the time source, for tests.
 
         Raises:
-            BadPolicy: it is unknown how the driver marks parameters (see `paramstyle`).
-            Exception: what the driver has raised in the last try.
+            BadPolicy: the driver's `paramstyle` cannot be detected.
+            Exception: the driver's error from the last attempt.
         """
-        connection = _of_driver(connection)
+        connection = _driver_connection(connection)
 
-        def make() -> None:
+        def create() -> None:
             try:
                 self._execute(connection, _CREATE)
                 if self._largest(connection) is None:
@@ -93,9 +97,9 @@ class FenceGuard:
                 connection.rollback()
                 raise
 
-        def say(state: RetryCallState) -> None:
+        def log_first_failure(state: RetryCallState) -> None:
             if state.attempt_number == 1 and state.outcome:
-                log.info("%s: the fence table is not ready, trying again: %s", self.name, state.outcome.exception())
+                log.info("%s: the fence table is not ready, retrying: %s", self.name, state.outcome.exception())
 
         retrying(
             clock or SystemClock(),
@@ -104,95 +108,90 @@ class FenceGuard:
             retry=retry_if_exception(lambda exc: isinstance(exc, Exception) and not isinstance(exc, BadPolicy)),
             wake=threading.Event(),
             stop=stop_after_attempt(4),
-            before_sleep=say,
-        )(make)
+            before_sleep=log_first_failure,
+        )(create)
 
     def check(self, connection: Any, fence: int) -> None:
-        """Refuse `fence` if a larger one has been here; otherwise remember it, in the connection's open transaction.
+        """Reject `fence` if it is stale; otherwise record it in the connection's open transaction.
 
-        Call this before the effect, in the same transaction, and commit both together. Then a later leader's check
-        waits until this transaction is over, and a rollback undoes both.
+        Call this before the side effect, in the same transaction, and commit both together. A later leader's check
+        then blocks until the transaction ends.
 
         Args:
-            connection: any DB-API 2.0 connection (sqlite3, psycopg, PyMySQL …), or a `Connection` of SQLAlchemy, that
-                does not commit each statement by itself. For SQLite this is checked, for others it is not.
+            connection: a DB-API 2.0 connection (sqlite3, psycopg, PyMySQL, ...) or a SQLAlchemy `Connection`. It must
+                not be in autocommit mode, which is verified only for SQLite.
+            fence: the fencing token, `term.fence`.
 
         Raises:
-            StaleFence: a larger fence has been here. Roll back.
-            BadPolicy: `fence` is no number, the row is missing (see `prepare`), or there is no transaction.
-            Exception: what the driver raises. Roll back, since nothing is known then.
+            StaleFence: a larger token has been used. Roll back.
+            BadPolicy: `fence` is not an integer, `prepare` was not called, or there is no transaction.
+            Exception: any driver error. The outcome is unknown, so roll back.
         """
-        connection = _of_driver(connection)
-        admitted = self._execute(connection, _ADMIT, name=self.name, fence=_number(fence)) == 1
+        connection = _driver_connection(connection)
+        admitted = self._execute(connection, _ADMIT, name=self.name, fence=_checked_fence(fence)) == 1
         if admitted and not getattr(connection, "in_transaction", True):
-            raise BadPolicy("check() must share a transaction with the effect, and this connection commits at once")
+            raise BadPolicy("check() must share a transaction with the side effect. Turn off autocommit")
         if not admitted:
             largest = self._largest(connection)
             if largest is None:
-                raise BadPolicy(f"{self.table} has no row for {self.name!r}: call prepare(connection) once")
+                raise BadPolicy(f"{self.table} has no row for {self.name!r}. Call prepare(connection) first")
             raise StaleFence(self.name, fence, largest)
 
     @contextlib.contextmanager
     def locked(self, folder: str | os.PathLike[str], fence: int) -> Iterator[None]:
-        """Refuse `fence` if a larger one has been here; otherwise remember it, and hold the lock during the block.
+        """Reject `fence` if it is stale; otherwise record it and hold a file lock for the duration of the block.
 
             with guard.locked("/srv/ledger", term.fence):
                 append_to_the_ledger()
 
-        The number and the lock are one small file in `folder`, which must be on the machine's own disk, or on a network
-        file system with working locks. A later leader waits for an effect that has begun, even if the process that has
-        begun it is stopped.
+        The token is stored in a small file in the directory `folder`, which must be on a local disk or a network file
+        system with working locks. A later leader waits for the block to finish, even if its process is suspended.
 
         Raises:
-            StaleFence: a larger fence has been here. The block is not entered.
-            BadPolicy: `fence` is no number, or this is Windows, which has no such locks.
-            BadRecord: the file has something else in it than a fence. Delete it by hand.
+            StaleFence: a larger token has been used. The block does not run.
+            BadPolicy: `fence` is not an integer, or the platform is Windows.
+            BadRecord: the file does not contain a token. Delete it manually.
             OSError: the file cannot be used.
         """
         try:
-            import fcntl  # not at the top: Windows lacks it, and the rest works without it
+            import fcntl  # imported here because Windows lacks it
         except ModuleNotFoundError:
-            raise BadPolicy(
-                "locked() cannot lock a file on Windows: keep the number in a database, with check()"
-            ) from None
-        number = _number(fence)
-        file, path = _open(Path(folder), self.name)
+            raise BadPolicy("locked() is not supported on Windows. Use check() with a database instead") from None
+        number = _checked_fence(fence)
+        file, path = _open_fence_file(Path(folder), self.name)
         try:
             fcntl.flock(file, fcntl.LOCK_EX)
             self._admit(file, path, number)
             yield
         finally:
-            # close() alone would not do: a forked child may have a copy of the open file, which keeps the lock.
+            # close() alone is not enough: a forked child's copy of the descriptor would keep the lock.
             fcntl.flock(file, fcntl.LOCK_UN)
             os.close(file)
 
     def _admit(self, file: int, path: Path, fence: int) -> None:
-        found = os.pread(file, 2 * _DIGITS, 0)
-        if found and not re.fullmatch(rb"[0-9]{%d}\n" % _DIGITS, found):
-            raise BadRecord(f"{path} holds something that is not a fence of ours: {found!r}")
+        found = os.pread(file, 2 * _FILE_TOKEN_WIDTH, 0)
+        if found and not re.fullmatch(rb"[0-9]{%d}\n" % _FILE_TOKEN_WIDTH, found):
+            raise BadRecord(f"{path} does not contain a fencing token: {found!r}. Delete the file")
         largest = int(found or 0)
         if fence < largest:
             raise StaleFence(self.name, fence, largest)
         if not found or fence > largest:
-            # The number always has the same length, so that one small write replaces all of it.
-            os.pwrite(file, b"%0*d\n" % (_DIGITS, fence), 0)
+            # The token has a fixed width, so one small write replaces all of it.
+            os.pwrite(file, b"%0*d\n" % (_FILE_TOKEN_WIDTH, fence), 0)
             full_fsync(file)
         if not found:
-            _sync_folder(path.parent)
+            _sync_directory(path.parent)
 
     def _largest(self, connection: Any) -> int | None:
         row = self._execute(connection, _SELECT, fetch=True, name=self.name)
         return int(row[0]) if row else None
 
     def _execute(self, connection: Any, statement: str, fetch: bool = False, **values: Any) -> Any:
-        """Run a statement, and return its first row or the number of rows.
-
-        The statement has its parameters in brackets, as in `[name]`. They are marked here as the driver wants them.
-        """
+        """Run a statement with `[name]` placeholders, and return its first row or its row count."""
         style = self.paramstyle or _paramstyle(connection)
         names = re.findall(r"\[(\w+)\]", statement)
         for number, name in enumerate(names, 1):
-            statement = statement.replace(f"[{name}]", _MARKS[style].format(number=number, name=name), 1)
+            statement = statement.replace(f"[{name}]", _PLACEHOLDERS[style].format(number=number, name=name), 1)
         by_name = style in ("named", "pyformat")
         parameters = {name: values[name] for name in names} if by_name else tuple(values[name] for name in names)
         with contextlib.closing(connection.cursor()) as cursor:
@@ -203,33 +202,32 @@ class FenceGuard:
         return f"<FenceGuard {self.name!r} table={self.table}>"
 
 
-def _number(fence: object) -> int:
-    if isinstance(fence, bool) or not isinstance(fence, int) or not 0 <= fence < 2**63:
-        raise BadPolicy(f"a fence is a whole number, as term.fence, not {fence!r}")
+def _checked_fence(fence: int) -> int:
+    check_number(fence, "fence", maximum=2**63 - 1, integer=True)
     return fence
 
 
-def _of_driver(connection: Any) -> Any:
-    """Return the driver's own connection, also if this is one of SQLAlchemy's."""
+def _driver_connection(connection: Any) -> Any:
+    """Unwrap a SQLAlchemy connection; return any other connection unchanged."""
     return getattr(getattr(connection, "connection", connection), "driver_connection", connection)
 
 
 def _paramstyle(connection: Any) -> str:
-    """Return the `paramstyle` of the module that the connection comes from, or of the package around it."""
-    place = type(connection).__module__
-    while place:
-        if style := getattr(sys.modules.get(place), "paramstyle", None):
+    """Return the `paramstyle` of the connection's module, or of the nearest parent package that has one."""
+    module = type(connection).__module__
+    while module:
+        if style := getattr(sys.modules.get(module), "paramstyle", None):
             return str(style)
-        place = place.rpartition(".")[0]
-    raise BadPolicy(f"the paramstyle of {type(connection).__name__} is unknown: pass FenceGuard(…, paramstyle=…)")
+        module = module.rpartition(".")[0]
+    raise BadPolicy(f"Cannot detect the paramstyle of {type(connection).__name__}. Pass FenceGuard(paramstyle=...)")
 
 
-def _open(folder: Path, name: str) -> tuple[int, Path]:
-    """Open the file of a guard, and make it if it is missing.
+def _open_fence_file(folder: Path, name: str) -> tuple[int, Path]:
+    """Open or create a guard's file.
 
-    A Mac takes "Ledger" and "ledger" for the same file. There the second of the two guards gets a file of another name.
+    On a case-insensitive file system, the second of two names that differ only in case gets a fully escaped file name.
     """
-    # Only for its user: others who may read the file could lock it.
+    # Owner-only permissions: any user who can read the file could lock it.
     flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
     path = folder / f"{quote(name, safe='')}.fence"
     file = os.open(path, flags, 0o600)
@@ -241,18 +239,18 @@ def _open(folder: Path, name: str) -> tuple[int, Path]:
 
 
 def full_fsync(file: int) -> None:
-    """Wait until what was written is on the disk. (On a Mac `fsync` alone only waits for the disk's own memory.)"""
+    """Flush a file to disk. On macOS, plain `fsync` only reaches the drive's cache."""
     if sys.platform == "darwin":
         import fcntl
 
-        with contextlib.suppress(OSError):  # a network drive may not know this
+        with contextlib.suppress(OSError):  # network drives may not support it
             fcntl.fcntl(file, fcntl.F_FULLFSYNC)
             return
     os.fsync(file)
 
 
-def _sync_folder(folder: Path) -> None:
-    """Make the name of a new file in this folder survive a power cut."""
+def _sync_directory(folder: Path) -> None:
+    """Make a new directory entry survive a power failure."""
     file = os.open(folder, os.O_RDONLY)
     try:
         full_fsync(file)

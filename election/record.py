@@ -1,17 +1,16 @@
-"""What is written into a store's cell: versioned JSON of at most 1 KB. Pure.
+"""The lease record and its encoding: versioned JSON of at most 1 KB. Pure.
 
-**The format.** A record begins with the number of its format, `{"v":1,`. A program that finds a larger number reads
-nothing else of the record and does not replace it. It says that a newer version has written the record. So raise the
-number only if programs of today would misread the fields, or the metadata and orders of `politics`. If a newer version
-keeps its cells elsewhere in the store, it has to leave a record with a larger number in each old cell, so that programs
-of today do not use that. Nothing else needs a new number. Metadata that a reader does not understand counts as missing.
+**Format version.** A record starts with `{"v":1,`. A reader that finds a higher version reports it, and neither parses
+nor replaces the record. Increase the version only if current readers would misinterpret the fields, metadata or orders.
+A release that moves its records elsewhere must leave a higher-versioned record in each old cell, to lock out old
+readers. Readers ignore metadata that they do not understand.
 
-**A new field** is kept by programs that do not know it: if they lead next, they write it as they found it. So a field
-that describes the holder must also name the holder's fence. Ignore it in a record with another fence.
+**New fields.** Old readers preserve unknown fields when they take over. A new field that describes the holder must
+therefore include the holder's fencing token, and be ignored in a record with a different token.
 
-**No single write stops a group for ever.** If a record can be read, the next holder can write one that can be read too.
-So a candidate never writes a fence above `MAX_NUMBER`: it raises `BadRecord`. Fields that are only for people are
-cleaned, not refused. A cell that cannot be read is an error that names the cell, and never counts as a free lease.
+**No write can block a group forever.** Any record that can be decoded can also be rewritten by the next holder.
+Candidates never write a token above `MAX_NUMBER`, and informational fields are sanitized instead of rejected. An
+undecodable record is an error, never a free lease.
 """
 
 from __future__ import annotations
@@ -31,84 +30,84 @@ from election.errors import BadPolicy, BadRecord
 FORMAT = 1
 MAX_RECORD_BYTES = 1024
 MAX_CELL_BYTES = 60_000
-"""The most bytes that every store can keep in a cell: MySQL has 65,535. Others than leases may need them."""
+"""The largest value that every store can hold (MySQL's limit is 65,535). Discovery needs more room than leases do."""
 MAX_NAME_BYTES = 80
-MAX_TTL = 3600
-YEAR = 366 * 24 * 3600 * 1000
+MAX_TTL_SECONDS = 3600
+YEAR_MS = 366 * 24 * 3600 * 1000
 MAX_HOST_LENGTH = 64
 MAX_GENERATION_LENGTH = 64
 MAX_DEPTH = 32
-REMEDY = "; `politics forget` replaces it"
+FORGET_ADVICE = ". Run `politics forget` to replace it"
 MAX_NUMBER = 2**53 - 1
-"""The largest number in a record: every JSON library reads it exactly, and no clock in milliseconds comes near it."""
+"""The largest integer in a record. Every JSON library reads it exactly, and it far exceeds any time in milliseconds."""
 PAUSED = "paused"
-"""The order that `politics pause` writes. Candidates remember it, and restore it if the store loses the record."""
+"""The order that `politics pause` writes. Candidates restore it if the store loses the record."""
 RETIRED = "retired"
-"""The order that `politics forget` writes for a removed job. Its value is the fence of the job's last election."""
+"""The order that `politics forget` writes for a removed job. Its value is the job's last fencing token."""
 
 
 class State(enum.StrEnum):
-    """Whether somebody holds the lease."""
+    """The state of a lease."""
 
     HELD = "held"
-    """`holder` leads, or led until it stopped renewing the lease."""
+    """`holder` is the leader, unless it has stopped renewing the lease."""
     OPEN = "open"
-    """The holder resigned. The lease is free at once."""
+    """The holder resigned, so the lease is free immediately."""
     VACANT = "vacant"
-    """The cell was found empty. A leader whose record was lost writes it again. All others wait for a whole lease."""
+    """The cell was found empty. A leader that lost its record rewrites it; other candidates wait for a full TTL."""
 
 
-LONGEST_STATE = max(map(len, State))
+MAX_STATE_LENGTH = max(map(len, State))
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One write to a cell. `holder`, `fence` and `seq` together are its `key`, which names this very write."""
+    """The result of one write to a lease's cell, identified by `key`."""
 
     fence: int
-    """Grows with each leader."""
+    """The fencing token, which increases with each leader."""
     holder: str
-    """The random id of the candidate that wrote it."""
+    """The random ID of the candidate that wrote the record."""
     seq: int
-    """Grows with each write of this holder."""
+    """Increases with each write by this holder."""
     ttl_ms: int
     """The length of the lease in milliseconds."""
     state: State
     host: str = ""
-    """`host`, `pid` and `at_ms`, the writer's wall clock, are for people. No rule of the election reads them. (The
-    SQLite store compares `at_ms` with the file's age, in open records of version 0.1.0.)"""
+    """`host`, `pid` and `at_ms` (the writer's wall clock) are informational; no election rule reads them. The SQLite
+    store does compare `at_ms` with the file's age, for open records written by version 0.1.0."""
     pid: int = 0
     at_ms: int = 0
     asked: bool = False
-    """Whether somebody asked the holder to hand over."""
+    """Whether the holder was asked to resign."""
     forgotten: bool = False
-    """Whether this vacant record replaced one that nobody could read. The holder of that one may still lead."""
+    """Whether this vacant record replaced an unreadable one, whose holder may still be active."""
     note: Mapping[str, Any] = field(default_factory=dict)
-    """The holder's metadata. `election` stores it and never reads it; `politics` keeps the slot or the tick there."""
+    """The holder's metadata, which is opaque to `election`. `politics` stores the iteration or tick here."""
     orders: Mapping[str, Any] = field(default_factory=dict)
-    """What operators have ordered. Each holder carries it on, as long as there is room."""
+    """Operator commands, such as a pause. Each holder preserves them as long as they fit."""
     unknown: Mapping[str, Any] = field(default_factory=dict)
-    """Fields that a later version has added. Each holder carries them on, as long as there is room."""
+    """Fields added by a newer release. Each holder preserves them as long as they fit."""
     store: str = ""
-    """The store's generation in which the record was written, that is the one of the version that it replaced
-    (`Register.generation`). It is "" if the store has no generations, or if the cell was empty."""
+    """The store generation (`Register.generation`) of the version that this record replaced. Empty if the store has
+    no generations or the cell was empty."""
     foreign: bool = False
-    """Whether the store has brought it back from another generation. This is never written: see `found_in`."""
+    """Whether the record was restored from another store generation. Set by `found_in` and never stored."""
 
     def found_in(self, generation: str) -> Record:
-        """Return this record if it was written in that `generation` of the store, and otherwise a vacant one.
+        """Return this record if it belongs to the store's current `generation`, otherwise a vacant copy.
 
-        If it is of another generation, the store has brought it back, and somebody else may have led since then. So it
-        counts as vacant and `forgotten`, and others wait for a whole lease (rule 12). The same is true of an open
-        record without a generation, if the store has generations: an earlier version of this library wrote it, and
-        nobody knows when. Other records without a generation stay as they are, since they never free a lease at once.
+        A record from another generation was restored, e.g. from a backup, so others may have led since it was written.
+        It counts as vacant and `forgotten`, which makes candidates wait for a full TTL (rule 12). The same applies to
+        an open record with no generation in a store that has them: an older release wrote it at an unknown time. Held
+        and vacant records with no generation are safe as they are, because they never free a lease immediately.
         """
         native = self.store == generation or (not self.store and self.state is not State.OPEN)
         return self if native else replace(self, state=State.VACANT, forgotten=True, foreign=True)
 
     @property
     def key(self) -> tuple[str, int, int]:
-        """The name of this write. It changes with each write of a holder, and only then."""
+        """The identity of this write. It changes with every write by a holder, and only then."""
         return self.holder, self.fence, self.seq
 
     @property
@@ -117,76 +116,76 @@ class Record:
         return self.ttl_ms / 1000
 
     def __str__(self) -> str:
-        """Return who and where, for logs: `host:pid (fence 7)`."""
+        """Return `host:pid (fence 7)`, for logs."""
         return f"{self.host}:{self.pid} (fence {self.fence})"
 
     def encode(self) -> bytes:
-        """Return the bytes for the cell.
+        """Return the bytes to store.
 
         Raises:
-            BadPolicy: the note is not JSON, or makes the record longer than `MAX_RECORD_BYTES`; or `store` is too long.
+            BadPolicy: the note is not JSON-serializable, the record exceeds `MAX_RECORD_BYTES`, or `store` is invalid.
         """
         return self.rewriter()(self.seq, self.at_ms, self.note)
 
     def rewriter(self) -> Rewriter:
-        """Return a function that encodes this record, each time with another `seq`, `at_ms` and `note`.
+        """Return a function that encodes this record with a new `seq`, `at_ms` and `note`.
 
-        A holder writes the same record again and again, so the rest is encoded only once.
+        Renewals change only those fields, so the others are encoded once.
 
         Raises:
-            BadPolicy: an unknown field is not JSON, or the name of the store's generation could not be read again.
+            BadPolicy: an order or unknown field is not JSON-serializable, or `store` is invalid.
         """
         if not _is_generation(self.store):
             raise BadPolicy(
-                f"a store's generation has {MAX_GENERATION_LENGTH} printable ASCII characters at most: {self.store!r}"
+                f"Invalid store generation {self.store!r}. Use up to {MAX_GENERATION_LENGTH} printable ASCII bytes"
             )
-        # Numbers and words, so a third of the time of an encoder is enough.
+        # Formatting these simple fields directly is three times faster than the JSON encoder.
         fixed = f'{{"v":{FORMAT},"fence":{self.fence},"holder":{_ENCODE(self.holder)},"ttl_ms":{self.ttl_ms}'
         fixed += f',"state":"{self.state}","host":{_ENCODE(self.host)},"pid":{self.pid}'
         if self.forgotten:
             fixed += ',"forgotten":true'
         if self.store:
             fixed += f',"store":{_ENCODE(self.store)}'
-        # In the order in which they are tried: with all fields, without the unknown ones, and without the orders too.
-        # Add a new field to the first only: then every note that fits today still fits.
-        ordered = f'{fixed},"orders":{_encode(self.orders, "an order")}' if self.orders else fixed
-        unknown = f",{_encode(self.unknown, 'an unknown field')[1:-1]}" if self.unknown else ""
-        heads = dict.fromkeys((ordered + unknown, ordered, fixed))
-        # `asked` is always written, and `true` is shorter than `false`. So every record has room for the request.
+        # Prefixes, in order of preference: all fields, without unknown fields, and without orders too. Add new fields
+        # to the first only, so that every note that fits today still fits.
+        ordered = f'{fixed},"orders":{_encode(self.orders, "An order")}' if self.orders else fixed
+        unknown = f",{_encode(self.unknown, 'An unknown field')[1:-1]}" if self.unknown else ""
+        prefixes = dict.fromkeys((ordered + unknown, ordered, fixed))
+        # `asked` is always written and `true` is shorter than `false`, so a request to resign always fits.
         asked = "true" if self.asked else "false"
         # If a record fits in one state, it must fit in every other.
-        room = MAX_RECORD_BYTES - LONGEST_STATE + len(self.state)
+        room = MAX_RECORD_BYTES - MAX_STATE_LENGTH + len(self.state)
 
         def rewrite(seq: int, at_ms: int, note: Mapping[str, Any]) -> bytes:
-            text = _encode(note, "the note")
+            text = _encode(note, "The note")
             if _is_deep(text, note, MAX_DEPTH - 1):
-                raise BadPolicy(f"the note is nested more than {MAX_DEPTH - 1} deep")
+                raise BadPolicy(f"The note is nested more than {MAX_DEPTH - 1} levels deep")
             data = b""
-            for head in heads:
-                data = f'{head},"seq":{seq},"at_ms":{at_ms},"asked":{asked},"note":{text}}}'.encode()
+            for prefix in prefixes:
+                data = f'{prefix},"seq":{seq},"at_ms":{at_ms},"asked":{asked},"note":{text}}}'.encode()
                 if len(data) <= room:
                     return data
             size = len(data) + MAX_RECORD_BYTES - room
-            raise BadPolicy(f"the record would have {size} bytes, {MAX_RECORD_BYTES} at most: shorten the note")
+            raise BadPolicy(f"The record would be {size} bytes, but the limit is {MAX_RECORD_BYTES}. Shorten the note")
 
         return rewrite
 
 
 def merge_orders(record: Record, found: Record) -> Record:
-    """Return the holder's `record` with the orders to write over the record that was `found` in the cell.
+    """Return the holder's `record` with the orders that it should write over the record `found`.
 
-    If the holder wrote the found record, operators may have changed or removed orders in it, so its orders replace the
-    known ones. If somebody else posted it as a vacancy, it has only the orders given since then, so they are added.
+    If `found` is the holder's own record, operators may have changed or removed orders in it, so its orders win. If it
+    is another candidate's vacant record, it has only the orders issued since the loss, so they are merged in.
     """
     own = found.holder == record.holder
     return replace(record, orders=found.orders if own else {**record.orders, **found.orders})
 
 
 def orders_to_restore(known: Mapping[str, Any], found: Record | None) -> Mapping[str, Any]:
-    """Return the orders to restore after a loss, given those `known` so far and the record that was just `found`.
+    """Return the orders to restore if the record is lost, given those `known` so far and the record just `found`.
 
-    Only a pause is restored: a stale trigger could run a job twice. A vacant record may have lost the pause, so it
-    cancels one only explicitly, with a false value.
+    Only a pause is restored, because a stale trigger could run a job twice. A vacant record may have lost the pause, so
+    it cancels one only with an explicit false value.
     """
     if found is None or (found.state is State.VACANT and PAUSED not in found.orders):
         return known
@@ -199,61 +198,61 @@ def is_retired(record: Record) -> bool:
 
 
 Rewriter = Callable[[int, int, Mapping[str, Any]], bytes]
-"""Takes `seq`, `at_ms` and `note`, and returns the bytes of a record. Raises `BadPolicy` if the note does not fit."""
+"""Encodes a record from `seq`, `at_ms` and `note`. Raises `BadPolicy` if the note does not fit."""
 
 
 def _is_deep(text: str, value: object, levels: int) -> bool:
-    """Return whether `value`, which is `text` in JSON, is nested more than `levels` deep.
+    """Return whether `value`, whose JSON form is `text`, is nested more than `levels` deep.
 
-    Python's JSON recurses. A program that reads a deep value could fail to write it again, if its own stack is deep.
+    Python's JSON encoder recurses, so a process with a deep stack could read such a value but fail to rewrite it.
     """
-    return text.count("[") + text.count("{") > levels and _deeper(value, levels)
+    return text.count("[") + text.count("{") > levels and _exceeds_depth(value, levels)
 
 
-def _deeper(value: object, levels: int) -> bool:
+def _exceeds_depth(value: object, levels: int) -> bool:
     if isinstance(value, Mapping):
         value = value.values()
     elif not isinstance(value, list | tuple):
         return False
-    return levels == 0 or any(_deeper(inner, levels - 1) for inner in value)
+    return levels == 0 or any(_exceeds_depth(inner, levels - 1) for inner in value)
 
 
 def _is_generation(text: str) -> bool:
     return len(text) <= MAX_GENERATION_LENGTH and text.isascii() and text.isprintable()
 
 
-def _finite(text: str) -> float:
+def _parse_finite_float(text: str) -> float:
     number = float(text)
     if math.isinf(number):
         raise ValueError(f"{text} is too large")
     return number
 
 
-def _refuse(text: str) -> None:
+def _reject_constant(text: str) -> None:
     raise ValueError(f"{text} is not JSON")
 
 
-_DECODE = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse).decode
+_DECODE = json.JSONDecoder(parse_float=_parse_finite_float, parse_constant=_reject_constant).decode
 _ENCODE = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
 
 
-def _encode(value: Mapping[str, Any], what: str) -> str:
+def _encode(value: Mapping[str, Any], label: str) -> str:
     try:
         return _ENCODE(value if type(value) is dict else dict(value)) if value != {} else "{}"
     except (TypeError, ValueError, RecursionError) as exc:
-        raise BadPolicy(f"{what} cannot be written as JSON: {exc}") from exc
+        raise BadPolicy(f"{label} is not JSON-serializable: {exc}") from exc
 
 
-_BEGINNING = re.compile(rb'\{"v":([1-9][0-9]{0,8})[,}]')
+_FORMAT_PREFIX = re.compile(rb'\{"v":([1-9][0-9]{0,8})[,}]')
 
 
 def reject_newer_format(name: str, data: bytes) -> None:
-    """Raise `BadRecord` if a newer version of this library has written what is in the cell `name`."""
-    found = _BEGINNING.match(data)
+    """Raise `BadRecord` if `data` was written in a newer record format."""
+    found = _FORMAT_PREFIX.match(data)
     if found and int(found[1]) > FORMAT:
         raise BadRecord(
-            f"the lease in the cell {name!r} has the format {int(found[1])}, and this program knows {FORMAT}: a newer "
-            "version of politics has written it, so upgrade this one"
+            f"Lease {name!r} has record format {int(found[1])}, which a newer version of politics wrote. This version "
+            f"reads format {FORMAT}, so upgrade it"
         )
 
 
@@ -267,10 +266,10 @@ _REQUIRED = ("fence", "holder", "seq", "ttl_ms", "state")
 
 
 def decode(name: str, data: bytes) -> Record:
-    """Return the record in the cell `name`. The next holder of the lease can write all of it again.
+    """Parse the record of the lease `name`. The next holder is guaranteed to be able to rewrite it.
 
     Raises:
-        BadRecord: the cell holds something that is not a lease; the message names the cell.
+        BadRecord: `data` is not a valid lease record.
     """
     reject_newer_format(name, data)
     fields = None
@@ -280,35 +279,35 @@ def decode(name: str, data: bytes) -> Record:
             fields = _DECODE(text)
             fields = None if _is_deep(text, fields, MAX_DEPTH) else fields
     if not isinstance(fields, dict) or fields.pop("v", None) != FORMAT:
-        raise BadRecord(f"the cell {name!r} holds something that is not a lease of ours: {data[:40]!r}{REMEDY}")
+        raise BadRecord(f"The value stored for {name!r} is not a lease: {data[:40]!r}{FORGET_ADVICE}")
     known = {key: fields.pop(key) for key in _FIELD_TYPES if key in fields}
-    wrong = [key for key in _REQUIRED if key not in known]
-    wrong += [key for key, value in known.items() if type(value) is not _FIELD_TYPES[key]]
-    if not wrong and known["state"] not in _STATES:
-        wrong.append("state")
-    # Refuse numbers that are too large to compute with, and leases that last for ever.
-    wrong += [key for key, value in known.items() if type(value) is int and not 0 <= value <= MAX_NUMBER]
-    if not wrong and not 0 < known["ttl_ms"] <= MAX_TTL * 1000:
-        wrong.append("ttl_ms")
-    if not wrong and not _is_generation(known.get("store", "")):
-        wrong.append("store")
-    if wrong:
-        raise BadRecord(f"the lease in the cell {name!r} has no usable {', '.join(wrong)}: {data[:200]!r}{REMEDY}")
-    # The host is only for people, so a bad one is no error. But it must not control a log or a terminal.
+    invalid = [key for key in _REQUIRED if key not in known]
+    invalid += [key for key, value in known.items() if type(value) is not _FIELD_TYPES[key]]
+    if not invalid and known["state"] not in _STATES:
+        invalid.append("state")
+    # Reject numbers too large for exact arithmetic, and leases that would never expire.
+    invalid += [key for key, value in known.items() if type(value) is int and not 0 <= value <= MAX_NUMBER]
+    if not invalid and not 0 < known["ttl_ms"] <= MAX_TTL_SECONDS * 1000:
+        invalid.append("ttl_ms")
+    if not invalid and not _is_generation(known.get("store", "")):
+        invalid.append("store")
+    if invalid:
+        raise BadRecord(f"Lease {name!r} has a missing or invalid {', '.join(invalid)}: {data[:200]!r}{FORGET_ADVICE}")
+    # The host is informational, so a bad one is not an error, but control characters must not reach a terminal.
     host = known.get("host", "")[:MAX_HOST_LENGTH]
     if not host.isprintable():
-        host = "".join(each if each.isprintable() else "\ufffd" for each in host)
+        host = "".join(char if char.isprintable() else "\ufffd" for char in host)
     known["host"] = host
     return Record(**{**known, "state": _STATES[known["state"]]}, unknown=fields)
 
 
-def no_room(name: str) -> BadRecord:
-    """Return the error for a lease with the largest possible fence, after which no leader could get a larger one."""
-    return BadRecord(f"the lease in the cell {name!r} has a fence above which there is no room: {MAX_NUMBER}{REMEDY}")
+def fence_overflow_error(name: str) -> BadRecord:
+    """Return the error for a lease whose fencing token cannot be increased."""
+    return BadRecord(f"Lease {name!r} has reached the largest possible fence, {MAX_NUMBER}{FORGET_ADVICE}")
 
 
 def is_usable(name: str, data: bytes) -> bool:
-    """Return whether the record in the cell `name` can be read, and leaves a larger fence for a successor."""
+    """Return whether `data` is a valid record that leaves a larger fencing token for the next leader."""
     try:
         return decode(name, data).fence < MAX_NUMBER
     except BadRecord:
@@ -316,43 +315,41 @@ def is_usable(name: str, data: bytes) -> bool:
 
 
 def find_fence(data: bytes, wall_ms: int) -> int:
-    """Return the fence in a record that cannot be used, or 0 if there is none that can be right.
+    """Salvage the fencing token from an unusable record, or return 0 if there is no plausible one.
 
-    Fences begin at the wall clock in milliseconds. A number that is more than a year ahead of ours, `wall_ms`, is
-    ignored.
+    Tokens start at the wall clock in milliseconds, so one that is more than a year ahead of `wall_ms` is ignored.
     """
     found = re.search(rb'"fence"\s*:\s*(\d{1,16})\s*[,}]', data[:MAX_RECORD_BYTES])
     fence = int(found[1]) if found else 0
-    return fence if fence <= wall_ms + YEAR else 0
+    return fence if fence <= wall_ms + YEAR_MS else 0
 
 
 def check_name(name: str) -> str:
-    """Return `name` itself, if it can name a lease.
+    """Validate a lease name and return it.
 
     Raises:
-        BadPolicy: the name is not text, is empty, has invisible signs or is longer than 80 bytes of UTF-8. The message
-            has a name that can be used instead.
+        BadPolicy: the name is empty, is not a printable string, or exceeds 80 bytes of UTF-8.
     """
     if not isinstance(name, str) or not name.strip():
-        raise BadPolicy(f"a lease's name must be printable text and not empty, not {name!r}")
-    if hidden := sorted({f"U+{ord(sign):04X}" for sign in name if not sign.isprintable()}):
-        shown = " ".join("".join(sign if sign.isprintable() else " " for sign in name).split())
+        raise BadPolicy(f"A lease name must be a non-empty printable string, not {name!r}")
+    if hidden := sorted({f"U+{ord(char):04X}" for char in name if not char.isprintable()}):
+        shown = " ".join("".join(char if char.isprintable() else " " for char in name).split())
         raise BadPolicy(
-            f"a lease's name must be printable text, and {name!r} has {', '.join(hidden)}"
-            + (f"; try {_shortened(shown)!r}" if shown else "")
+            f"A lease name must be printable, but {name!r} contains {', '.join(hidden)}"
+            + (f". Try {_shortened(shown)!r}" if shown else "")
         )
     if (size := len(name.encode())) > MAX_NAME_BYTES:
-        # memcached allows 250 bytes, and may need three for each of ours. Earlier versions refuse longer names, too.
-        found = size if name.isascii() else f"{size} (in {len(name)} letters)"
+        # memcached allows 250 bytes, and escaping may triple the length. Older releases reject longer names too.
+        found = f"{size} bytes" if name.isascii() else f"{size} bytes ({len(name)} characters)"
         raise BadPolicy(
-            f"a lease's name has {MAX_NAME_BYTES} bytes at most, not {found}: {name!r}; try {_shortened(name)!r}"
+            f"A lease name is limited to {MAX_NAME_BYTES} bytes, but {name!r} has {found}. Try {_shortened(name)!r}"
         )
     return name
 
 
 def _shortened(name: str) -> str:
-    """Return `name`, or if it is too long its beginning and a hash. That leaves room for what locks and jobs append."""
+    """Shorten a long name to a prefix plus a hash, leaving room for the suffixes that locks and jobs append."""
     if len(name.encode()) <= MAX_NAME_BYTES:
         return name
-    beginning = name.encode()[: MAX_NAME_BYTES - 20].decode(errors="ignore").rstrip()
-    return f"{beginning}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+    prefix = name.encode()[: MAX_NAME_BYTES - 20].decode(errors="ignore").rstrip()
+    return f"{prefix}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"

@@ -1,6 +1,6 @@
-"""The port to a store: one cell for each name, which can be read and replaced by compare-and-swap.
+"""The store interface: one cell (a versioned value) per name, updated by compare-and-swap.
 
-All safety is built above this port, once, so that no adapter repeats it. docs/proof.md says what it assumes of a store.
+All safety logic lives above this interface, so adapters do not repeat it. docs/proof.md lists its assumptions.
 """
 
 import abc
@@ -20,7 +20,7 @@ from election.runtime.lazy_imports import lazy_getattr
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """What a read returned. `version` names the write that left `data` there. Only its adapter knows what is in it."""
+    """A stored value. `version` identifies the write that produced it, and is opaque outside the adapter."""
 
     data: bytes
     version: Any
@@ -35,38 +35,36 @@ class Swap(NamedTuple):
 
 
 class Hints(Protocol):
-    """What `Register.watch` returns: hints that a cell may have changed.
+    """A subscription to change notifications (hints) for one cell, returned by `Register.watch`.
 
-    A hint only makes somebody look earlier. No decision rests on it, so it may be late, lost, repeated or wrong. For
-    this reason it has no data. Otherwise somebody who may notify but not write could send an open record with the true
-    version, and a standby would take the lease beside its holder.
+    A hint only triggers an early poll, so it may be late, lost, duplicated or spurious. It deliberately carries no
+    data. Otherwise a client that may notify but not write could forge an open record and cause a split brain.
     """
 
     @property
     def live(self) -> bool:
-        """Whether hints arrive now, as far as is known. While this is false, only polling finds changes.
+        """Whether notifications are believed to be arriving. While this is false, only polling detects changes.
 
-        It is false if the stream was lost or has not begun yet. In a forked child use neither this nor `close`.
+        Do not use this or `close` in a forked child.
         """
         ...
 
     def close(self) -> None:
-        """Send no more hints. Returns at once, and may be called twice."""
+        """Unsubscribe. This does not block, and is idempotent."""
         ...
 
 
 def store_identity(kind: str, raw: bytes) -> str:
-    """Return the identity of a store that keeps `raw` as its random name.
+    """Return the identity of a store whose stored random ID is `raw`.
 
-    If `raw` is not a name that we write, a hash stands for it. Others may write anything into the store, and the
-    identity is announced, compared and shown.
+    A malformed ID is replaced by its hash: any client may write to the store, and identities are announced and shown.
     """
     name = raw if re.fullmatch(rb"[0-9a-f]{32}", raw) else hashlib.sha256(raw).hexdigest()[:32].encode()
     return f"{kind}:{name.decode()}"
 
 
 def lease_names(keys: Iterable[bytes]) -> list[str]:
-    """Return the names of the leases that a store keeps as `keys`, sorted, without keys that somebody else wrote."""
+    """Return the sorted lease names among `keys`, skipping keys that are not valid names."""
     names = list[str]()
     for key in keys:
         with contextlib.suppress(UnicodeDecodeError, BadPolicy):
@@ -75,31 +73,28 @@ def lease_names(keys: Iterable[bytes]) -> list[str]:
 
 
 class Register(Protocol):
-    """A store of small cells with a linearizable compare-and-swap.
+    """A store of small values with linearizable compare-and-swap. Subclass it to add a custom store.
 
-    Every method may be called from any thread. Each raises `StoreUnavailable` for anything that the network or the
-    store did. The caller of a swap then does not know whether the write has landed, and the write may still land later.
-    The caller reads the cell again, and recognizes its own record by `holder` and `seq`.
+    All methods must be thread-safe, and raise `StoreUnavailable` for any network or server failure. After a failed
+    swap, the write may have landed or may land later; the caller finds out by reading the cell.
 
-    Nothing connects before the first call. After a `fork` the child makes connections of its own, and none of the locks
-    that other threads of its parent held keeps it waiting. This includes locks on files, which a child inherits with
-    the open file: `close_before_fork` in `election/stores/sqlite/forks.py` closes such a file before each fork.
+    A register must not connect before its first use. A forked child must open its own connections, and must not block
+    on locks that the parent held. That includes file locks, which are inherited with the open file (see
+    `election/stores/sqlite/forks.py`).
 
-    An adapter subclasses this. It inherits `version`, `versions` and `swap_many`, and may replace them by something
-    quicker. It also inherits `generation` and `watch`, and replaces them if the store has generations or sends hints.
-
-    Programs have adapters of their own, so nothing is added here: see `FullRegister`.
+    `version`, `versions` and `swap_many` have defaults that an adapter may optimize. Override `generation` if the store
+    can be restored to an earlier state, and `watch` if it sends change notifications.
     """
 
     def identity(self) -> str:
-        """Return a name for this very store. Two registers return the same name only if they share their cells.
+        """Return a string that identifies the underlying store. Only registers that share their data may agree on it.
 
-        It tells apart two workers that each use their own `localhost`.
+        It distinguishes, for example, two workers that each use their own `localhost`.
         """
         ...
 
     def shard(self, name: str) -> "Register":
-        """Return the register that keeps `name`: this one, or one of several servers for which it stands."""
+        """Return the register that holds `name`: this one, or one of the servers that it represents."""
         ...
 
     def read(self, name: str) -> Cell | None:
@@ -109,179 +104,175 @@ class Register(Protocol):
     def version(self, name: str) -> Any | None:
         """Return the version of the cell `name` without its data, or None if there is none.
 
-        If this is a version that `read` or `swap` has returned, the cell still holds what was read or written then.
+        If the version equals one returned by `read` or `swap`, the cell has not changed since that call.
         """
         cell = self.read(name)
         return cell.version if cell else None
 
     def versions(self, names: Sequence[str]) -> list[Any | None]:
-        """Return for each name what `version` returns. Raises if the store does not answer for one of them."""
+        """Return the `version` of each name. Raises if any of them cannot be read."""
         return [self.version(name) for name in names]
 
     def swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
-        """Write `data` if the cell still has the version `expected` (None: if there is no cell).
+        """Write `data` if the cell has the version `expected`, where None means that the cell must not exist.
 
-        Returns the new version, or None if `data` was not written and never will be. Conclude no more from None.
-        Another write was first, or is still under way (in a quorum), or `expected` can no longer be compared. So the
-        cell may be unchanged. After `StoreUnavailable` the write may have landed, and may still land later.
+        Returns:
+            The new version, or None if `data` was not written and never will be. None does not imply that the cell has
+            changed: another write may still be in flight (in a quorum), or `expected` may no longer be comparable.
         """
         ...
 
     def swap_many(self, swaps: Sequence[Swap]) -> list[Any | StoreUnavailable | None]:
-        """Do each swap in turn. Return for each what `swap` would have returned or raised.
+        """Perform the swaps in order, and return what `swap` would have returned or raised for each.
 
-        This is not a transaction: each swap succeeds or fails by itself. If an answer is missing, the answers before it
-        count. That swap and all later ones on the same server are unknown, as after `StoreUnavailable`. Neither an
-        adapter nor a caller sends an unknown swap again by itself.
+        This is not a transaction. If a response is missing, earlier responses stand, and the outcome of that swap and
+        of all later ones on the same server is unknown. A swap with an unknown outcome must never be resent.
         """
         answers: list[Any | StoreUnavailable | None] = []
         for swap in swaps:
             try:
                 answers.append(self.swap(*swap))
             except StoreUnavailable as exc:
-                # The others would wait as long for the same silence.
+                # The remaining swaps would each wait for the same timeout.
                 return answers + [exc] * (len(swaps) - len(answers))
         return answers
 
     def generation(self, version: Any) -> str:
-        """Return the name of the store's generation in which `version` was read or written. This does no I/O.
+        """Return the store generation in which `version` was read or written. This does no I/O.
 
-        A store may come back with an old state: from a backup, as a promoted replica, as a copied file. It then begins
-        another generation, and `swap` refuses the versions of earlier ones. A store that never brings back an old state
-        has no generations, and this returns "".
+        A store starts a new generation when it returns to an earlier state: after a restore, a replica promotion or a
+        file copy. `swap` then rejects versions from earlier generations. Stores that never do this return "".
         """
         return ""
 
     def watch(self, name: str, news: Callable[[], object]) -> Hints | None:
-        """Have `news` called when the cell `name` may have changed. Return None if the store sends no hints.
+        """Call `news` whenever the cell `name` may have changed. Return None if the store has no notifications.
 
-        `news` is called in a thread of the register, and must return at once. It may be called for no reason. It is
-        also called when the stream of hints is lost or is back, since you then have to poll more or less often. `watch`
-        itself returns at once and raises nothing. It connects in the background, again after each failure.
+        `news` runs in one of the register's threads and must not block. It may be called spuriously, and is also called
+        when the subscription is lost or restored, so that the caller can adjust its poll rate. `watch` itself neither
+        blocks nor raises: it connects and reconnects in the background, with one connection and thread for all names.
 
-        One connection and one thread serve all names. (A call that waits for a change would need a thread for each
-        name, and nothing could end it.) If you wait for very many cells, ask for their `versions` once a second
-        instead, as a `Scheduler` does. With hints, each renewal by another process would cost you a request.
+        To follow very many cells, poll `versions` instead, as `Scheduler` does. With notifications, every renewal by
+        another process would cost a request.
         """
         return None
 
     def remembers(self, seconds: float) -> bool:
         """Return whether it is certain that no cell written in the last `seconds` has been lost.
 
-        If the store has generations, the present one must also have begun before that time.
+        If the store has generations, the current one must also be older than that.
         """
         ...
 
     def names(self) -> Iterable[str] | None:
         """Return the names that have a cell, or None if the store cannot list them.
 
-        If the store may lose cells, some that were lost may be among them.
+        The result may include cells that the store has since evicted.
         """
         ...
 
     def close(self) -> None:
-        """Close connections and files. A later call opens them again."""
+        """Close connections and files. The next call reopens them."""
         ...
 
 
 class FullRegister(Register, Protocol):
-    """A register with the methods that came later. Our adapters subclass this, and `with_default_methods` adds them
-    to others."""
+    """A `Register` with optional extra methods. They are separate because custom stores implement `Register`."""
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
-        """Return for each name what `read` returns. Raises if the store does not answer for one of them."""
+        """Return the `read` result for each name. Raises if any of them cannot be read."""
         return [self.read(name) for name in names]
 
     def remove(self, cells: Sequence[tuple[str, Any]]) -> int | None:
-        """Remove each of these cells that still has this version, and return how many are gone.
+        """Delete each `(name, version)` cell that still has that version, and return how many were deleted.
 
-        Return None, and do nothing, if cells that nobody writes go by themselves, as in memcached. After
-        `StoreUnavailable` some may be gone, and others may still go.
+        A store that expires unused cells by itself, such as memcached, does nothing and returns None. After
+        `StoreUnavailable`, some deletions may have landed or may land later.
         """
         return None
 
 
 def with_default_methods(register: Register) -> FullRegister:
-    """Return `register` with all methods that it lacks. A class that does not inherit those of `Register` is warned."""
-    kind, younger = type(register), ("version", "versions", "swap_many", "generation", "watch")
-    if not all(hasattr(register, name) for name in younger):
-        warnings.warn(f"{kind.__name__} has to subclass election.Register", DeprecationWarning, stacklevel=3)
-    for name in (*younger, "read_many", "remove"):
+    """Add any missing default methods to the class of `register`, warning if it should subclass `Register`."""
+    cls, inherited = type(register), ("version", "versions", "swap_many", "generation", "watch")
+    if not all(hasattr(register, name) for name in inherited):
+        warnings.warn(f"{cls.__name__} must subclass election.Register", DeprecationWarning, stacklevel=3)
+    for name in (*inherited, "read_many", "remove"):
         if not hasattr(register, name):
-            setattr(kind, name, getattr(FullRegister, name))
+            setattr(cls, name, getattr(FullRegister, name))
     return cast(FullRegister, register)
 
 
 class BatchRegister(FullRegister):
-    """The base of an adapter that asks for many cells at once. It writes `versions_batch` and `swap_batch`."""
+    """Base class for adapters that batch requests. Subclasses implement `versions_batch` and `swap_batch`."""
 
     batch_size = 256
-    """How many cells it asks for at once. Their answers fit into a socket's buffer, so neither side waits to send."""
+    """The most cells per request. The responses must fit in a socket buffer, so that neither side blocks on send."""
 
     @abc.abstractmethod
     def versions_batch(self, names: Sequence[str]) -> list[Any | None]:
-        """Return for each of at most `batch_size` names what `version` returns."""
+        """Return the `version` of each name, for at most `batch_size` names."""
 
     @abc.abstractmethod
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Any | None]) -> None:
-        """Do at most `batch_size` swaps, and append to `answers` what `swap` would have returned for each.
+        """Perform at most `batch_size` swaps, appending the result of each to `answers`.
 
-        It may do only the first of them, and is then called again for the others. If it is unknown whether a swap has
-        landed, its answer is a `StoreUnavailable`.
+        An adapter may perform only a prefix, and is then called again with the rest. A swap with an unknown outcome has
+        a `StoreUnavailable` as its result.
 
         Raises:
-            StoreUnavailable: all swaps that have no answer yet are unknown.
+            StoreUnavailable: the outcome of every swap without a result is unknown.
         """
 
     def shard(self, name: str) -> "BatchRegister":
-        """Return itself."""
+        """Return this register."""
         return self
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Return for each of at most `batch_size` names what `read` returns."""
+        """Return the `read` result for each name, for at most `batch_size` names."""
         return [self.read(name) for name in names]
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
-        """Return for each name what `read` returns. It raises if the store does not answer for one of them."""
+        """Read the cells in batches."""
         found: list[Cell | None] = []
-        for begin in range(0, len(names), self.batch_size):
-            found += self.read_batch(names[begin : begin + self.batch_size])
+        for start in range(0, len(names), self.batch_size):
+            found += self.read_batch(names[start : start + self.batch_size])
         return found
 
     def remove_batch(self, cells: Sequence[tuple[str, Any]]) -> int | None:
-        """Do what `remove` does, for at most `batch_size` cells, or none."""
+        """Implement `remove` for zero to `batch_size` cells."""
         return None
 
     def remove(self, cells: Sequence[tuple[str, Any]]) -> int | None:
-        """Remove each cell that is unchanged, and return how many are gone; None if they go by themselves."""
-        gone = 0
-        for begin in range(0, max(1, len(cells)), self.batch_size):
-            some = self.remove_batch(cells[begin : begin + self.batch_size])
-            if some is None:
+        """Delete the unchanged cells in batches."""
+        deleted = 0
+        for start in range(0, max(1, len(cells)), self.batch_size):
+            count = self.remove_batch(cells[start : start + self.batch_size])
+            if count is None:
                 return None
-            gone += some
-        return gone
+            deleted += count
+        return deleted
 
     def version(self, name: str) -> Any | None:
-        """Return what `versions` returns for this one name."""
+        """Return the version of one cell."""
         return self.versions([name])[0]
 
     def versions(self, names: Sequence[str]) -> list[Any | None]:
-        """Return for each name what `version` returns. It raises if the store does not answer for one of them."""
+        """Read the versions in batches."""
         found: list[Any | None] = []
-        for begin in range(0, len(names), self.batch_size):
-            found += self.versions_batch(names[begin : begin + self.batch_size])
+        for start in range(0, len(names), self.batch_size):
+            found += self.versions_batch(names[start : start + self.batch_size])
         return found
 
     def swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
-        """Do what `swap_many` does, with this one swap."""
+        """Perform one swap, as a batch of one."""
         (answer,) = self.swap_many([Swap(name, data, expected)])
         if isinstance(answer, StoreUnavailable):
             raise answer
         return answer
 
     def swap_many(self, swaps: Sequence[Swap]) -> list[Any | StoreUnavailable | None]:
-        """Do each swap, and return what `swap` would have returned or raised for each."""
+        """Perform the swaps in batches."""
         answers: list[Any | StoreUnavailable | None] = []
         while len(answers) < len(swaps):
             try:

@@ -1,6 +1,6 @@
-"""Removes the records of leases that nobody uses any more. Otherwise each lock would leave one in its store for ever.
+"""Deletes the records of unused leases, which would otherwise accumulate in the store.
 
-A record may be removed when its lease may be taken. docs/proof.md says why that is enough.
+A record may be deleted as soon as its lease could be taken. docs/proof.md explains why that is safe.
 """
 
 import contextlib
@@ -16,12 +16,12 @@ from election.record import Record, decode
 from election.register import Register, with_default_methods
 from election.rules import View
 
-PART = 1000
-"""How many records are read before we look at the clock."""
+READ_BATCH_SIZE = 1000
+"""The number of records read per timestamp."""
 
 
 class Removable(NamedTuple):
-    """A record that was found, and when its lease may be taken if it stays as it is, in seconds on the clock."""
+    """A record, and the time at which its lease becomes free if the record does not change."""
 
     name: str
     record: Record
@@ -30,20 +30,19 @@ class Removable(NamedTuple):
 
 
 def find_removable(register: Register, names: Sequence[str], clock: Clock | None = None) -> Iterator[Removable]:
-    """Yield the records of all leases with these names.
+    """Yield the records of the named leases.
 
-    It leaves out those that nobody can read, and those that have replaced such a one: they do not say how long the
-    lease of the old holder is.
+    Unreadable records and their replacements are skipped, because they do not reveal the previous holder's TTL.
 
     Raises:
-        StoreUnavailable: the store did not answer.
+        StoreUnavailable: the store is unreachable.
     """
     clock = clock or SystemClock()
-    for begin in range(0, len(names), PART):
-        part = names[begin : begin + PART]
-        cells = with_default_methods(register).read_many(part)
+    for start in range(0, len(names), READ_BATCH_SIZE):
+        batch = names[start : start + READ_BATCH_SIZE]
+        cells = with_default_methods(register).read_many(batch)
         received = clock.now()
-        for name, cell in zip(part, cells, strict=True):
+        for name, cell in zip(batch, cells, strict=True):
             if cell:
                 with contextlib.suppress(BadRecord):
                     if not decode(name, cell.data).forgotten:
@@ -52,20 +51,21 @@ def find_removable(register: Register, names: Sequence[str], clock: Clock | None
 
 
 def free_at(record: Record, received: float, policy: LeasePolicy | None = None) -> float:
-    """Return when the lease may be taken if its record, which was `received` then, does not change. Pure."""
+    """Return when the lease becomes free if the record, read at `received`, does not change."""
     return View().see(record, None, received).free_at(policy or LeasePolicy())
 
 
 def remove(register: Register, found: Sequence[Removable], clock: Clock | None = None) -> int | None:
-    """Wait until all of these leases are free, and remove the records that have not changed. Return how many those are.
+    """Wait until all of these leases are free, then delete the records that have not changed.
 
-    Return None if nothing has to be removed from this store, since old records go by themselves.
+    Returns:
+        The number of deleted records, or None if the store expires old records by itself.
 
     Raises:
-        StoreUnavailable: the store did not answer. Some records may be gone.
+        StoreUnavailable: the store is unreachable. Some records may have been deleted.
     """
     clock = clock or SystemClock()
-    left = max((each.free_at for each in found), default=0.0) - clock.now()
-    if left > 0:
-        clock.wait(threading.Event(), left)
-    return with_default_methods(register).remove([(each.name, each.version) for each in found])
+    wait_seconds = max((entry.free_at for entry in found), default=0.0) - clock.now()
+    if wait_seconds > 0:
+        clock.wait(threading.Event(), wait_seconds)
+    return with_default_methods(register).remove([(entry.name, entry.version) for entry in found])

@@ -1,23 +1,16 @@
-"""One thread for each store, which renews all leases that are held through it.
+"""Background renewal: one thread per store renews all leases that this process holds in it.
 
-- **Renewals go together.** The leases that are due are renewed in one write, at most `BATCH` of them. One round trip
-  for each would allow some 2,500 renewals a second. A lease that the store refused to renew comes last, with a read of
-  its own.
-- **A silent store costs one timeout, not one for each lease.** One batch finds out, and the others are tried again
-  later.
-- **A holder looks at its cell as often as a standby does**, by asking for the version alone. So it notices a request to
-  hand over, and the loss of its record, within a poll. One process looks at most `LOOKS` times a second. With more
-  leases each is looked at more rarely, and with very many only when it is renewed. No renewal waits for more than one
-  look.
-- **In a program that gevent or eventlet has patched**, this thread is a greenlet, and may stand still: see
-  `greenlets.py`.
-- **If the store sends hints**, the holder looks at each hint, and otherwise a tenth as often. Its own writes cause
-  hints too, which `TermWatch` recognizes. So it asks for the version even after a hint, while a standby reads the
-  record at once.
+- Leases that are due together are renewed in one batch. One round trip each would cap a process at about 2,500
+  renewals per second.
+- An unreachable store costs one timeout, not one per lease: after a batch fails, the rest are postponed.
+- Between renewals, a leader polls its record's version as often as a standby does. It therefore notices a request to
+  resign, or the loss of its record, within one poll interval. A renewal never waits for more than one poll.
+- If the store sends change notifications (hints), the leader polls on each hint and otherwise ten times less often.
+
+Under gevent or eventlet the thread is a greenlet and can be starved: see `runtime/backup_renewer.py`.
 """
 
 import collections
-import copy
 import functools
 import heapq
 import itertools
@@ -32,201 +25,192 @@ from election.errors import BadRecord, ElectionError, StoreUnavailable
 from election.events import Event, EventKind
 from election.register import Hints, Register
 from election.rules import HINTED_POLL_FACTOR, after_hint
+from election.runtime.backup_renewer import BackupRenewer
 from election.runtime.forks import fork_detector, warn_if_uwsgi_will_fork
-from election.runtime.greenlets import RealThreads, end_thread, process_ends, real_threads, start_real_thread
 from election.runtime.overrides import new_thread
 from election.term import LeaseTerm, Renewal
 
 log = logging.getLogger("election")
 
-
-BATCH = 192
-"""The most leases that are renewed together. Each of them counts from a moment before all are sent.
-
-A batch of 256 makes so many objects that Python's garbage collector runs in the middle of each.
-"""
-SILENCE = 10.0
-"""Seconds without looks after a store has not answered. They end earlier if it answers a renewal."""
-LOOKS = 500
-"""The most looks in a second, however many leases there are."""
-STALE = 100
-"""How many entries for terms that are over are kept: plans, as long as others are fewer, and hints."""
-STOOD_STILL = 1.0
-"""Seconds by which the renewer may wake up too late before it says so."""
-STANDBY = 0.1
-"""Seconds between two looks of the real thread that stands by for greenlets."""
+MAX_BATCH_SIZE = 192
+"""The most leases renewed in one request. At 256, the allocations trigger a garbage collection in every batch."""
+OUTAGE_POLL_PAUSE_SECONDS = 10.0
+"""How long polling is suspended after a store failure, unless a renewal succeeds sooner."""
+MAX_POLLS_PER_SECOND = 500
+"""With many leases, each is polled less often so that the total stays below this."""
+MAX_STALE_ENTRIES = 100
+"""How many heap entries and subscriptions of ended terms may accumulate before they are cleaned up."""
+STALL_LOG_SECONDS = 1.0
+"""The renewer logs a stall if it wakes up more than this much too late."""
 
 
 class LeaseRenewer:
-    """Renews the terms that it was given when they are due, and looks at their cells in between.
+    """Renews terms when they are due, and polls their records in between.
 
-    `start` makes a daemon thread, which ends by itself when there is nothing more to renew. Tests call `renew_due`
-    instead.
+    `start` launches a daemon thread, which exits when there is nothing left to renew. Tests call `renew_due` instead.
     """
 
     def __init__(self, clock: Clock) -> None:
         self.forked = fork_detector()
         self._clock = clock
-        # Two heaps of times, each with a number that orders equal times, and with the number of a watch. The garbage
-        # collector need not look at such tuples. With terms in them, ten thousand leases cost a tenth more time.
-        self._due: list[tuple[float, int, int]] = []
-        self._looks: list[tuple[float, int, int]] = []
-        self._numbered: dict[int, TermWatch] = {}
+        # Heaps of (time, tie-breaker, watch number). Tuples of numbers are invisible to the garbage collector;
+        # storing the terms themselves costs 10% more time at 10,000 leases.
+        self._renewals: list[tuple[float, int, int]] = []
+        self._polls: list[tuple[float, int, int]] = []
+        self._by_number: dict[int, TermWatch] = {}
         self._watches: dict[LeaseTerm, TermWatch] = {}
-        self._hints: collections.deque[tuple[float, str, Hints]] = collections.deque()
-        """Hints for terms that are over, and when to end them."""
-        self._order = itertools.count()
+        self._closing_hints: collections.deque[tuple[float, str, Hints]] = collections.deque()
+        """Subscriptions of ended terms, with the time at which to close each."""
+        self._counter = itertools.count()
         self._lock = threading.Lock()
         self._wake = threading.Event()
         self._thread: threading.Thread | None = None
+        self._backup = BackupRenewer(functools.partial(list, self._watches), clock.now, ElectionError)
         self._failing = False
-        self._standing_in = False
-        """Whether a real thread has renewed a lease, in the place of a greenlet that stood still."""
-        self._silent_until = -math.inf
-        """The store did not answer the last look or renewal, so no cell is looked at until then."""
-        self._trip = 0.0
-        """Seconds that the last look or renewal took."""
+        self._polls_paused_until = -math.inf
+        """Polling is suspended until this time, because the last request failed."""
+        self._round_trip = 0.0
+        """The duration of the last request, in seconds."""
 
     def add(self, term: LeaseTerm) -> None:
-        """Renew `term` from now on, until it is over."""
-        watch = TermWatch(term, next(self._order))
+        """Renew `term` until it ends."""
+        watch = TermWatch(term, next(self._counter))
         with self._lock:
-            self._watches[term] = self._numbered[watch.number] = watch
-            self._plan(self._due, term.renew_at, watch.number)
-            self._look_at(watch, self._clock.now() + max(term.policy.poll, len(self._due) / LOOKS))
-            first = watch.number in (self._due[0][2], self._looks[0][2])
-        watch.hints = term.register.watch(term.name, functools.partial(self._hear, weakref.ref(term)))
-        term.lost.subscribe(functools.partial(self._let_go, term))
-        self._let_go(term)  # it may be over by now
+            self._watches[term] = self._by_number[watch.number] = watch
+            self._push(self._renewals, term.renew_at, watch.number)
+            self._schedule_poll(
+                watch, self._clock.now() + max(term.policy.poll, len(self._renewals) / MAX_POLLS_PER_SECOND)
+            )
+            first = watch.number in (self._renewals[0][2], self._polls[0][2])
+        watch.hints = term.register.watch(term.name, functools.partial(self._on_hint, weakref.ref(term)))
+        term.lost.subscribe(functools.partial(self._drop_if_ended, term))
+        self._drop_if_ended(term)  # it may already have ended
         if first:
             self._wake.set()
 
     keep = add
-    """Its old name."""
+    """Deprecated alias of `add`."""
 
-    def _hear(self, heard: "weakref.ref[LeaseTerm]") -> None:
-        """Have the cell of a term looked at soon, because of a hint. Called in a thread of the register."""
-        term = heard()
+    def _on_hint(self, term_ref: "weakref.ref[LeaseTerm]") -> None:
+        """Schedule a poll in response to a change notification. Runs in one of the store's threads."""
+        term = term_ref()
         with self._lock:
             watch = self._watches.get(term) if term else None
             if term is None or watch is None:
                 return
-            watch.heard += 1
-            if watch.heard > 1:  # a look is planned already
+            watch.pending_hints += 1
+            if watch.pending_hints > 1:  # a poll is already scheduled
                 return
-            look_at, watch.full = after_hint(watch.full, term.policy, self._clock.now())
-            if look_at < watch.look_at:
-                self._look_at(watch, look_at)
+            poll_at, watch.bucket_full_at = after_hint(watch.bucket_full_at, term.policy, self._clock.now())
+            if poll_at < watch.poll_at:
+                self._schedule_poll(watch, poll_at)
         self._wake.set()
 
-    def _plan(self, heap: list[tuple[float, int, int]], when: float, number: int) -> None:
-        """Put a watch on one of the heaps. Called under the lock."""
-        heapq.heappush(heap, (when, next(self._order), number))
+    def _push(self, heap: list[tuple[float, int, int]], when: float, number: int) -> None:
+        """Push a watch onto one of the heaps. The caller holds the lock."""
+        heapq.heappush(heap, (when, next(self._counter), number))
 
-    def _look_at(self, watch: "TermWatch", when: float) -> None:
-        """Plan the next look at a cell, in place of the one that was planned before. Called under the lock."""
-        watch.look_at = when
-        self._plan(self._looks, when, watch.number)
+    def _schedule_poll(self, watch: "TermWatch", when: float) -> None:
+        """Schedule the next poll, superseding the previous one. The caller holds the lock."""
+        watch.poll_at = when
+        self._push(self._polls, when, watch.number)
 
-    def _let_go(self, term: LeaseTerm) -> None:
-        """Forget a term if it is over, at once: a process may have very many short locks with a long ttl.
+    def _drop_if_ended(self, term: LeaseTerm) -> None:
+        """Drop `term` if it has ended. This cannot wait: a process may take many short locks with a long TTL.
 
-        Its hints end when its next renewal would have been due. Most processes campaign again soon, and the store's
-        stream of hints then goes on. But not many hints wait for that.
+        The term's subscription stays open until its next renewal would have been due. Most processes campaign again
+        before then, and reuse the store's notification stream.
         """
         if term.valid:
             return
         with self._lock:
             if not (watch := self._watches.pop(term, None)):
                 return
-            del self._numbered[watch.number]
-            if len(self._due) > 2 * len(self._watches) + STALE:
-                for heap in (self._due, self._looks):
-                    heap[:] = [plan for plan in heap if plan[2] in self._numbered]
+            del self._by_number[watch.number]
+            if len(self._renewals) > 2 * len(self._watches) + MAX_STALE_ENTRIES:
+                for heap in (self._renewals, self._polls):
+                    heap[:] = [entry for entry in heap if entry[2] in self._by_number]
                     heapq.heapify(heap)
             if watch.hints:
-                self._hints.append((term.renew_at, term.name, watch.hints))
-        self._end_hints(-math.inf)
+                self._closing_hints.append((term.renew_at, term.name, watch.hints))
+        self._close_hints(-math.inf)
 
-    def _end_hints(self, now: float) -> None:
-        """End the hints that are due, and the oldest ones if there are many."""
+    def _close_hints(self, now: float) -> None:
+        """Close the subscriptions that are due, and the oldest ones if there are too many."""
         while True:
             with self._lock:
-                if not self._hints or (self._hints[0][0] > now and len(self._hints) <= STALE):
+                if not self._closing_hints or (
+                    self._closing_hints[0][0] > now and len(self._closing_hints) <= MAX_STALE_ENTRIES
+                ):
                     return
-                _, name, hints = self._hints.popleft()
+                _, name, hints = self._closing_hints.popleft()
             try:
                 hints.close()
-            except Exception:  # a user's own store may raise anything: the other leases are renewed all the same
-                log.exception("%s: cannot end the hints", name)
+            except Exception:  # a custom store may raise anything; keep renewing the other leases
+                log.exception("%s: cannot close the change subscription", name)
 
     def start(self) -> None:
-        """Start the thread that renews, if it does not run yet."""
+        """Start the renewal thread unless it is already running."""
         with self._lock:
             if self._thread is None:
                 thread = new_thread(self._run, "election-renewer")
                 thread.start()  # if this fails, `_thread` stays None, and the next call tries again
                 self._thread = thread
-                if real := real_threads():
-                    start_real_thread(real, functools.partial(self._stand_by, thread, real))
+                self._backup.start(lambda: self._thread is thread and not self.forked())
 
     def renew_due(self) -> float | None:
-        """Renew and look where this is due. Return when something is due next, or None if there is nothing to renew."""
-        begun = self._clock.now()
+        """Run the renewals and polls that are due. Return when the next one is due, or None if no terms are left."""
+        started = self._clock.now()
         self._renew_all()
-        # One at a time: no renewal waits for more than one look.
-        while self._look(begun):
+        # Poll one lease at a time, so that a renewal never waits for more than one poll.
+        while self._poll_next(started):
             self._renew_all()
         with self._lock:
-            next_due = min(heap[0][0] for heap in (self._due, self._looks) if heap) if self._due else None
-        self._end_hints(math.inf if next_due is None else begun)
+            next_due = min(heap[0][0] for heap in (self._renewals, self._polls) if heap) if self._renewals else None
+        self._close_hints(math.inf if next_due is None else started)
         return next_due
 
     def _renew_all(self) -> None:
-        """Renew all leases that are due."""
-        now, silent = self._clock.now(), False
+        now, store_failed = self._clock.now(), False
         while batch := self._pop_due(now):
-            # Once the store is silent, the other batches are not sent. Each would wait for a timeout.
-            answered = {} if silent else self._renew(batch)
-            silent = len(answered) < len(batch)
+            # After a failure, skip the remaining batches: each would wait for its own timeout.
+            due_times = {} if store_failed else self._renew(batch)
+            store_failed = len(due_times) < len(batch)
             with self._lock:
                 for term in batch:
-                    if watch := self._watches.get(term):  # it may be over by now
-                        self._plan(self._due, answered.get(term) or term.retry_at(now), watch.number)
+                    if watch := self._watches.get(term):  # it may have ended in the meantime
+                        self._push(self._renewals, due_times.get(term) or term.retry_at(now), watch.number)
 
     def _pop_due(self, now: float) -> list[LeaseTerm]:
-        """Return the terms to renew now, at most `BATCH`.
-
-        If one is due, all that are due within the next hundredth of a ttl are renewed together with it.
-        """
-        batch, over = list[LeaseTerm](), list[LeaseTerm]()
+        """Return the next batch. Once one term is due, those due within 1% of a TTL are renewed with it."""
+        batch, ended = list[LeaseTerm](), list[LeaseTerm]()
         with self._lock:
-            soon = now
-            while self._due and self._due[0][0] <= soon and len(batch) < BATCH:
-                number = heapq.heappop(self._due)[2]
-                if not (watch := self._numbered.get(number)):
+            horizon = now
+            while self._renewals and self._renewals[0][0] <= horizon and len(batch) < MAX_BATCH_SIZE:
+                number = heapq.heappop(self._renewals)[2]
+                if not (watch := self._by_number.get(number)):
                     continue
                 term = watch.term
                 if not term.valid:
-                    over.append(term)
+                    ended.append(term)
                     continue
-                soon = now + term.ttl / 100
-                if term.renew_at > soon:  # another thread has renewed it meanwhile
-                    self._plan(self._due, term.renew_at, number)
+                horizon = now + term.ttl / 100
+                if term.renew_at > horizon:  # another thread has already renewed it
+                    self._push(self._renewals, term.renew_at, number)
                 else:
                     batch.append(term)
-        for term in over:
-            self._let_go(term)
+        for term in ended:
+            self._drop_if_ended(term)
         return batch
 
     def _renew(self, batch: list[LeaseTerm]) -> dict[LeaseTerm, float]:
-        """Renew these terms. Return when each is due again, but leave out those for which the store failed."""
+        """Renew a batch. Return the next due time of each term, omitting those for which the store failed."""
         due: dict[LeaseTerm, float] = {}
         stores: dict[int, list[Renewal]] = {}
         for term in batch:
             try:
                 renewal = term.begin_renewal()
-            except Exception:  # its note cannot be written: this term will run out, and the others go on
+            except Exception:  # its note cannot be written: let this term expire and renew the others
                 log.exception("%s: cannot renew, %.1f s of leadership left", term.name, term.remaining())
                 renewal = None
             if renewal:
@@ -234,136 +218,105 @@ class LeaseRenewer:
             else:
                 due[term] = term.retry_at(self._clock.now())
         for renewals in stores.values():
-            refused: list[LeaseTerm] = []
+            rejected: list[LeaseTerm] = []
             sent = self._clock.now()
-            answers = _swap(renewals[0].term.register, renewals)
-            self._trip = self._clock.now() - sent
-            for renewal, version in zip(renewals, answers, strict=True):
+            responses = _send_renewals(renewals[0].term.register, renewals)
+            self._round_trip = self._clock.now() - sent
+            for renewal, version in zip(renewals, responses, strict=True):
                 term = renewal.term
                 try:
                     if not term.end_renewal(renewal, version):
-                        refused.append(term)
+                        rejected.append(term)
                     else:
                         due[term] = term.renew_at
-                        self._report(term)
+                        self._log_outcome(term)
                 except StoreUnavailable as exc:
-                    self._report(term, exc)
-            # Each of these waits for answers of its own, so they come last.
-            for term in refused:
-                if again := self._renew_alone(term):
-                    due[term] = again
+                    self._log_outcome(term, exc)
+            # Each of these needs its own round trips, so they go last.
+            for term in rejected:
+                if next_due := self._renew_alone(term):
+                    due[term] = next_due
                 else:
                     break
         return due
 
     def _renew_alone(self, term: LeaseTerm) -> float | None:
-        """Renew a term whose cell has changed. Return when it is due again, or None if the store did not answer."""
+        """Renew a term whose record has changed. Return its next due time, or None if the store failed."""
         try:
             due = term.renew(changed=True)
         except StoreUnavailable as exc:
-            self._report(term, exc)
+            self._log_outcome(term, exc)
             return None
-        except BadRecord as exc:  # the store has answered, so the other leases need not wait
-            self._report(term, exc)
+        except BadRecord as exc:  # the store is up, so the other leases need not wait
+            self._log_outcome(term, exc)
             return term.retry_at(self._clock.now())
         except Exception:
             log.exception("%s: cannot renew, %.1f s of leadership left", term.name, term.remaining())
             return term.retry_at(self._clock.now())
-        self._report(term)
+        self._log_outcome(term)
         return due
 
-    def _report(self, term: LeaseTerm, trouble: ElectionError | None = None) -> None:
-        """Log once that renewals fail, and once that they succeed again."""
-        if trouble and not self._failing:
-            failed = Event(EventKind.RENEWAL_FAILED, term.name, term.fence, reason=str(trouble))
+    def _log_outcome(self, term: LeaseTerm, error: ElectionError | None = None) -> None:
+        """Log the first failed renewal of an outage, and the first successful one after it."""
+        if error and not self._failing:
+            failed = Event(EventKind.RENEWAL_FAILED, term.name, term.fence, reason=str(error))
             text = "%s: cannot renew, %.1f s of leadership left: %s"
-            log.warning(text, term.name, term.remaining(), trouble, extra=failed.fields)
-        elif self._failing and not trouble:
+            log.warning(text, term.name, term.remaining(), error, extra=failed.fields)
+        elif self._failing and not error:
             log.info("%s: renewed again", term.name, extra=Event(EventKind.RENEWED, term.name, term.fence).fields)
-        self._failing = trouble is not None
-        self._silent_until = self._clock.now() + SILENCE if isinstance(trouble, StoreUnavailable) else -math.inf
+        self._failing = error is not None
+        self._polls_paused_until = (
+            self._clock.now() + OUTAGE_POLL_PAUSE_SECONDS if isinstance(error, StoreUnavailable) else -math.inf
+        )
 
-    def _look(self, until: float) -> bool:
-        """Look at one cell if a look is due by `until`, and renew the lease if the cell has changed.
-
-        Return whether a look was due.
-        """
+    def _poll_next(self, until: float) -> bool:
+        """Run one poll that is due by `until`, renewing the lease if it has changed. Return whether one was due."""
         with self._lock:
-            if not self._looks or self._looks[0][0] > until:
+            if not self._polls or self._polls[0][0] > until:
                 return False
-            planned, _, number = heapq.heappop(self._looks)
-            watch = self._numbered.get(number)
-            if watch is None or watch.look_at != planned:
-                return True  # the term is over, or another look was planned instead of this one
+            scheduled_at, _, number = heapq.heappop(self._polls)
+            watch = self._by_number.get(number)
+            if watch is None or watch.poll_at != scheduled_at:
+                return True  # the term has ended, or this poll was superseded
             term = watch.term
-            renewal_due = self._due[0][0] if self._due else term.renew_at
-            heard, watch.heard, watch.look_at = watch.heard, 0, math.inf
-            rarest = len(self._due) / LOOKS
+            renewal_due = self._renewals[0][0] if self._renewals else term.renew_at
+            pending_hints, watch.pending_hints, watch.poll_at = watch.pending_hints, 0, math.inf
+            min_interval = len(self._renewals) / MAX_POLLS_PER_SECOND
         if not term.valid:
             return True
-        now, every = self._clock.now(), max(watch.every(), rarest)
-        due = term.written_at + every  # what was just written need not be looked at
-        if heard and term.writing:
-            due = (
-                now + term.policy.poll / HINTED_POLL_FACTOR
-            )  # by then it is known whether our own write has caused the hint
-        elif due <= now or (heard and not watch.is_echo(heard, now)):
-            due, heard = self._look_now(term, now, every, heard, renewal_due)
+        now, interval = self._clock.now(), max(watch.interval(), min_interval)
+        due = term.written_at + interval  # a recent write counts as a poll
+        if pending_hints and term.writing:
+            # Wait until it is known whether our own write caused the hint.
+            due = now + term.policy.poll / HINTED_POLL_FACTOR
+        elif due <= now or (pending_hints and not watch.is_echo(pending_hints, now)):
+            due, pending_hints = self._poll_now(term, now, interval, pending_hints, renewal_due)
         else:
-            heard = 0
+            pending_hints = 0
         with self._lock:
-            watch.heard += heard
-            if due < watch.look_at:  # unless a hint came meanwhile
-                self._look_at(watch, due)
+            watch.pending_hints += pending_hints
+            if due < watch.poll_at:  # unless a hint has scheduled an earlier poll
+                self._schedule_poll(watch, due)
         return True
 
-    def _look_now(self, term: LeaseTerm, now: float, every: float, heard: int, renewal_due: float) -> tuple[float, int]:
-        """Look, unless that could delay a renewal. Return when to look again, and how many hints still want a look."""
-        # A silent store must not cost a timeout for each lease, and a slow one must not delay a renewal.
-        if now + 2 * self._trip >= renewal_due or now < self._silent_until:
-            return now + (min(every, term.policy.poll) if heard else every), heard
+    def _poll_now(
+        self, term: LeaseTerm, now: float, interval: float, pending_hints: int, renewal_due: float
+    ) -> tuple[float, int]:
+        """Poll unless that could delay a renewal. Return the next poll time and the number of unhandled hints."""
+        # An unreachable store must not cost one timeout per lease, and a slow one must not delay a renewal.
+        if now + 2 * self._round_trip >= renewal_due or now < self._polls_paused_until:
+            return now + (min(interval, term.policy.poll) if pending_hints else interval), pending_hints
         try:
-            with term.asking:
-                unchanged = term.left or term.is_unchanged()
-            self._trip = self._clock.now() - now
+            with term.renewal_lock:
+                unchanged = term.resigned or term.is_unchanged()
+            self._round_trip = self._clock.now() - now
             if not unchanged:
                 self._renew_alone(term)
         except StoreUnavailable:  # the next renewal reports it
-            self._silent_until = self._clock.now() + SILENCE
+            self._polls_paused_until = self._clock.now() + OUTAGE_POLL_PAUSE_SECONDS
         except Exception:
-            log.exception("%s: cannot look at the lease", term.name)
-        return now + every, 0
-
-    def _stand_by(self, thread: threading.Thread, real: RealThreads) -> None:
-        """Renew what is overdue, since the greenlet `thread`, which should do it, stands still. Return when that ends.
-
-        A real thread calls this. It takes no lock: a greenlet that stands still may hold that.
-        """
-        stores: dict[int, Register | None] = {}
-        while self._thread is thread and not self.forked() and not process_ends():
-            real.sleep(STANDBY)
-            for term in list(self._watches):
-                if term.left or not term.valid or self._clock.now() < term.retry_at(term.renew_at):
-                    continue
-                try:
-                    if id(term.register) not in stores:
-                        stores[id(term.register)] = _another(term.register)
-                    if (store := stores[id(term.register)]) and term.renew_aside(store):
-                        self._say_who_renews(term)
-                except ElectionError:  # the greenlets report a store that does not answer
-                    log.debug("%s: cannot be renewed in a real thread, either", term.name, exc_info=True)
-                except Exception:
-                    log.exception("%s: cannot be renewed in a real thread", term.name)
-        if stores:
-            for store in filter(None, stores.values()):
-                store.close()
-            end_thread()
-
-    def _say_who_renews(self, term: LeaseTerm) -> None:
-        if not self._standing_in:
-            self._standing_in = True
-            text = "%s: something blocks all greenlets of this process. Meanwhile a real thread renews its leases, but "
-            log.warning(text + "nothing else runs, and nobody can stop the work", term.name)
+            log.exception("%s: cannot poll the lease", term.name)
+        return now + interval, 0
 
     def _run(self) -> None:
         while True:
@@ -371,100 +324,91 @@ class LeaseRenewer:
             next_due = self.renew_due()
             if next_due is None:
                 with self._lock:
-                    if not self._due:
+                    if not self._renewals:
                         self._thread = None
                         return
                 continue
-            begun = self._clock.now()  # later than `next_due` if the store has been slow
-            self._clock.wait(self._wake, next_due - begun)
-            if (late := self._clock.now() - max(begun, next_due)) > STOOD_STILL:
-                log.info("this process stood still for %.1f s: was it stopped, or has it too little CPU time?", late)
+            started = self._clock.now()  # later than `next_due` if the store was slow
+            self._clock.wait(self._wake, next_due - started)
+            if (late := self._clock.now() - max(started, next_due)) > STALL_LOG_SECONDS:
+                log.info("this process stalled for %.1f s: it was suspended or starved of CPU time", late)
 
 
 class TermWatch:
-    """When the renewer looks at one term's cell, and which hints it has heard."""
+    """The polling schedule and pending change notifications of one term."""
 
     def __init__(self, term: LeaseTerm, number: int) -> None:
         self.term, self.number = term, number
         self.hints: Hints | None = None
-        self.heard = 0
-        """How many hints have come since the last look began."""
-        self.full = 0.0
-        """See `after_hint`."""
-        self.look_at = math.inf
-        """When the next look is planned. It is infinite while a look is under way."""
-        # When the holder's write was sent whose hint was recognized last. At first it is the takeover: its hint came
-        # before this watch.
-        self._echoed = term.written_at
+        self.pending_hints = 0
+        """The number of hints received since the last poll started."""
+        self.bucket_full_at = 0.0
+        """The state of the hint rate limiter: see `after_hint`."""
+        self.poll_at = math.inf
+        """When the next poll is scheduled; infinite while a poll is in progress."""
+        # The send time of the last write whose hint was recognized. Initially that is the takeover, whose hint
+        # preceded this watch.
+        self._echoed_write = term.written_at
 
-    def every(self) -> float:
-        """Return the seconds between two looks, which are those of a standby."""
+    def interval(self) -> float:
+        """Return the seconds between polls, which is the same as for a standby."""
         try:
             live = self.hints is not None and self.hints.live
-        except Exception:  # a user's own store may raise anything
-            log.exception("%s: cannot tell whether hints are live", self.term.name)
+        except Exception:  # a custom store may raise anything
+            log.exception("%s: cannot check the change subscription", self.term.name)
             live = False
         return self.term.policy.poll * (HINTED_POLL_FACTOR if live else 1)
 
-    def is_echo(self, heard: int, now: float) -> bool:
-        """Return whether the hints that were heard come only from the holder's own last write.
+    def is_echo(self, pending_hints: int, now: float) -> bool:
+        """Return whether the pending hints were caused only by the leader's own last write.
 
-        Each write of the holder soon causes one hint. So a single hint within a poll after a write is taken for that
-        one, once for each write. If somebody else writes in that time, a second hint comes, and causes a look. If only
-        one of the two hints arrives, the next look without a hint finds the change.
+        Every write causes one hint, so a single hint within a poll interval of a write is attributed to that write.
+        A foreign write in the same interval causes a second hint, which triggers a poll. If one of the two hints is
+        lost, the next regular poll finds the change.
         """
         written = self.term.written_at
-        if heard > 1 or written == self._echoed or now >= written + self.term.policy.poll:
+        if pending_hints > 1 or written == self._echoed_write or now >= written + self.term.policy.poll:
             return False
-        self._echoed = written
+        self._echoed_write = written
         return True
 
 
-def _swap(register: Register, renewals: list[Renewal]) -> list[Any | StoreUnavailable | None]:
-    """Send these renewals and return the answers; None for a term that has resigned meanwhile.
+def _send_renewals(register: Register, renewals: list[Renewal]) -> list[Any | StoreUnavailable | None]:
+    """Send a batch of renewals and return the responses, with None for terms that have resigned in the meantime.
 
-    A user's own store may raise anything. That counts as no answer.
+    A custom store may raise anything, which is treated as `StoreUnavailable`.
     """
     for renewal in renewals:
-        renewal.term.asking.acquire()
+        renewal.term.renewal_lock.acquire()
     try:
-        sent = [not renewal.term.left for renewal in renewals]
+        sent = [not renewal.term.resigned for renewal in renewals]
         swaps = [renewal.swap for renewal in itertools.compress(renewals, sent)]
-        answers = register.swap_many(swaps) if swaps else []
-        if len(answers) != len(swaps):
-            raise TypeError(f"{len(answers)} answers to {len(swaps)} swaps")
+        responses = register.swap_many(swaps) if swaps else []
+        if len(responses) != len(swaps):
+            raise TypeError(f"swap_many() returned {len(responses)} results for {len(swaps)} swaps")
     except Exception as exc:
         log.exception("the store failed")
-        return [StoreUnavailable(f"the store failed: {exc!r}")] * len(renewals)
+        return [StoreUnavailable(f"The store failed: {exc!r}")] * len(renewals)
     finally:
         for renewal in renewals:
-            renewal.term.asking.release()
-    following = iter(answers)
-    return [next(following) if each else None for each in sent]
+            renewal.term.renewal_lock.release()
+    results = iter(responses)
+    return [next(results) if was_sent else None for was_sent in sent]
 
 
-def _another(register: Register) -> Register | None:
-    """Return another register for the same store, with connections of its own; None if that is impossible."""
-    try:
-        return copy.copy(register)
-    except TypeError as exc:
-        log.warning("leases are lost while something blocks all greenlets, since %s", exc)
-        return None
-
-
-# A renewer refers to its register only through its terms. So both can be garbage-collected when nobody leads any more.
+# A renewer refers to its register only through its terms, so both can be collected once no lease is held.
 # Registers are keyed by `id` throughout: a custom one may be unhashable, or equal to another (a dataclass, say).
 _renewers: dict[int, LeaseRenewer] = {}
 
 
 def renew_in_background(register: Register, term: LeaseTerm) -> None:
-    """Have `term` renewed by this process's thread for `register`."""
+    """Hand `term` to this process's renewal thread for `register`."""
     new = LeaseRenewer(SystemClock())
     renewer = _renewers.setdefault(id(register), new)
     if renewer is new:
         weakref.finalize(register, _renewers.pop, id(register), None).atexit = False
     if renewer.forked():
-        # A forked child has no thread of its parent, and must not renew the terms of its parent.
+        # The parent's thread does not exist in a forked child, and the child must not renew the parent's terms.
         renewer = _renewers[id(register)] = new
     renewer.add(term)
     warn_if_uwsgi_will_fork()

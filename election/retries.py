@@ -1,12 +1,9 @@
-"""Trying again what failed outside of this process: backoff with jitter, by tenacity.
+"""Retries with jittered exponential backoff, built on tenacity, and logging of outages.
 
-This is for servers and databases that do not answer, and for swaps that failed because somebody else wrote first. Each
-pause is random, below a limit that doubles with each failure. So processes that lost a server at the same moment do not
-all come back at the same moment. A pause ends at once when an event is set. Clock and random numbers are arguments: a
-simulation controls both, and its seed repeats its run.
+These helpers are for unreachable servers and contended writes. Waits can be interrupted by an event, and the clock and
+random source are injectable so that simulations are reproducible.
 
-The renewals of a lease, and the polls of a store that answers, are part of the protocol and do not use this. The
-command line has `when_the_store_answers`, whose pauses end with a signal.
+Lease renewals and routine polls are part of the election protocol, and do not use this module.
 """
 
 import logging
@@ -29,72 +26,78 @@ from election.events import Event, EventKind, OnEvent, emit_event
 
 
 def backoff(failures: int, jitter: float, *, first: float, longest: float) -> float:
-    """Return how many seconds to wait after that many failures in a row. Pure.
+    """Return the seconds to wait after `failures` consecutive failures. Pure.
 
-    The limit begins at `first`, doubles with each failure, and ends at `longest`. The result lies between half of the
-    limit and all of it, so that clients that failed at the same moment do not come back at the same moment.
+    The limit starts at `first` and doubles up to `longest`. The result is between 50% and 100% of the limit, so that
+    clients that failed together do not retry together.
 
     Args:
-        failures: how often it has failed; 1 or more.
-        jitter: a random number, at least 0 and less than 1.
-        first: seconds, the limit after the first failure.
-        longest: seconds, the limit after many.
+        failures: at least 1.
+        jitter: a random number in [0, 1).
+        first: the limit after the first failure, in seconds.
+        longest: the upper bound of the limit, in seconds.
     """
-    # 2.0**1000 is still a float. An outage of a week has more failures.
+    # Cap the exponent: a week-long outage has enough failures to overflow a float.
     limit = min(longest, first * 2.0 ** min(failures - 1, 1000))
     return limit * (0.5 + 0.5 * jitter)
 
 
 class LogThrottle:
-    """Says when to log a trouble that lasts: when it begins, and then once a minute.
+    """Limits the logging of a persistent problem to its first occurrence, then once a minute.
 
     Args:
-        log: where it is logged. If nobody reads warnings there, no clock is asked.
-        clock: counts the minutes.
+        log: the logger. If it has warnings disabled, the clock is never read.
+        clock: the time source.
     """
 
     every = 60.0
-    """Seconds between two lines about the same trouble."""
+    """Seconds between log lines about the same problem."""
 
     def __init__(self, log: logging.Logger, clock: Clock) -> None:
         self._log, self._clock = log, clock
-        self.trouble: str | None = None
-        """What is wrong; None while nothing is."""
+        self.problem: str | None = None
+        """The current problem, or None."""
         self.lasted = 0.0
-        """For how many seconds, when it was logged last."""
-        self._since = self._said = 0.0
+        """How many seconds the problem had lasted when it was last logged."""
+        self._since = self._logged_at = 0.0
 
-    def due(self, trouble: str) -> bool:
-        """Return whether to log `trouble` now; another trouble than the last one is logged at once."""
+    def due(self, problem: str) -> bool:
+        """Return whether to log `problem` now. A new problem is always due."""
         now = self._clock.now() if self._log.isEnabledFor(logging.WARNING) else 0.0
-        if trouble != self.trouble:
-            self.trouble, self._since = trouble, now
-        elif now - self._said < self.every:
+        if problem != self.problem:
+            self.problem, self._since = problem, now
+        elif now - self._logged_at < self.every:
             return False
-        self._said, self.lasted = now, now - self._since
+        self._logged_at, self.lasted = now, now - self._since
         return True
 
-    def over(self) -> bool:
-        """Note that nothing is wrong any more; return whether something was."""
-        trouble, self.trouble = self.trouble, None
-        return trouble is not None
+    def clear(self) -> bool:
+        """Mark the problem as resolved, and return whether there was one."""
+        problem, self.problem = self.problem, None
+        return problem is not None
+
+    over = clear
+
+    @property
+    def trouble(self) -> str | None:
+        """Alias of `problem`."""
+        return self.problem
 
 
 class OutageTracker:
-    """A store that does not answer: when to ask it again, and who is told that it is silent.
+    """Tracks a store outage: computes the backoff, logs the outage and emits its events.
 
-    The log says when the silence begins, once a minute that it lasts, and when it ends. Events tell of its beginning
-    and its end.
+    The outage is logged when it starts, once a minute while it lasts, and when it ends. Events mark its start and end.
 
     Args:
-        log: where it is logged.
-        name: of the one that waits for the store, for the log.
-        clock: counts the minutes.
-        first, longest: seconds, as for `backoff`.
-        rng: returns a random number, at least 0 and less than 1.
+        log: the logger.
+        name: the prefix of the log lines.
+        clock: the time source.
+        first, longest: as for `backoff`.
+        rng: returns a random number in [0, 1).
         on_event: called with each event.
-        leases: their names; there is an event for each.
-        store: what the log calls the store.
+        leases: the lease names. Each gets its own event.
+        store: what the log lines call the store.
     """
 
     def __init__(
@@ -111,41 +114,43 @@ class OutageTracker:
         store: str = "the store",
     ) -> None:
         self.answered = False
-        """Whether the store has ever answered."""
+        """Whether the store has ever responded."""
         self.failures = 0
-        """How many times in a row it has not answered; 0 while it is not silent."""
+        """The number of consecutive failures; 0 while the store is up."""
         self._log, self._name, self._store, self._throttle = log, name, store, LogThrottle(log, clock)
         self._first, self._longest, self._rng = first, longest, rng
         self._on_event, self._leases = on_event, leases
 
-    def goes_on(self, trouble: StoreUnavailable) -> float:
-        """Note that the store has not answered, and return for how many seconds to leave it alone.
+    def record_failure(self, error: StoreUnavailable) -> float:
+        """Record a failed request, and return the seconds to wait before the next one.
 
         Raises:
-            StoreUnusable: it has never answered, and waiting would change nothing. Somebody has just made a mistake.
+            StoreUnusable: the error is permanent and the store has never responded, so it is misconfigured.
         """
-        if trouble.permanent and not self.answered:
-            raise StoreUnusable(f"{self._name}: {trouble}") from trouble
+        if error.permanent and not self.answered:
+            raise StoreUnusable(f"{self._name}: {error}") from error
         self.failures += 1
-        if self._throttle.due("silence"):
-            lasts = f" for {self._throttle.lasted:.0f} s" if self.failures > 1 else ""
-            fields = Event(EventKind.STORE_SILENT, self._name, reason=str(trouble)).fields
-            self._log.warning("%s: waiting for %s%s: %s", self._name, self._store, lasts, trouble, extra=fields)
+        if self._throttle.due("outage"):
+            duration = f" for {self._throttle.lasted:.0f} s" if self.failures > 1 else ""
+            fields = Event(EventKind.STORE_SILENT, self._name, reason=str(error)).fields
+            self._log.warning("%s: waiting for %s%s: %s", self._name, self._store, duration, error, extra=fields)
         if self.failures == 1:
-            self._tell(EventKind.STORE_SILENT, str(trouble))
+            self._emit(EventKind.STORE_SILENT, str(error))
         return backoff(self.failures, self._rng(), first=self._first, longest=self._longest)
 
-    def ends(self) -> None:
-        """Note that the store has answered."""
+    def record_success(self) -> None:
+        """Record a successful request, which ends any outage."""
         self.answered = True
         if self.failures:
             self.failures = 0
-            self._throttle.over()
+            self._throttle.clear()
             fields = Event(EventKind.STORE_ANSWERS, self._name).fields
-            self._log.info("%s: %s answers again", self._name, self._store, extra=fields)
-            self._tell(EventKind.STORE_ANSWERS)
+            self._log.info("%s: %s is reachable again", self._name, self._store, extra=fields)
+            self._emit(EventKind.STORE_ANSWERS)
 
-    def _tell(self, kind: EventKind, reason: str | None = None) -> None:
+    goes_on, ends = record_failure, record_success
+
+    def _emit(self, kind: EventKind, reason: str | None = None) -> None:
         for lease in self._leases:
             emit_event(self._on_event, Event(kind, lease, reason=reason))
 
@@ -162,19 +167,17 @@ def retrying(
     remaining: Callable[[], float] = lambda: float("inf"),
     rng: Callable[[], float] = random.random,
 ) -> Retrying:
-    """Return tenacity's `Retrying` with our backoff, our clock and our randomness. Call it as `retrying(…)(work)`.
-
-    When `stop` says so, what the last try returned or raised is passed on.
+    """Return a tenacity `Retrying` that uses `backoff` and `clock`. Call it as `retrying(...)(function)`.
 
     Args:
-        clock: waits between two tries.
-        first, longest: seconds, as for `backoff`.
-        retry: which outcome is tried again.
-        wake: ends a wait as soon as it is set.
-        stop: asked after each failure whether to give up.
-        before_sleep: called before each wait, to log the first.
-        remaining: the most seconds that a wait may last now.
-        rng: makes a random number, at least 0 and less than 1.
+        clock: performs the waits.
+        first, longest: as for `backoff`.
+        retry: selects the outcomes to retry.
+        wake: cuts a wait short when it is set.
+        stop: called after each failure. If it returns True, the last exception is re-raised.
+        before_sleep: called before each wait.
+        remaining: returns the longest wait that is currently allowed, in seconds.
+        rng: returns a random number in [0, 1).
     """
 
     def wait(state: RetryCallState) -> float:
@@ -201,17 +204,15 @@ def retry_forever(
     failed: Callable[[BaseException, int], object],
     clock: Clock | None = None,
 ) -> Retrying:
-    """Return a `Retrying` that calls a function again after each exception, until it returns.
+    """Return a `Retrying` that retries after any `Exception`, for threads that must not die.
 
-    It is for threads that must not end. So it tries again after any `Exception`: what strangers send may cause an error
-    of any class, and a machine may be out of threads or memory for a while.
+    Untrusted input can cause an exception of any class, and a host can temporarily run out of threads or memory.
 
     Args:
-        stop: ends a wait at once when it is set. The function is then called once more, and should return; if it
-            raises, the result is None.
-        first, longest: seconds, as for `backoff`.
-        failed: called with the error and the number of the attempt, before each wait.
-        clock: waits between two tries.
+        stop: cuts a wait short when it is set. The function is then called once more; if it raises, the result is None.
+        first, longest: as for `backoff`.
+        failed: called with the exception and the attempt number before each wait.
+        clock: performs the waits.
     """
 
     def before_sleep(state: RetryCallState) -> None:

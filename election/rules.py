@@ -1,7 +1,7 @@
-"""The rules of a lease: what a candidate or a holder does next, given what it has seen and the time. Pure.
+"""The election rules: what a candidate or holder does next, given what it has observed and the time. Pure.
 
-The product, the tests and the simulation call the same functions. All times are seconds on the candidate's own clock;
-two clocks are never compared. The rules are numbered as in docs/proof.md, which says why they hold.
+The product, the tests and the simulation all call these functions. Times are seconds on the candidate's own clock;
+clocks of different hosts are never compared. Rule numbers refer to docs/proof.md.
 """
 
 from dataclasses import dataclass, replace
@@ -13,12 +13,16 @@ from election.record import Record, State
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """What a candidate knows of one cell.
+    """What a candidate has observed of one lease.
 
-    `record` and `version` are what it saw last, in this `generation` of the store (None: the cell was empty). `since`
-    is when it first received a record with this key in this generation. `fence` and `ttl` are the highest that it has
-    ever seen. `attempt` is its last takeover, if the store did not answer: the `seq` of that record, and when it was
-    sent.
+    Attributes:
+        record: the last record read, or None if the cell was empty.
+        version: the version of that record.
+        since: when a record with this key was first received in this store generation.
+        fence: the highest fencing token ever observed.
+        ttl: the longest TTL ever observed.
+        attempt: the `seq` and send time of the last takeover, if its outcome is unknown.
+        generation: the store generation of `version`.
     """
 
     record: Record | None = None
@@ -30,10 +34,10 @@ class View:
     generation: str = ""
 
     def see(self, record: Record | None, version: Any, received: float, generation: str = "") -> "View":
-        """Return this view after one more look at the cell, whose answer arrived at `received`.
+        """Return the view after a read whose response arrived at `received`.
 
-        In another `generation` the wait begins anew. The store may have brought back the very record that was seen
-        before, although others have led in between.
+        A new `generation` restarts the wait: the store may have restored the same record that was observed before,
+        even though others have led in between.
         """
         if record is None:
             return replace(self, record=None, version=None, since=received)
@@ -43,14 +47,14 @@ class View:
         return View(record, version, since, fence, ttl, self.attempt, generation)
 
     def after_trying(self, attempt: tuple[int, float] | None) -> "View":
-        """Return this view with another `attempt`."""
+        """Return a copy of this view with a new `attempt`."""
         return View(self.record, self.version, self.since, self.fence, self.ttl, attempt, self.generation)
 
     def free_at(self, policy: LeasePolicy) -> float:
-        """Return when the lease is free, if the record does not change until then (rules 3, 4, 5)."""
+        """Return when the lease becomes free if the record does not change (rules 3, 4, 5)."""
         if self.record is None or self.record.state is State.OPEN:
             return self.since
-        # A vacant record does not say how long the lost lease was: assume the longest that was ever seen.
+        # A vacant record does not reveal the TTL of the lost lease, so assume the longest ever observed.
         ttl = max(policy.ttl, self.ttl) if self.record.state is State.VACANT else self.record.ttl
         return self.since + policy.distrusted(ttl)
 
@@ -64,9 +68,9 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class PostVacancy:
-    """Write a vacant record with this fence into the empty cell, and wait for that record to stay unchanged (rule 5).
+    """Write a vacant record to the empty cell, then wait for it to stay unchanged (rule 5).
 
-    The write may land much later. So its fence is only the highest that this candidate has seen, not a new one.
+    The write may land much later, so `fence` is the highest token observed so far, not a new one.
     """
 
     fence: int
@@ -74,9 +78,9 @@ class PostVacancy:
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Ask whether the store remembers all that was written in the last `seconds`. If so, nobody leads (rule 5).
+    """Ask whether the store has kept every write of the last `seconds`. If it has, there is no leader (rule 5).
 
-    The answer counts for this vacant record only. An earlier answer would say nothing about a loss in between.
+    The response applies only to this vacant record: an earlier one would not cover a loss in between.
     """
 
     seconds: float
@@ -84,14 +88,14 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Take:
-    """Take the lease: swap exactly the version that was seen for a held record with this fence (rules 3, 4, 7)."""
+    """Take the lease: compare-and-swap the observed version for a held record with this token (rules 3, 4, 7)."""
 
     fence: int
 
 
 @dataclass(frozen=True, slots=True)
 class Adopt:
-    """Lead by the earlier takeover that was sent at `sent`. The store did not answer it, but it has landed (rule 2)."""
+    """Start leading from the takeover sent at `sent`, which timed out but turns out to have landed (rule 2)."""
 
     sent: float
 
@@ -99,16 +103,16 @@ class Adopt:
 Step = Wait | PostVacancy | Ask | Take | Adopt
 
 HINTED_POLL_FACTOR = 10
-"""While hints arrive, a leader's record is looked at only once in so many polls. This is also how many looks hints may
-cause at once, and after that in each poll: see `after_hint`."""
+"""While change notifications (hints) are live, a held lease is polled this many times less often. It is also the
+burst size of `after_hint`."""
 
 
 def next_look(view: View, policy: LeasePolicy, now: float, live: bool) -> float:
-    """Return in how many seconds a standby looks again, if neither a hint nor a nudge comes first.
+    """Return the seconds until a standby polls again, unless a hint or nudge comes first.
 
-    While hints are `live`, it looks at a leader's record a tenth as often, and at the moment when the lease becomes
-    free. So a lost hint costs nine polls at most. Over any other record it polls as without hints. No hint tells when
-    the store has come to remember for long enough, or when this candidate decides to lead after all.
+    While hints are `live`, a held lease is polled ten times less often, and again when it expires. A lost hint
+    therefore costs at most nine poll intervals. Other records are polled at the normal rate, because no hint signals
+    that the store has been up for long enough, or that this candidate has become willing to lead.
     """
     led = view.record is not None and view.record.state is State.HELD
     free_in = view.free_at(policy) - now
@@ -116,10 +120,10 @@ def next_look(view: View, policy: LeasePolicy, now: float, live: bool) -> float:
 
 
 def after_hint(full: float, policy: LeasePolicy, now: float) -> tuple[float, float]:
-    """Return when to look because of a hint that came at `now`, and the next value of `full`.
+    """Rate-limit hints: return when to poll for a hint received at `now`, and the next value of `full`.
 
-    However many hints come, they cause ten looks at once, and then one in each tenth of a poll. `full` is when ten
-    looks at once are possible again. It begins at 0.0.
+    This is a token bucket that allows a burst of ten polls, then ten per poll interval. `full` is the time at which the
+    bucket is full again; start with 0.0.
     """
     step = policy.poll / HINTED_POLL_FACTOR
     look_at = max(now, full - policy.poll + step)
@@ -127,10 +131,9 @@ def after_hint(full: float, policy: LeasePolicy, now: float) -> tuple[float, flo
 
 
 def is_own_takeover(view: View, me: str) -> bool:
-    """Return whether the cell has the takeover of candidate `me` that the store did not answer.
+    """Return whether the record is the takeover by candidate `me` whose outcome was unknown.
 
-    If the store has brought that record back from another generation, it does not count: others may have led since
-    then.
+    A record restored from another store generation does not count, because others may have led since.
     """
     record = view.record
     if record is None or record.foreign or view.attempt is None:
@@ -139,10 +142,10 @@ def is_own_takeover(view: View, me: str) -> bool:
 
 
 def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int, remembers: bool | None) -> Step:
-    """Return what the candidate `me`, which does not lead, does next.
+    """Return the next step for candidate `me`, which is not the leader.
 
-    `wall_ms` is the wall clock in milliseconds, and no new fence is below it. `remembers` is the store's answer to
-    `Ask`, None if the store was not asked.
+    `wall_ms` is the wall clock in milliseconds, the lower bound of a new fencing token. `remembers` is the store's
+    response to `Ask`, or None if it has not been asked.
     """
     record = view.record
     if record is None:
@@ -152,12 +155,12 @@ def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int
         if now < sent + policy.trusted and record.state is State.HELD:
             return Adopt(sent)
     free_at = view.free_at(policy)
-    # `remembers` tells whether records were lost. A forgotten record was overwritten, and one of another generation was
-    # brought back. Neither was lost, so the answer would say nothing about its holder.
+    # `remembers` only rules out lost records. A forgotten record was overwritten or restored from another generation,
+    # so its holder may still be active whatever the store responds.
     vacant = record.state is State.VACANT and not record.forgotten
     if now >= free_at or (vacant and remembers):
-        # The wall clock counts over every record. This one may have been put back late, after the record of a later
-        # leader was lost, which we may not have seen.
+        # Always include the wall clock: this record may have been rewritten late, after the store lost the record of
+        # a later leader that this candidate never observed.
         return Take(fence=max(view.fence + 1, record.fence + 1, wall_ms))
     if vacant and remembers is None:
         return Ask(seconds=policy.distrusted(max(policy.ttl, view.ttl)))
@@ -166,24 +169,24 @@ def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int
 
 @dataclass(frozen=True, slots=True)
 class Rewrite:
-    """Write our record again, over exactly what was found. `asked`: somebody has asked us to resign."""
+    """Write the holder's record again, over exactly the version found. `asked` means it was asked to resign."""
 
     asked: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """The lease is over, for this reason."""
+    """The lease has ended for this reason."""
 
     reason: str
 
 
 def reconcile(lease: Lease, found: Record | None, now: float) -> Rewrite | Lost:
-    """Return what the holder of `lease` does after its write was refused and it has `found` this record.
+    """Return what the holder of `lease` does after its write was rejected and it read the record `found`.
 
-    Before its deadline the holder writes its record again if the cell is empty or vacant, or has any record of this
-    term (rule 6). A record that the store has brought back counts as vacant (rule 12). Any other record is that of
-    somebody who had the right to take the lease, so this lease is over.
+    Before its deadline, the holder rewrites its record if the cell is empty, vacant or holds any record of this term
+    (rule 6). A restored record counts as vacant (rule 12). Any other record means that another candidate has
+    legitimately taken the lease.
     """
     if now >= lease.deadline:
         return Lost(expired(lease))
@@ -195,10 +198,9 @@ def reconcile(lease: Lease, found: Record | None, now: float) -> Rewrite | Lost:
 
 
 def renewed(lease: Lease, version: Any, sent: float, now: float) -> Lease | Lost:
-    """Return the lease after a write of its holder has succeeded, whose answer arrived at `now`.
+    """Return the lease after a successful write whose response arrived at `now`.
 
-    If the answer arrives after the old deadline, the lease is over all the same (rule 2): in between, this holder did
-    not lead.
+    A response that arrives after the old deadline does not revive the lease, because there was a gap (rule 2).
     """
     if now >= lease.deadline:
         return Lost(expired(lease))
@@ -206,5 +208,5 @@ def renewed(lease: Lease, version: Any, sent: float, now: float) -> Lease | Lost
 
 
 def expired(lease: Lease) -> str:
-    """Return in words that a lease was not renewed in time."""
+    """Return the reason given for a lease that was not renewed in time."""
     return f"not renewed within {lease.policy.trusted:.3g} s"

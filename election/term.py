@@ -1,10 +1,7 @@
-"""A term: the time for which one leader can prove that it leads.
+"""`LeaseTerm`: the period during which one leader can prove that it holds the lease.
 
-- `valid` compares the deadline with the clock. It takes no lock and asks no network, so it is cheap enough to be asked
-  before each effect.
-- `lost` does the same. No thread has to set it, so the work learns that the lease is over even if the lease renewer
-  hangs.
-- A request to resign is a field of the record, and deletes nothing. A leader that ignores it stays the leader.
+`valid` and `lost` compare the lease deadline with the clock. They need no lock, no I/O and no background thread, so
+they are cheap enough to check before every side effect, and stay correct even if the renewer hangs.
 """
 
 import contextlib
@@ -30,29 +27,32 @@ from election.runtime.lazy_imports import lazy_getattr
 log = logging.getLogger("election")
 
 RESIGN_REQUESTED = "asked to hand over"
-"""The reason of a term that ends because somebody has asked its leader to resign (`ask_to_resign`)."""
+"""The `reason` of a term that was ended by `ask_to_resign`."""
 
-MOMENT = 0.1
-"""Seconds for which the garbage collector waits for a handover. A store mostly answers sooner."""
+GC_HANDOVER_WAIT_SECONDS = 0.1
+"""How long the garbage collector may block while a term resigns. Most stores respond sooner."""
 
 Note = Mapping[str, Any] | Callable[[float], Mapping[str, Any]]
-"""A holder's metadata, the field `note` of its record: a mapping, or a function of the time that returns one."""
+"""A holder's metadata (the record's `note` field): a mapping, or a function of the current time that returns one."""
 
 
 def metadata_at(metadata: Note, now: float) -> Mapping[str, Any]:
-    """Return the mapping that is to be written at `now`."""
+    """Return the metadata to write at time `now`."""
     return metadata(now) if callable(metadata) else metadata
 
 
 class LeaseTerm:
-    """The time of one leader, from its election until it resigns or can no longer prove that it leads.
+    """One period of leadership, from election until the leader resigns or its lease expires.
 
-    You may use all members from any thread. The end of the `with` block resigns. If you drop a term without `resign`,
-    its lease is renewed until the process ends. In a forked child the term is never valid.
+        with candidate.campaign() as term:
+            while term.valid:
+                bill_next(fence=term.fence)
 
-    Your process may be paused after it has read `valid` and before its effect lands. So send `fence` along with the
-    effect, and let the place where it lands refuse every number that is smaller than the largest it has seen
-    (`FenceGuard`).
+    Terms are thread-safe. Leaving the `with` block resigns; a term that is dropped without resigning is renewed until
+    the process exits. A term is never valid in a forked child.
+
+    A process can be paused between checking `valid` and acting on it. To be safe against that, send the fencing token
+    `fence` with each side effect, and have the receiver reject stale tokens (see `FenceGuard`).
     """
 
     def __init__(
@@ -67,52 +67,52 @@ class LeaseTerm:
     ) -> None:
         self.name = cell.name
         self.fence = lease.record.fence
-        """A number that is larger than that of every earlier term of this name."""
+        """The fencing token: larger than the token of every earlier term of this lease."""
         self.lost = LostEvent(self)
-        """Set when the work must stop: the lease is over, or somebody asked the holder to hand over."""
+        """Set when the work must stop, because the lease has ended or the leader was asked to resign."""
         self._cell, self._lease, self._metadata, self._clock = cell, lease, note, clock
         self._on_open, self._on_event = on_open, on_event
-        self._record = lease.record  # with the orders that were there at the last look
-        self._rewrite: Callable[[Mapping[str, Any]], bytes] | None = None
-        self._store = ""  # the store's generation in what `_rewrite` encodes
+        self._record = lease.record  # includes the orders seen at the last read
+        self._encoder: Callable[[Mapping[str, Any]], bytes] | None = None
+        self._encoder_generation = ""  # the store generation that `_encoder` writes
         self._forked = fork_detector()
         self._asked = ""
         self._ended = ""
-        self.left = False
-        """Whether this term has resigned. Then send the store no more requests for it: the store may be closed."""
-        self._writing = threading.Lock()  # held by a thread from before its write until the store has answered
-        self._settling = threading.Lock()  # held while a confirmed write becomes the present lease
-        self.asking = threading.Lock()
-        """Held by the lease renewer while it asks the store for this term. It does so only while `left` is false."""
+        self.resigned = False
+        """Whether `resign` was called. After that the store may be closed, so no more requests may be sent."""
+        self._writing = threading.Lock()  # held for the whole round trip of a write
+        self._lease_lock = threading.Lock()  # held while a confirmed write replaces `_lease`
+        self.renewal_lock = threading.Lock()
+        """Held by the renewer during each request for this term, so that `resign` can wait for the request."""
 
     @property
     def register(self) -> Register:
-        """The store that keeps the lease. For the lease renewer."""
+        """The store that holds the lease."""
         return self._cell.register
 
     @property
     def orders(self) -> Mapping[str, Any]:
-        """What operators have ordered (`election.cell.write_orders`), as of the last look at the record."""
+        """Operator commands, such as a pause, as of the last read of the record."""
         return self._record.orders
 
     @property
     def valid(self) -> bool:
-        """Whether leadership is proven now. Once this is false, it stays false."""
+        """Whether this process provably holds the lease right now. Once false, it stays false."""
         if self._ended or self._forked():
             return False
         if self._clock.now() < self._lease.deadline:
             return True
-        # Note the end. Otherwise a renewal that another thread is just accepting could make the term valid again.
+        # Latch the expiry, or a renewal that another thread is accepting could make the term valid again.
         self._ended = self._asked or expired(self._lease)
         return False
 
     def remaining(self) -> float:
-        """Return for how many seconds leadership is still proven, without another renewal; 0.0 if the term is over."""
+        """Return the seconds until the lease expires unless it is renewed; 0.0 if the term has ended."""
         return max(0.0, self._lease.deadline - self._clock.now()) if self.valid else 0.0
 
     @property
     def reason(self) -> str:
-        """Why `lost` is set, in words; empty while it is not set."""
+        """Why `lost` is set; empty while it is not."""
         if self._forked():
             return "this process is a fork of the leader"
         if self._ended:
@@ -120,28 +120,28 @@ class LeaseTerm:
         return self._asked if self.valid else expired(self._lease)
 
     def check(self) -> None:
-        """Do nothing while the work may go on, and raise when it must stop.
+        """Raise if the work must stop.
 
         Raises:
-            LeadershipLost: leadership can no longer be proven, or the holder was asked to stop.
+            LeadershipLost: the lease has ended, or the leader was asked to stop.
         """
         if self.lost.is_set():
             raise LeadershipLost(f"{self.name}: leadership lost (fence {self.fence}): {self.reason}")
 
     def ask_to_stop(self, reason: str) -> None:
-        """Set `lost`, so that the work stops. The lease is still renewed until `resign`."""
+        """Set `lost` so that the work stops. The lease is still renewed until `resign` is called."""
         self._asked = self._asked or reason or "asked to stop"
         self.lost.wake()
 
     def proclaim(self, note: Note) -> None:
-        """Write `note`, metadata of yours, into the record now and at each renewal.
+        """Write the metadata `note` to the lease record, now and with every renewal.
 
         Raises:
-            LeadershipLost: the term is over. Whether the note was written is unknown.
-            StoreUnavailable: the store did not answer. The next renewal writes the note.
-            BadPolicy: the note is not JSON or is too long. The earlier note stays.
+            LeadershipLost: the term has ended. The note may or may not have been written.
+            StoreUnavailable: the store is unreachable. The next renewal writes the note.
+            BadPolicy: the note is not JSON-serializable or is too long. The previous note is kept.
         """
-        if self.valid:  # never so in a forked child, which could wait for ever for a lock that its parent held
+        if self.valid:  # false in a forked child, where the inherited lock may never be released
             with self._writing:
                 before, self._metadata = self._metadata, note
                 try:
@@ -153,78 +153,82 @@ class LeaseTerm:
             raise LeadershipLost(f"{self.name}: leadership lost (fence {self.fence}): {self.reason}")
 
     def resign(self, *, silent: bool = False) -> bool:
-        """End the term and hand over, so that others may lead at once. If the store fails, nothing is raised.
+        """End the term and release the lease, so that another candidate can take over immediately.
+
+        Store errors are logged, not raised.
 
         Args:
-            silent: the store is known not to answer, so do not ask it. Then others lead only after the lease is over.
+            silent: do not contact the store, because it is known to be down. Others wait for the lease to expire.
 
         Returns:
-            False if the store was asked and did not answer.
+            False if the store was contacted and did not respond.
         """
         if self._forked():
             return True
         with self._writing:
-            resigned, self.left = self.left, True
-            led, lease, answered = self.valid and not silent, self._lease, True
-            # Stop leading first: once the record is open, somebody else leads.
+            already_resigned, self.resigned = self.resigned, True
+            was_leading, lease, responded = self.valid and not silent, self._lease, True
+            # Stop leading first: once the record is open, another candidate may take the lease.
             self._end("resigned")
             try:
-                if led:
+                if was_leading:
                     self._open(lease)
             except (StoreUnavailable, BadRecord) as exc:
-                log.warning("%s: could not hand over, so the others wait until the lease is over: %s", self.name, exc)
-                answered = isinstance(exc, BadRecord)
-        if led:
-            with self.asking:  # wait for the renewer: our caller may close the store next, and a request would open it
+                log.warning(
+                    "%s: could not release the lease, so standbys must wait for it to expire: %s", self.name, exc
+                )
+                responded = isinstance(exc, BadRecord)
+        if was_leading:
+            # Wait for the renewer's request. The caller may close the store next, and a late request would reopen it.
+            with self.renewal_lock:
                 pass
-        if not resigned:
+        if not already_resigned:
             emit_event(self._on_event, Event(EventKind.ENDED, self.name, self.fence, reason=self._ended))
-        return answered
+        return responded
 
     def _open(self, lease: Lease) -> None:
-        """Swap our record for an open one. If it was lost and a vacant record is there, swap that."""
+        """Replace this term's record, or the vacant record that replaced it after a loss, with an open one."""
         metadata, expected = metadata_at(self._metadata, self._clock.now()), lease.version
         record = self._cell.record(
             self.fence, State.OPEN, ttl=lease.policy.ttl, note=metadata, before=self._record, over=expected
         )
         while (version := self._cell.swap(record, expected)) is None:
             found, expected = self._cell.read()
-            # Write nothing into an empty cell. That could land late, after another leader's record was lost in turn.
-            # After our deadline do not replace a vacant record. It may be there because the record of a later leader
-            # was lost, and that one leads on.
+            # Never write to an empty cell: the write could land late, after a later leader's record was lost too.
+            # Never replace a vacant record after the deadline: it may stand for a later leader who is still active.
             if found is None or self._clock.now() >= lease.deadline:
                 return
-            # The record is ours whatever its `seq`: a renewal that the store did not answer may have landed.
+            # Ignore `seq`: a renewal that timed out may have landed.
             if (found.holder, found.fence) != (record.holder, record.fence) and found.state is not State.VACANT:
                 return
             record = replace(merge_orders(record, found), store=self._cell.generation(expected))
         self._on_open(record, version)
 
     def renew(self, *, changed: bool = False) -> float:
-        """Renew the lease, and return when to renew it again, in seconds on the term's clock. For the lease renewer.
+        """Renew the lease and return when the next renewal is due, on the term's clock. Called by the renewer.
 
         Args:
-            changed: the cell is known not to have what this term wrote last, so read it first.
+            changed: the cell is known to have changed since this term's last write, so read it first.
 
         Raises:
-            StoreUnavailable: the store did not answer.
-            BadRecord: somebody has overwritten the cell with something that is not a lease.
+            StoreUnavailable: the store is unreachable.
+            BadRecord: the cell was overwritten with something that is not a lease.
         """
-        begun = self._clock.now()
+        started = self._clock.now()
         try:
             with self._writing:
                 self._write(self._metadata, changed=changed)
         except ElectionError as exc:
-            self._report_failure(exc)
+            self._emit_renewal_failed(exc)
             raise
-        self._report(begun)
+        self._emit_renewed(started)
         return self._lease.renew_at
 
-    def renew_aside(self, register: Register) -> bool:
-        """Renew the lease by way of another register for the same store; return whether that succeeded.
+    def renew_from_real_thread(self, register: Register) -> bool:
+        """Renew the lease through a second connection to the same store, and return whether that succeeded.
 
-        This takes no lock: the thread that holds it may stand still. Any other write of this term may come first, or
-        replace this one, and then finds our own record. For the lease renewer.
+        This takes no lock, because the thread that holds it may be blocked. It may race with any other write of this
+        term; the loser then finds the term's own record. Called by the renewer.
 
         Raises:
             StoreUnavailable, BadRecord: as for `renew`.
@@ -232,9 +236,9 @@ class LeaseTerm:
         lease = self._lease
         found, version = read_record(register, self.name)
         if found is None or found.state is not State.HELD or found.key[:2] != lease.record.key[:2]:
-            return False  # `renew` decides what follows from that
+            return False  # leave the decision to `renew`
         sent = self._clock.now()
-        written = register.swap(self.name, self._cell.again(found).encode(), version)
+        written = register.swap(self.name, self._cell.with_next_seq(found).encode(), version)
         if written is None or self._lease is not lease:
             return False
         outcome = renewed(lease, written, sent, self._clock.now())
@@ -243,12 +247,12 @@ class LeaseTerm:
         return isinstance(outcome, Lease)
 
     def begin_renewal(self) -> "Renewal | None":
-        """Return a renewal that is to be sent now, together with others; None if another thread is just writing.
+        """Prepare a renewal to send in a batch, or return None if another thread is writing. Called by the renewer.
 
-        If it succeeds, the lease counts from this moment. For the lease renewer.
+        If the renewal succeeds, the lease is measured from this call.
 
         Raises:
-            BadPolicy: the note is a function, and has returned something that cannot be written.
+            BadPolicy: the note is a function, and its result cannot be written.
         """
         if not self._writing.acquire(blocking=False):
             return None
@@ -260,29 +264,30 @@ class LeaseTerm:
             self._writing.release()
 
     def end_renewal(self, renewal: "Renewal", version: Any | StoreUnavailable | None) -> bool:
-        """Take the store's answer to a renewal, `version`. Return False if the store has refused the renewal.
+        """Apply the store's response to a renewal. Called by the renewer.
 
-        For the lease renewer. After False call `renew(changed=True)`, which reads the cell before it writes.
+        Returns:
+            False if the store rejected the write. The caller must then call `renew(changed=True)`.
 
         Raises:
-            StoreUnavailable: the store did not answer, and this error is the `version`.
+            StoreUnavailable: `version` is this error.
         """
         if isinstance(version, StoreUnavailable):
-            self._report_failure(version)
+            self._emit_renewal_failed(version)
             raise version
         if self._lease is not renewal.lease:
-            return True  # another write of this term was confirmed meanwhile, and renewed the lease
+            return True  # another write has renewed the lease in the meantime
         if version is None:
-            return self._writing.locked()  # another thread is writing, and finds out what is in the cell
+            return self._writing.locked()  # a concurrent writer will read the cell anyway
         self._accept(version, renewal.sent)
-        self._report(renewal.sent)
+        self._emit_renewed(renewal.sent)
         return True
 
     def is_unchanged(self) -> bool:
-        """Return whether the cell still has what this term wrote last, by one look. For the lease renewer.
+        """Return whether the cell still holds this term's last write, using one request. Called by the renewer.
 
         Raises:
-            StoreUnavailable: the store did not answer.
+            StoreUnavailable: the store is unreachable.
         """
         lease = self._lease
         version = self.register.version(self.name)
@@ -290,12 +295,12 @@ class LeaseTerm:
 
     @property
     def writing(self) -> bool:
-        """Whether a thread is just writing, and so finds out what is in the cell."""
+        """Whether a write is in progress. That write will detect any change to the cell."""
         return self._writing.locked()
 
     @property
     def renew_at(self) -> float:
-        """When the lease is to be renewed next, in seconds on the term's clock."""
+        """When the next renewal is due, in seconds on the term's clock."""
         return self._lease.renew_at
 
     @property
@@ -310,24 +315,38 @@ class LeaseTerm:
 
     @property
     def policy(self) -> LeasePolicy:
-        """The timings of the lease."""
+        """The timing settings of the lease."""
         return self._lease.policy
 
     def retry_at(self, now: float) -> float:
-        """Return when to try again after a renewal has failed at `now`."""
+        """Return when to retry a renewal that failed at `now`."""
         return now + self._lease.policy.retry_every
+
+    @property
+    def left(self) -> bool:
+        """Deprecated alias of `resigned`."""
+        return self.resigned
+
+    @property
+    def asking(self) -> threading.Lock:
+        """Deprecated alias of `renewal_lock`."""
+        return self.renewal_lock
+
+    def renew_aside(self, register: Register) -> bool:
+        """Deprecated alias of `renew_from_real_thread`."""
+        return self.renew_from_real_thread(register)
 
     def _write(self, metadata: Note, *, changed: bool = False) -> None:
         expected = None if changed else self._lease.version
         while self.valid:
             lease, sent = self._lease, self._clock.now()
             written = metadata_at(metadata, sent)
-            # `expected` is None if the cell is known to have changed, or if somebody filled the empty cell before us.
+            # `expected` is None if the cell is known to have changed, or if another writer filled the empty cell first.
             if expected is not None:
                 version = self.register.swap(self.name, self._encode(written, expected), expected)
                 if version is not None:
                     return self._accept(version, sent)
-                if self._lease is not lease:  # a renewal by the lease renewer was confirmed meanwhile
+                if self._lease is not lease:  # a batched renewal was confirmed in the meantime
                     expected = self._lease.version
                     continue
             found, expected = self._cell.read()
@@ -339,20 +358,20 @@ class LeaseTerm:
             if found is None:
                 expected = self._post(written)
             elif (record := merge_orders(self._record, found)) != self._record:
-                self._record, self._rewrite = record, None
+                self._record, self._encoder = record, None
         return None
 
     def _encode(self, metadata: Mapping[str, Any], over: Any) -> bytes:
-        """Return the bytes of our next record, which is to replace the version `over`. It gets a number of its own."""
+        """Encode the next record, with a new sequence number, to replace the version `over`."""
         store = self._cell.generation(over)
-        if self._rewrite is None or store != self._store:
-            self._rewrite = self._cell.rewriter(replace(self._record, store=store))
-            self._store = store
-        return self._rewrite(metadata)
+        if self._encoder is None or store != self._encoder_generation:
+            self._encoder = self._cell.rewriter(replace(self._record, store=store))
+            self._encoder_generation = store
+        return self._encoder(metadata)
 
     def _accept(self, version: Any, sent: float) -> None:
-        """Let the lease count from a confirmed write. Of two writes, the one that was sent later has landed later."""
-        with self._settling:
+        """Extend the lease from a confirmed write. Of two confirmed writes, the one sent later has landed later."""
+        with self._lease_lock:
             if sent < self._lease.sent:
                 return
             outcome = renewed(self._lease, version, sent, self._clock.now())
@@ -362,19 +381,16 @@ class LeaseTerm:
             self._end(outcome.reason)
 
     def _post(self, metadata: Mapping[str, Any]) -> Any | None:
-        """Fill the empty cell with a vacant record, and return its version, which our record replaces next.
-
-        Return None if somebody else filled the cell first.
-        """
+        """Write a vacant record to the empty cell and return its version, or None if another writer was first."""
         posted = self._cell.post_vacancy(self.fence, ttl=self.policy.ttl, note=metadata, before=self._record)
         return posted[1] if posted else None
 
-    def _report(self, begun: float) -> None:
+    def _emit_renewed(self, started: float) -> None:
         if self._on_event and self.valid:
-            took, until = self._clock.now() - begun, self._lease.deadline
+            took, until = self._clock.now() - started, self._lease.deadline
             emit_event(self._on_event, Event(EventKind.RENEWED, self.name, self.fence, seconds=took, until=until))
 
-    def _report_failure(self, exc: ElectionError) -> None:
+    def _emit_renewal_failed(self, exc: ElectionError) -> None:
         emit_event(self._on_event, Event(EventKind.RENEWAL_FAILED, self.name, self.fence, reason=str(exc)))
 
     def _end(self, reason: str) -> None:
@@ -388,14 +404,13 @@ class LeaseTerm:
         if exc[:1] != (GeneratorExit,):
             self.resign()
         elif not sys.is_finalizing():
-            # This block is in a generator that the garbage collector closes, maybe in the middle of a renewal. Then
-            # this thread may hold the lock of the store's connection, and would wait for itself. So another thread asks
-            # the store. While the interpreter ends, a thread that is gone may hold that lock for ever. So we ask
-            # nothing then, and the lease runs out.
+            # The garbage collector is closing a generator, possibly in the middle of a renewal. This thread may
+            # already hold the store's connection lock, so resign from another thread. During interpreter shutdown a
+            # dead thread may hold that lock, so the lease is left to expire instead.
             handover = threading.Thread(target=self.resign, name="election-handover")
-            with contextlib.suppress(RuntimeError):  # no new thread can start: then the lease runs out, too
+            with contextlib.suppress(RuntimeError):  # cannot start a thread: let the lease expire
                 handover.start()
-                handover.join(MOMENT)
+                handover.join(GC_HANDOVER_WAIT_SECONDS)
 
     def __repr__(self) -> str:
         state = f"{self.remaining():.3f} s left" if self.valid else self.reason
@@ -403,7 +418,7 @@ class LeaseTerm:
 
 
 class Renewal(NamedTuple):
-    """A renewal that is under way: the lease to prolong, when the renewal began, and its swap."""
+    """A renewal in flight: the lease that it extends, when it started, and its compare-and-swap."""
 
     term: LeaseTerm
     lease: Lease

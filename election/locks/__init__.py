@@ -1,7 +1,6 @@
-"""Locks for all machines together, made of leases.
+"""Distributed locks, semaphores and read-write locks, built on leases.
 
-Each acquisition makes candidates for the leases of which one is enough, and looks at them in turn (`waiting`).
-`politics lock` does the same, but waits in a way of its own, since it also waits for signals.
+Start reading at `lock.py`. Each acquisition (`waiting.py`) polls one candidate per lease until any of them wins.
 """
 
 from election.locks.lock import Lock, ReadWriteLock, Semaphore, exclusive

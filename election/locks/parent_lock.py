@@ -1,11 +1,10 @@
-"""The `politics lock` around this process, whose lock this process would wait for in vain.
+"""Detects a deadlock with an enclosing `politics lock` command.
 
-`politics lock backup -- script` holds the lock until the script has ended. If the script asks for the same lock, each
-waits for the other. So `politics lock` names its lock in an environment variable, and who would wait for it is refused.
+`politics lock backup -- script` holds its lock until the script exits, so a script that requests the same lock would
+wait forever. The command therefore lists its lock in an environment variable, and such a request fails immediately.
 
-A daemon keeps that variable when the lock is long free, or waits beside the command, and then does get the lock. So the
-variable counts only if the record in the store is still the one of that very lock, and if this process has not left the
-session of that `politics lock`, as daemons do with setsid(2).
+A daemon started by the script inherits the variable, but may legitimately wait for the lock. So an entry counts only if
+the store still holds that exact term, and this process has not left the command's session with setsid(2).
 """
 
 import json
@@ -17,43 +16,43 @@ from election.record import Record, State
 from election.term import LeaseTerm
 
 VARIABLE = "POLITICS_LOCKS"
-"""Names all locks around a process, as JSON: for each the id of the process that holds it, its lease and its fence."""
+"""A JSON list of the enclosing locks, each as `[pid, lease name, fencing token]`."""
 
 
 class ParentLockDeadlock(NotElected):
-    """The lock is held by a `politics lock` that waits for this process."""
+    """Raised when the lock is held by a `politics lock` that is waiting for this process to exit."""
 
 
 def held_locks_variable(term: LeaseTerm) -> dict[str, str]:
-    """Return the variable for a command that this process runs while it has `term`."""
-    return {VARIABLE: json.dumps([*_around(), (os.getpid(), term.name, term.fence)])}
+    """Return the environment entry for a child command that runs under `term`."""
+    return {VARIABLE: json.dumps([*_enclosing_locks(), (os.getpid(), term.name, term.fence)])}
 
 
-def refuse_to_wait(lock: str, leases: Mapping[str, Record | None]) -> None:
-    """Raise `ParentLockDeadlock` if each of these leases of a lock is held by a `politics lock` around this process."""
+def check_parent_deadlock(lock: str, leases: Mapping[str, Record | None]) -> None:
+    """Raise `ParentLockDeadlock` if every lease of the lock is held by an enclosing `politics lock`."""
     if VARIABLE not in os.environ:
         return
-    ours = {(name, fence) for pid, name, fence in _around() if _in_our_session(pid)}
-    if all(each and each.state is State.HELD and (name, each.fence) in ours for name, each in leases.items()):
+    ours = {(name, fence) for pid, name, fence in _enclosing_locks() if _in_our_session(pid)}
+    if all(record and record.state is State.HELD and (name, record.fence) in ours for name, record in leases.items()):
         raise ParentLockDeadlock(
-            f"{lock}: the `politics lock` that has started this command holds it until the command ends, so this would "
-            "wait for itself: take the lock once, or choose another name"
+            f"{lock}: the `politics lock` that started this command holds the lock, so the command would wait for "
+            "itself. Take the lock only once, or choose another name"
         )
 
 
-def _around() -> Iterator[tuple[int, str, int]]:
-    """Yield what the variable says. Anybody may have set it, so what makes no sense is left out."""
+def _enclosing_locks() -> Iterator[tuple[int, str, int]]:
+    """Yield the entries of the variable, skipping malformed ones."""
     try:
         listed = json.loads(os.environ.get(VARIABLE, "[]"))
     except (ValueError, RecursionError):
         return
-    for each in listed if isinstance(listed, list) else ():
-        if isinstance(each, list) and list(map(type, each)) == [int, str, int]:
-            yield each[0], each[1], each[2]
+    for entry in listed if isinstance(listed, list) else ():
+        if isinstance(entry, list) and list(map(type, entry)) == [int, str, int]:
+            yield entry[0], entry[1], entry[2]
 
 
 def _in_our_session(pid: int) -> bool:
     try:
         return os.getsid(pid) == os.getsid(0)
-    except (OSError, OverflowError):  # it has ended; or there is no such number
+    except (OSError, OverflowError):  # the process has exited, or the PID is invalid
         return False

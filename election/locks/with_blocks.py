@@ -1,8 +1,7 @@
-"""The `with` blocks of this process that hold a lock.
+"""Tracks the `with` blocks that currently hold a lock in this process.
 
-They are remembered for two reasons. A block may end in another thread than it began in, and then has to find its own
-term. And a thread that would wait for a lock that it holds itself gets an error at once. Otherwise it would wait for
-ever, and renew meanwhile what it waits for.
+This serves two purposes. A block may exit in a different thread than it was entered in, and must still find its own
+term. And a thread that requests a lock it already holds must get an error instead of deadlocking.
 """
 
 import atexit
@@ -18,7 +17,7 @@ from election.register import Register
 from election.runtime.greenlets import in_event_loop
 from election.term import LeaseTerm
 
-_PAUSES = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+_SUSPENDABLE_FLAGS = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
 class Block(NamedTuple):
@@ -27,121 +26,122 @@ class Block(NamedTuple):
     lock: object
     term: LeaseTerm
     thread: int
-    paused: tuple[int, CodeType] | None
-    """The generator or coroutine that the block is in, if any: see `_paused`."""
-    stacked: bool
-    """Whether an `ExitStack` has entered the block, and will end it."""
+    generator: tuple[int, CodeType] | None
+    """The generator or coroutine that contains the block, if any: see `_suspendable_frame`."""
+    via_exit_stack: bool
+    """Whether the block was entered through an `ExitStack`."""
 
-    def is_around(self) -> bool:
-        """Return whether this thread is in the block now, and has not left it paused to do something else."""
-        return self.thread == threading.get_ident() and self.term in _around.get()
+    def encloses_caller(self) -> bool:
+        """Return whether the running code is inside this block, as opposed to having suspended it."""
+        return self.thread == threading.get_ident() and self.term in _enclosing_terms.get()
 
 
-_open: dict[LeaseTerm, Block] = {}
-"""The blocks of all threads."""
+_open_blocks: dict[LeaseTerm, Block] = {}
+"""The open blocks of all threads."""
 
-_around: contextvars.ContextVar[tuple[LeaseTerm, ...]] = contextvars.ContextVar(
+_enclosing_terms: contextvars.ContextVar[tuple[LeaseTerm, ...]] = contextvars.ContextVar(
     "election.locks.with_blocks", default=()
 )
-"""The terms of the blocks around the running code. It is a context variable, since web frameworks run many requests in
-one thread, each in a context of its own."""
+"""The terms of the blocks that enclose the running code. A context variable, because web frameworks run many requests
+in one thread."""
 
 
 def begin(lock: object, term: LeaseTerm, caller: FrameType) -> None:
-    """Remember the block in `caller`, which has taken this lock and holds it by this term."""
-    _open[term] = Block(lock, term, threading.get_ident(), _paused(caller), _is_stacked(caller))
+    """Register a block that `caller` has entered."""
+    _open_blocks[term] = Block(lock, term, threading.get_ident(), _suspendable_frame(caller), _is_exit_stack(caller))
     if not _is_called_by_a_pool(caller):
-        _around.set((*filter(_open.get, _around.get()), term))
+        _enclosing_terms.set((*filter(_open_blocks.get, _enclosing_terms.get()), term))
 
 
 def end(term: LeaseTerm) -> None:
-    """Forget the block that held its lock by this term."""
-    _open.pop(term, None)
-    _around.set(tuple(filter(_open.get, _around.get())))
+    """Unregister the block of `term`."""
+    _open_blocks.pop(term, None)
+    _enclosing_terms.set(tuple(filter(_open_blocks.get, _enclosing_terms.get())))
 
 
-def ending(lock: object, caller: FrameType) -> LeaseTerm | None:
-    """Return the term of that block of this lock which ends in `caller`; None if nobody can tell which block it is.
+def find_exiting_term(lock: object, caller: FrameType) -> LeaseTerm | None:
+    """Return the term of the block that `caller` is exiting, or None if that is ambiguous.
 
-    Several blocks may hold a semaphore through one object, and the work in the others goes on. So the right one has to
-    be found:
+    Several blocks may hold permits through one `Semaphore` object, so the right one has to be found:
 
-    1. A generator or a coroutine ends its own block, whatever thread continues it.
-    2. Other code ends the last block that this thread is in. It ends a generator's block only if there is no other. An
-       `ExitStack` may come from another thread. So an `ExitStack` ends a block of an `ExitStack`, and a `with`
-       statement one of a `with` statement, if there is one.
-    3. If this thread is in no block, the block was begun in another thread. If this lock has only one block, it is that
-       one. If it has several, one that has lost its lease is chosen, since ending that takes the lock from nobody.
+    1. A generator or coroutine exits its own block, whichever thread resumes it.
+    2. Other code exits this thread's innermost block, and a generator's block only as a last resort. An `ExitStack` may
+       come from another thread, so it prefers `ExitStack` blocks, and a `with` statement prefers `with` blocks.
+    3. Otherwise the block was entered in another thread. If the lock has only one block, that is it. If it has several,
+       choose one that has lost its lease, because releasing that is harmless.
     """
-    blocks, paused = [block for block in list(_open.values()) if block.lock is lock], _paused(caller)
-    ours = [block for block in blocks if paused and block.paused == paused]
-    alike = [block for block in blocks if block.stacked == _is_stacked(caller)] or blocks
-    ours = ours or sorted((block for block in alike if block.is_around()), key=lambda block: not block.paused)
-    ours = ours or (blocks if len(blocks) == 1 else [block for block in blocks if not block.term.valid])
-    return ours[-1].term if ours else None
+    blocks, generator = (
+        [block for block in list(_open_blocks.values()) if block.lock is lock],
+        _suspendable_frame(caller),
+    )
+    matches = [block for block in blocks if generator and block.generator == generator]
+    same_style = [block for block in blocks if block.via_exit_stack == _is_exit_stack(caller)] or blocks
+    matches = matches or sorted(
+        (block for block in same_style if block.encloses_caller()), key=lambda block: not block.generator
+    )
+    matches = matches or (blocks if len(blocks) == 1 else [block for block in blocks if not block.term.valid])
+    return matches[-1].term if matches else None
 
 
 def would_wait_for_itself(register: Register, name: str) -> bool:
-    """Return whether this thread is in a block that holds the lease `name`, and so cannot end while the thread waits.
+    """Return whether this thread holds the lease `name` in a block that cannot exit while the thread waits.
 
-    The block may have begun in another context of this thread, such as that of a task. If this is the main thread, if
-    it runs an event loop, or if it is just running the generator of the block, no other thread will end that block.
+    The block may belong to another context of this thread, such as a task. No other thread will exit it if this thread
+    is the main thread, runs an event loop, or is currently running the block's generator.
     """
-    here = threading.get_ident()
-    stays = here == threading.main_thread().ident or in_event_loop()
+    thread_id = threading.get_ident()
+    bound_to_thread = thread_id == threading.main_thread().ident or in_event_loop()
     return any(
-        (block.thread, block.term.name, block.term.register) == (here, name, register)
+        (block.thread, block.term.name, block.term.register) == (thread_id, name, register)
         and block.term.valid
-        and (stays or block.is_around() or _runs(block))
-        for block in list(_open.values())
+        and (bound_to_thread or block.encloses_caller() or _is_on_stack(block))
+        for block in list(_open_blocks.values())
     )
 
 
-def _runs(block: Block) -> bool:
-    """Return whether this thread is just running the generator or coroutine that the block is in."""
+def _is_on_stack(block: Block) -> bool:
+    """Return whether the block's generator or coroutine is on this thread's call stack."""
     frame: FrameType | None = sys._getframe()
-    while frame and (id(frame), frame.f_code) != block.paused:
+    while frame and (id(frame), frame.f_code) != block.generator:
         frame = frame.f_back
     return frame is not None
 
 
 @atexit.register
 def _close_generators() -> None:
-    """Close the generators of the main thread that are paused in a block, so that they release their locks.
+    """Close the main thread's generators that are suspended in a block, so that they release their locks.
 
-    The interpreter would close them a moment later. But by then a thread that is gone may hold the lock of the store's
-    connection.
+    The interpreter would close them later, but by then a dead thread may hold the store's connection lock.
     """
-    here = threading.get_ident()
-    blocks = [block for block in list(_open.values()) if block.thread == here]
-    paused = {block.paused[0]: block.term for block in blocks if block.paused}
-    for each in gc.get_objects() if paused else ():
-        if type(each) is GeneratorType and (term := paused.get(id(each.gi_frame))):
-            each.close()
+    thread_id = threading.get_ident()
+    blocks = [block for block in list(_open_blocks.values()) if block.thread == thread_id]
+    generator = {block.generator[0]: block.term for block in blocks if block.generator}
+    for obj in gc.get_objects() if generator else ():
+        if type(obj) is GeneratorType and (term := generator.get(id(obj.gi_frame))):
+            obj.close()
             term.resign()
 
 
-def _paused(caller: FrameType) -> tuple[int, CodeType] | None:
-    """Return what identifies the generator or coroutine that calls, maybe by `contextlib`; None if there is none.
+def _suspendable_frame(caller: FrameType) -> tuple[int, CodeType] | None:
+    """Identify the calling generator or coroutine, looking through `contextlib`. Return None for other callers.
 
-    It is not the frame itself. A reference to the frame would keep its variables alive, and a generator that nobody
-    continues any more would never be closed.
+    The result is not the frame itself: that reference would stop an abandoned generator from being closed.
     """
     frame: FrameType | None = caller
     while frame and frame.f_globals.get("__name__") == "contextlib":
         frame = frame.f_back
-    return (id(frame), frame.f_code) if frame and frame.f_code.co_flags & _PAUSES else None
+    return (id(frame), frame.f_code) if frame and frame.f_code.co_flags & _SUSPENDABLE_FLAGS else None
 
 
-def _is_stacked(caller: FrameType) -> bool:
+def _is_exit_stack(caller: FrameType) -> bool:
     return caller.f_globals.get("__name__") == "contextlib"
 
 
 def _is_called_by_a_pool(caller: FrameType) -> bool:
-    """Return whether a pool of threads has called the caller, so that the thread does something else when it pauses."""
+    """Return whether a thread pool resumed `caller` directly, so that the thread moves on when it suspends."""
     frame: FrameType | None = caller
     while frame and (
-        frame.f_code.co_flags & _PAUSES
+        frame.f_code.co_flags & _SUSPENDABLE_FLAGS
         or frame.f_globals.get("__name__") in ("contextlib", "concurrent.futures.thread", "threading")
     ):
         frame = frame.f_back

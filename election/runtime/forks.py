@@ -1,4 +1,4 @@
-"""Forked children: they get a copy of every object of their parent, and must not use its locks, sockets and threads."""
+"""Fork safety. A forked child inherits its parent's objects, but must not use their locks, sockets or threads."""
 
 import functools
 import logging
@@ -16,15 +16,15 @@ T = TypeVar("T")
 log = logging.getLogger("election")
 
 no_fork = threading.RLock()
-"""Nobody forks this process while another thread has it, so take it for moments only.
+"""Blocks `os.fork` in other threads while it is held, so hold it only briefly.
 
-It is for locks that are not ours, which would stay locked in the child for ever: Python's lock of a module that is
-imported, and those that OpenSSL takes when a TLS context is made.
+It protects third-party locks that would otherwise stay locked forever in the child: Python's import locks, and the
+locks that OpenSSL takes while it creates a TLS context.
 """
 
 _generation, _pid = 0, getpid()
-_noticing = threading.Lock()
-_calls: set[Callable[[], Callable[[], object] | None]] = set()
+_pid_check_lock = threading.Lock()
+_callbacks: set[Callable[[], Callable[[], object] | None]] = set()
 
 
 class ProcessLocal(Generic[T]):
@@ -55,73 +55,71 @@ class ProcessLocal(Generic[T]):
 
 
 def fork_detector() -> Callable[[], bool]:
-    """Return a function that returns True in forked children of this process, and False in the process itself.
+    """Return a function that returns False in this process, and True in any process forked from it.
 
-    An object that owns locks, sockets or threads asks this function before it uses them. It compares two numbers.
-    Python counts for us in each child before `os.fork` returns there, and so does every library that forks and goes on
-    with Python, since it must call `PyOS_AfterFork_Child`. Only a callback that was registered with
-    `os.register_at_fork` before this module was imported runs earlier, and must not ask.
+    The check compares a counter that an `os.register_at_fork` hook increments. Fork hooks registered before this module
+    was imported run earlier than that, and must not use a detector.
 
-    uWSGI does not call it, unless `py-call-osafterfork` is set. So there we compare the numbers of the processes, too,
-    which takes longer. To `Thread.is_alive`, the threads that have stayed in the parent live in the child.
+    uWSGI skips fork hooks unless `py-call-osafterfork` is set, so under uWSGI the check also compares process IDs,
+    which is slower. `Thread.is_alive` is no substitute: there it reports the parent's threads as alive.
     """
     return _detector(_current_generation())
 
 
 @functools.cache  # so that all objects of a process share one function
-def _detector(made: int) -> Callable[[], bool]:
-    if _tells_nobody():
-        return lambda: _current_generation() != made
-    return lambda: _generation != made
+def _detector(generation: int) -> Callable[[], bool]:
+    if _under_uwsgi():
+        return lambda: _current_generation() != generation
+    return lambda: _generation != generation
 
 
-def _tells_nobody() -> bool:
-    return "uwsgi" in sys.modules  # this module exists in the processes of uWSGI only
+def _under_uwsgi() -> bool:
+    return "uwsgi" in sys.modules  # only uWSGI provides this module
 
 
 def _current_generation() -> int:
-    """Count as Python would have done, if this process has been forked since. Return the generation."""
-    if _tells_nobody() and getpid() != _pid:
-        with _noticing:
+    """Return the fork count, first running the fork hooks if uWSGI has skipped them."""
+    if _under_uwsgi() and getpid() != _pid:
+        with _pid_check_lock:
             if getpid() != _pid:
-                _forked()
+                _after_fork()
     return _generation
 
 
-@functools.cache  # so that it is said once
+@functools.cache  # log once
 def warn_if_uwsgi_will_fork() -> None:
-    """Say so if uWSGI is going to fork this process, in which a thread is started now.
+    """Log an error if uWSGI will fork this process. Call this when starting a thread.
 
-    If that thread runs at this very moment, it holds Python's lock, and nobody gives it back in the child.
+    If that thread holds the GIL at the moment of the fork, the GIL is never released in the child.
     """
     uwsgi: Any = sys.modules.get("uwsgi")
-    if not hasattr(uwsgi, "masterpid"):  # it may also be a file of the program
+    if not hasattr(uwsgi, "masterpid"):  # the application may have its own module of that name
         return
     if uwsgi.worker_id() or uwsgi.mule_id() or not (uwsgi.masterpid() or uwsgi.numproc > 1):
         return
     if not uwsgi.opt.keys() & {"py-call-osafterfork", "py-call-uwsgi-fork-hooks"}:
-        log.error("uWSGI forks this process, in which threads run now, so its workers may hang: set `lazy-apps = true`")
+        log.error("uWSGI will fork this process while threads are running, so workers may hang; set `lazy-apps = true`")
 
 
 def call_after_fork(function: Callable[[], object]) -> None:
-    """Have `function` called in each forked child, before `os.fork` returns there; under uWSGI some time later.
+    """Call `function` in every forked child, before `os.fork` returns. Under uWSGI the call happens later.
 
-    What has a socket closes the child's copy there. A child may close all files, as daemons do, and open others under
-    the same numbers. Then it would close these.
-
-    A bound method is held weakly, so that this does not keep its object alive.
+    Use it to close inherited sockets promptly. A daemonizing child may close all descriptors and reuse their numbers,
+    and a late close would then hit the wrong file. Bound methods are held weakly.
     """
-    _calls.add(weakref.WeakMethod(function, _calls.discard) if isinstance(function, MethodType) else lambda: function)
+    _callbacks.add(
+        weakref.WeakMethod(function, _callbacks.discard) if isinstance(function, MethodType) else lambda: function
+    )
 
 
-def _forked() -> None:
+def _after_fork() -> None:
     global _generation, _pid
     _generation, _pid = _generation + 1, getpid()
-    for call in tuple(_calls):
+    for call in tuple(_callbacks):
         if function := call():
             function()
 
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork
     os.register_at_fork(before=no_fork.acquire, after_in_parent=no_fork.release, after_in_child=no_fork.release)
-    os.register_at_fork(after_in_child=_forked)
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,8 +1,7 @@
-"""Programs that gevent or eventlet has patched.
+"""Support for processes that gevent or eventlet has monkey-patched.
 
-There `threading` makes greenlets, which all share one real thread. A driver written in C, a long computation and
-`subprocess` of another library keep that thread busy, and then no greenlet renews a lease. So a real thread stands by,
-and renews what is overdue. It has connections of its own, since a patched socket belongs to the thread that made it.
+In such a process `threading` creates greenlets, which share one OS thread. A C driver or a long computation blocks all
+of them, including the lease renewer. This module starts real OS threads for work that must continue anyway.
 """
 
 import atexit
@@ -19,47 +18,47 @@ from election.runtime.forks import fork_detector
 
 log = logging.getLogger("election")
 
-ENDING = 1.0
-"""Seconds for which the end of the process waits for its real threads."""
+EXIT_WAIT_SECONDS = 1.0
+"""How long an exiting process waits for its real threads."""
 _running = dict[object, Callable[[], bool]]()
-"""The work of the real threads, each with a detector of forks, since a child does not have them."""
-_ends = False
+"""The function of each real thread, with a fork detector because threads do not survive a fork."""
+_exiting = False
 
 
 class RealThreads(NamedTuple):
-    """Functions that gevent or eventlet has replaced."""
+    """The original, unpatched threading functions."""
 
     start: Callable[[Callable[[], object], tuple[()]], object]
-    """Starts a real thread, which is a daemon."""
+    """Starts a real daemon thread."""
     sleep: Callable[[float], object]
-    """Waits in such a thread."""
+    """Sleeps in a real thread."""
 
 
 def real_threads() -> RealThreads | None:
-    """Return how to start a real thread, if `threading` makes greenlets now; None if it makes real threads."""
+    """Return the unpatched functions if `threading` creates greenlets, otherwise None."""
     gevent: Any = sys.modules.get("gevent.monkey")
     if gevent and gevent.is_module_patched("threading"):
         return RealThreads(gevent.get_original("_thread", "start_new_thread"), gevent.get_original("time", "sleep"))
     if gevent and gevent.is_module_patched("socket"):
-        _warn_of_sockets()
+        _warn_partial_patch()
     eventlet: Any = sys.modules.get("eventlet.patcher")
     if eventlet and eventlet.is_monkey_patched("thread"):
         return RealThreads(eventlet.original("_thread").start_new_thread, eventlet.original("time").sleep)
     return None
 
 
-@functools.cache  # so that it is said once
-def _warn_of_sockets() -> None:
+@functools.cache  # log once
+def _warn_partial_patch() -> None:
     log.error(
-        "gevent has patched sockets and not threads, so most stores fail, whose connections are "
-        "used by several threads: call monkey.patch_all() without thread=False"
+        "gevent has patched sockets but not threads, which breaks most stores because they share connections "
+        "between threads; call monkey.patch_all() without thread=False"
     )
 
 
 def start_real_thread(real: RealThreads, work: Callable[[], object]) -> None:
-    """Run `work` in a real thread. It must end soon when `process_ends`, which waits for it.
+    """Run `work` in a real thread. It must return promptly once `is_exiting()` is true.
 
-    If Python stops a thread in the middle of a switch between greenlets, that crashes the process.
+    The process waits for the thread at exit, because killing it during a greenlet switch crashes the interpreter.
     """
 
     def run() -> None:
@@ -73,27 +72,27 @@ def start_real_thread(real: RealThreads, work: Callable[[], object]) -> None:
     real.start(run, ())
 
 
-def process_ends() -> bool:
-    """Return whether the interpreter has begun to end."""
-    return _ends
+def is_exiting() -> bool:
+    """Return whether the interpreter has started to shut down."""
+    return _exiting
 
 
-@functools.cache  # so that it is registered once
+@functools.cache  # register once
 def _wait_at_exit(real: RealThreads) -> None:
     @atexit.register
     def wait() -> None:
-        global _ends
-        _ends, end = True, time.monotonic() + ENDING
+        global _exiting
+        _exiting, end = True, time.monotonic() + EXIT_WAIT_SECONDS
         while not all(forked() for forked in tuple(_running.values())) and time.monotonic() < end:
             real.sleep(0.005)
 
 
 def in_event_loop() -> bool:
-    """Return whether the caller is in an event loop, which would stand still if it waited.
+    """Return whether the caller runs inside an asyncio event loop, which a blocking call would stall.
 
-    The loop that asyncio names belongs to the real thread. So with greenlets it may be run by another one.
+    asyncio tracks the running loop per OS thread, so with greenlets the loop may belong to another greenlet.
     """
-    asyncio: Any = sys.modules.get("asyncio.events")  # without this module no loop runs
+    asyncio: Any = sys.modules.get("asyncio.events")  # if it is not imported, no loop is running
     if not asyncio or not asyncio._get_running_loop():
         return False
     frame: FrameType | None = sys._getframe()
@@ -103,9 +102,9 @@ def in_event_loop() -> bool:
 
 
 def join_thread(thread: threading.Thread, seconds: float) -> None:
-    """Wait for the end of a thread, for so many seconds at most.
+    """Join a thread with a timeout.
 
-    On Python 3.13 and later, eventlet raises its `Timeout` when they are over, and `Thread.join` would raise that.
+    On Python 3.13 and later, eventlet makes `Thread.join` raise its own `Timeout` instead of returning.
     """
     try:
         thread.join(seconds)
@@ -114,7 +113,7 @@ def join_thread(thread: threading.Thread, seconds: float) -> None:
             raise
 
 
-def end_thread() -> None:
-    """Free what gevent keeps for the real thread that calls this and ends."""
+def destroy_thread_hub() -> None:
+    """Release gevent's resources for the calling real thread, which is about to exit."""
     if gevent := sys.modules.get("gevent"):
         gevent.get_hub().destroy(destroy_loop=True)

@@ -1,23 +1,23 @@
-"""Our loggers, in a program that has configured logging.
+"""Re-enables this library's loggers after the application has configured logging.
 
-`logging.config.dictConfig` and `fileConfig` disable all loggers that exist already, unless told otherwise. Ours
-exist by then, since a program imports us first. So it would hear neither of a leader, nor of an error in its own work.
+By default, `logging.config.dictConfig` and `fileConfig` disable every existing logger. Ours already exist by then, so
+the application would miss leader changes and errors in its own jobs.
 """
 
 import logging
 
 LOGGER_PREFIXES = {"politics", "election", "discovery"}
-"""The first words of the names of our loggers."""
+"""The top-level names of this library's loggers."""
 
-_other = logging.getLogger("a logger that no program names")
-"""If this one is disabled, all were. If it is not, the program has disabled the others by name."""
+_canary = logging.getLogger("a logger that no program names")
+"""A canary: if it is disabled, all existing loggers were, as opposed to ours being disabled by name."""
 
 
 def enable_loggers() -> None:
-    """Enable our loggers again if the program has disabled all that existed, and none of ours by name."""
-    if not _other.disabled:
+    """Re-enable this library's loggers if they were disabled wholesale."""
+    if not _canary.disabled:
         return
     for name, logger in [*logging.root.manager.loggerDict.items()]:
         if isinstance(logger, logging.Logger) and name.partition(".")[0] in LOGGER_PREFIXES:
             logger.disabled = False
-    _other.disabled = False
+    _canary.disabled = False

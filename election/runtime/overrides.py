@@ -1,7 +1,7 @@
-"""The machine on which this process runs, as far as a test can replace it.
+"""The seam through which `politics.testing` replaces time, threads, locks, event loops and stores.
 
-Workers and locks get their time, threads, locks, event loops and stores from functions that first ask here. So a test
-hands in one object, and need not know which module does what. `politics.testing` uses this.
+Workers and locks obtain those through functions that check for a `FakeMachine` first, so a test installs one object
+instead of patching many modules.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class FakeMachine(Protocol):
-    """What a test hands in, in the place of the real machine."""
+    """A test double for the host."""
 
     def now(self) -> float:
         """See `Clock.now`."""
@@ -32,11 +32,11 @@ class FakeMachine(Protocol):
         ...
 
     def thread(self, work: Callable[[], object], name: str) -> threading.Thread:
-        """Return a daemon thread that has not started."""
+        """Return an unstarted daemon thread."""
         ...
 
     def lock(self) -> AbstractContextManager[Any]:
-        """Return a lock whose holder may wait."""
+        """Return a lock that may be held across a wait."""
         ...
 
     def event_loop(self) -> asyncio.AbstractEventLoop:
@@ -44,37 +44,36 @@ class FakeMachine(Protocol):
         ...
 
     def open_store(self, url: str) -> Any:
-        """Return a `Register`, whatever the URL."""
+        """Return a `Register` for any URL."""
         ...
 
 
-handed_in = list[tuple[FakeMachine, Callable[[], bool]]]()
-"""Empty outside of such tests. The clock, which is read very often, looks here before it calls
-`current_fake_machine`."""
+active_overrides = list[tuple[FakeMachine, Callable[[], bool]]]()
+"""The stack of active overrides; empty outside tests. The clock checks it directly, to save a function call."""
 
 
 @contextlib.contextmanager
 def override_machine(machine: FakeMachine, *, applies: Callable[[], bool]) -> Iterator[None]:
     """Use `machine` during this block, on all threads on which `applies` returns True."""
-    handed_in.append((machine, applies))
+    active_overrides.append((machine, applies))
     try:
         yield
     finally:
-        handed_in.pop()
+        active_overrides.pop()
 
 
 def current_fake_machine() -> FakeMachine | None:
-    """Return the machine that a test has handed in, if it applies to the current thread; None for the real one."""
-    return handed_in[-1][0] if handed_in and handed_in[-1][1]() else None
+    """Return the override that applies to the current thread, or None."""
+    return active_overrides[-1][0] if active_overrides and active_overrides[-1][1]() else None
 
 
 def new_thread(work: Callable[[], object], name: str) -> threading.Thread:
-    """Return a daemon thread that has not started."""
-    test = current_fake_machine()
-    return test.thread(work, name) if test else threading.Thread(target=work, name=name, daemon=True)
+    """Return an unstarted daemon thread."""
+    fake = current_fake_machine()
+    return fake.thread(work, name) if fake else threading.Thread(target=work, name=name, daemon=True)
 
 
 def new_lock() -> AbstractContextManager[Any]:
-    """Return a lock whose holder may wait."""
-    test = current_fake_machine()
-    return test.lock() if test else threading.Lock()
+    """Return a lock that may be held across a wait."""
+    fake = current_fake_machine()
+    return fake.lock() if fake else threading.Lock()

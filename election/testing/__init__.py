@@ -1,4 +1,4 @@
-"""For tests of what you build on `election`: a clock that jumps, a store that fails, a verifier, scenarios.
+"""Test doubles for code built on `election`: a fake clock, a faulty store, a safety verifier and scenarios.
 
     clock = FakeClock()
     renewer = LeaseRenewer(clock)
@@ -7,9 +7,8 @@
     term = Candidate(link, "billing", clock=clock, renew_with=lambda _register, term: renewer.add(term)).attempt()
     store.restart()
 
-Nothing here sleeps, and nothing is random: the same calls have the same outcome. (A campaign has jitter while the store
-does not answer: pass `Candidate(chance=)` to control it.) The idea of a clock that jumps to the next deadline is
-trio's, and that of a verifier is hashicorp/raft's.
+Nothing here sleeps, and everything is deterministic; pass `Candidate(rng=)` to also control retry jitter. Start reading
+at `fakes.py`. The jumping clock is modelled on trio's, and the verifier on hashicorp/raft's.
 """
 
 from election.testing.fakes import FakeClock, Fault, FaultyRegister, FaultyStore

@@ -1,4 +1,4 @@
-"""A clock that jumps and a store that fails on command."""
+"""A fake clock, and an in-memory store with fault injection."""
 
 import collections
 import contextlib
@@ -15,16 +15,15 @@ from election.clock import Clock
 from election.durations import Duration, total_seconds
 from election.errors import StoreUnavailable
 from election.register import Cell, FullRegister, Swap
-from election.runtime.forks import fork_detector
+from election.runtime.forks import ProcessLocal
 
 
 class FakeClock:
-    """A clock that stands still until you move it or wait on it.
+    """A clock that advances only when it is moved or waited on.
 
     Args:
-        now: what it shows at first, in seconds.
-        on_advance: called with the new time after each move, in the thread that moved the clock. A simulation can do
-            its next step there.
+        now: the initial time in seconds.
+        on_advance: called with the new time after each move, in the thread that moved the clock.
     """
 
     def __init__(self, now: float = 1000.0, *, on_advance: Callable[[float], None] | None = None) -> None:
@@ -32,23 +31,23 @@ class FakeClock:
         self._on_advance = on_advance
 
     def now(self) -> float:
-        """Return what the clock shows."""
+        """Return the current fake time."""
         return self._now
 
     def advance(self, seconds: Duration) -> None:
-        """Let `seconds` pass."""
+        """Move the clock forward by `seconds`."""
         self._now += max(0.0, total_seconds(seconds))
         if self._on_advance:
             self._on_advance(self._now)
 
     def wait(self, event: threading.Event, seconds: Duration) -> bool:
-        """Let `seconds` pass at once, unless `event` is set; return whether it is set."""
+        """Advance by `seconds` immediately unless `event` is set, and return whether it is set."""
         if not event.is_set():
             self.advance(seconds)
         return event.is_set()
 
     def skewed(self, rate: float = 1.0, offset: Duration = 0.0) -> Clock:
-        """Return the same time on a worse clock, which runs `rate` times as fast and shows `offset` seconds more."""
+        """Return a view of this clock that runs `rate` times as fast and is `offset` seconds ahead."""
         return _Skewed(self, rate, total_seconds(offset))
 
 
@@ -64,7 +63,7 @@ class _Skewed:
 
 
 class Fault(enum.Enum):
-    """What happens to a swap that the store does not answer. The caller sees no difference."""
+    """The fate of a swap that gets no response. The caller cannot tell them apart."""
 
     UNANSWERED = "the write lands"
     DROPPED = "the write never lands"
@@ -72,39 +71,42 @@ class Fault(enum.Enum):
 
 
 class FaultyStore:
-    """Cells that several clients share, each through a `link` of its own, in a store that fails on command.
+    """An in-memory store with fault injection. Each client connects through its own `link()`.
 
-    It forgets as memcached does. A restart drops all cells, and versions from before it are void. `remembers` says yes
-    only if the store has been up for long enough and has dropped no cell since it started. `age` says for how many
-    seconds it has been up at first. `restore` brings back earlier cells, and begins another generation.
+    It loses data as memcached does: a restart drops all cells and invalidates old versions.
 
-    With `hints` each write sends a hint to those who watch its cell (`Register.watch`), in the thread that writes.
-    While `mute` is true, hints are lost. `live` is what the watchers are told. `tell` sends a hint for no reason.
+    Args:
+        clock: the time source.
+        age: the store's initial uptime in seconds.
+        hints: send change notifications, from the writing thread. Set the attribute `mute` to drop them, and `live` to
+            control what subscribers are told about their subscription.
     """
 
     def __init__(self, clock: Clock, age: Duration = math.inf, *, hints: bool = False) -> None:
         self.hints, self.mute, self.live = hints, False, True
-        self._watches: dict[str, dict[FaultyHints, None]] = {}
         self._changed: collections.deque[str] = collections.deque()
         self.cells: dict[str, Cell] = {}
         self._clock = clock
-        self._born = clock.now() - total_seconds(age)
+        self._started_at = clock.now() - total_seconds(age)
         self._lossy = False
         self._epoch = 1
         self._versions = itertools.count(1)
-        self._late: list[tuple[int, str, bytes, Any]] = []
+        self._delayed: list[tuple[int, str, bytes, Any]] = []
         self._name = uuid.uuid4().hex
-        self._lock, self._forked = threading.RLock(), fork_detector()
+        self._lock = ProcessLocal(threading.RLock)
+        self._subscriptions = ProcessLocal(dict[str, dict["FaultyHints", None]])
 
     @property
     def lock(self) -> threading.RLock:
-        """Held while a cell is read or changed. A forked child gets a copy of the cells, and a lock of its own."""
-        if self._forked():
-            self._lock, self._watches, self._forked = threading.RLock(), {}, fork_detector()
-        return self._lock
+        """Held while a cell is read or changed. A forked child gets a copy of the cells and a new lock."""
+        return self._lock.get()
+
+    @property
+    def _watches(self) -> dict[str, dict["FaultyHints", None]]:
+        return self._subscriptions.get()
 
     def link(self) -> "FaultyRegister":
-        """Return one more client."""
+        """Return a new client of this store."""
         return FaultyRegister(self)
 
     def evict(self, name: str) -> None:
@@ -118,16 +120,16 @@ class FaultyStore:
         self._lossy = True
 
     def restart(self) -> None:
-        """Forget everything: the cells, delayed writes, the count of versions, and whether a cell was dropped."""
+        """Simulate a restart: drop all cells and delayed writes, and reset the version counter and uptime."""
         self.cells.clear()
-        self._late.clear()
-        self._lossy, self._born = False, self._clock.now()
+        self._delayed.clear()
+        self._lossy, self._started_at = False, self._clock.now()
         self._epoch += 1
         self._versions = itertools.count(1)
 
     def restore(self, cells: Mapping[str, Cell]) -> None:
-        """Restore a backup, and begin another generation. `cells` is an earlier copy of the attribute `cells`."""
-        self._lossy, self._born = False, self._clock.now()
+        """Restore a backup, which starts a new generation. `cells` is an earlier copy of `self.cells`."""
+        self._lossy, self._started_at = False, self._clock.now()
         self._epoch += 1
         self.cells = {name: Cell(cell.data, (self._epoch, next(self._versions))) for name, cell in cells.items()}
 
@@ -136,21 +138,21 @@ class FaultyStore:
         self.cells[name] = Cell(data, (self._epoch, next(self._versions)))
 
     def deliver(self) -> int:
-        """Carry out the writes that were delayed, in their order; return how many of them have landed."""
-        late, self._late = self._late, []
-        landed = sum(self._swap(name, data, expected) is not None for _, name, data, expected in late)
+        """Apply the delayed writes in order, and return how many succeeded."""
+        delayed, self._delayed = self._delayed, []
+        landed = sum(self._swap(name, data, expected) is not None for _, name, data, expected in delayed)
         self._send_hints()
         return landed
 
     def tell(self, name: str) -> None:
-        """Send a hint to all who watch the cell `name`."""
+        """Send a change notification to all subscribers of `name`, whether or not it has changed."""
         with self.lock:
             watches = list(self._watches.get(name, ()))
         for hints in watches:
             hints.news()
 
     def _send_hints(self) -> None:
-        """Send the hints of the writes that have landed. Do not hold the lock when you call this."""
+        """Notify subscribers of completed writes. The caller must not hold the lock."""
         while self._changed:
             with contextlib.suppress(IndexError):  # another thread was first
                 name = self._changed.popleft()
@@ -158,12 +160,12 @@ class FaultyStore:
                     self.tell(name)
 
     def identity(self) -> str:
-        """Name this store, until it restarts."""
+        """Return the store's identity, which changes on restart."""
         return f"faulty:{self._name}:{self._epoch}:{os.getpid()}"
 
     def remembers(self, seconds: float) -> bool:
-        """Return whether it has been up for longer, and has dropped no cell since it started."""
-        return not self._lossy and self._clock.now() - self._born > seconds
+        """Return whether the store has been up for more than `seconds` without dropping a cell."""
+        return not self._lossy and self._clock.now() - self._started_at > seconds
 
     def _swap(self, name: str, data: bytes, expected: tuple[int, int] | None) -> tuple[int, int] | None:
         cell = self.cells.get(name)
@@ -176,7 +178,7 @@ class FaultyStore:
 
 
 class FaultyHints:
-    """Hints of a `FaultyStore` about one name."""
+    """A subscription to one cell of a `FaultyStore`."""
 
     def __init__(self, store: FaultyStore, name: str, news: Callable[[], object]) -> None:
         self.news, self._store, self._name = news, store, name
@@ -185,23 +187,26 @@ class FaultyHints:
 
     @property
     def live(self) -> bool:
-        """What the store says."""
+        """The store's `live` flag."""
         return self._store.live
 
     def close(self) -> None:
-        """Send no more hints."""
+        """Unsubscribe."""
         with self._store.lock:
-            same = self._store._watches.get(self._name, {})
-            same.pop(self, None)
-            if not same:
+            subscribers = self._store._watches.get(self._name, {})
+            subscribers.pop(self, None)
+            if not subscribers:
                 self._store._watches.pop(self._name, None)
 
 
 class FaultyRegister(FullRegister):
-    """One client of a `FaultyStore`: a `Register` whose calls fail, or are interrupted, on command.
+    """One client of a `FaultyStore`: a `Register` with fault injection.
 
-    `cut`: while it is true, every call raises `StoreUnavailable`. `before` and `after` are called with the name of each
-    method before it does anything and before it returns: there a test lets time pass, lets others run, or raises.
+    Attributes:
+        cut: while true, every call raises `StoreUnavailable`.
+        calls: the number of calls so far.
+        before, after: hooks called with the method name around each call. Use them to advance time, run other
+            clients or raise.
     """
 
     def __init__(self, store: FaultyStore) -> None:
@@ -213,7 +218,7 @@ class FaultyRegister(FullRegister):
         self._faults: list[Fault | None] = []
 
     def fail(self, *faults: Fault | None) -> None:
-        """Let the next swaps fail, each with one of these faults. None lets one succeed."""
+        """Queue one fault for each of the next swaps. None lets a swap succeed."""
         self._faults += faults
 
     def _call(self, method: str, work: Callable[[], Any]) -> Any:
@@ -234,7 +239,7 @@ class FaultyRegister(FullRegister):
         return str(self._call("identity", self.store.identity))
 
     def shard(self, name: str) -> "FaultyRegister":
-        """Return itself."""
+        """Return this register."""
         return self
 
     def read(self, name: str) -> Cell | None:
@@ -243,11 +248,11 @@ class FaultyRegister(FullRegister):
         return cell
 
     def swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
-        """Compare and swap, unless a fault is due."""
+        """Compare and swap, applying the next queued fault."""
         return self._call("swap", lambda: self._swap(name, data, expected))
 
     def swap_many(self, swaps: Sequence[Swap]) -> list[Any | StoreUnavailable | None]:
-        """Do each swap in turn until a fault is due. The same fault then meets all later ones, which get no answer."""
+        """Perform the swaps in order. The first fault also applies to all later swaps in the batch."""
         try:
             answers: list[Any | StoreUnavailable | None] = self._call("swap_many", lambda: self._swap_in_turn(swaps))
         except StoreUnavailable as exc:
@@ -271,7 +276,7 @@ class FaultyRegister(FullRegister):
     def _swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
         fault = self._faults.pop(0) if self._faults else None
         if fault is Fault.DELAYED:
-            self.store._late.append((self.store._epoch, name, data, expected))
+            self.store._delayed.append((self.store._epoch, name, data, expected))
         elif fault is not Fault.DROPPED:
             version = self.store._swap(name, data, expected)
             if fault is None:
@@ -279,7 +284,7 @@ class FaultyRegister(FullRegister):
         raise StoreUnavailable("the store did not answer")
 
     def watch(self, name: str, news: Callable[[], object]) -> FaultyHints | None:
-        """Have `news` called after each write, if the store has hints."""
+        """Call `news` after each write, if the store has `hints` enabled."""
         return FaultyHints(self.store, name, news) if self.store.hints else None
 
     def generation(self, version: tuple[int, int]) -> str:
@@ -287,7 +292,7 @@ class FaultyRegister(FullRegister):
         return str(version[0])
 
     def remembers(self, seconds: float) -> bool:
-        """Return what the store says."""
+        """Delegate to the store."""
         return bool(self._call("remembers", lambda: self.store.remembers(seconds)))
 
     def names(self) -> Iterable[str]:

@@ -1,14 +1,14 @@
-"""Scenarios of an election, one step per line.
+"""A small language for election scenarios, with one step per line.
 
     candidates 3
     ttl 10
-    tick 1            # let 1 s pass: everybody who is alive looks, renews and campaigns
+    tick 1            # advance 1 s, while live candidates poll, renew and campaign
     leader? 1
     kill 1
     leader within 10.5
     fence grew?
 
-`Scenario.WORDS` lists the steps. Whatever happens, a `Verifier` watches that there are never two leaders.
+`Scenario.WORDS` lists the steps. A `Verifier` checks throughout that there are never two leaders.
 """
 
 from collections.abc import Callable, Iterator
@@ -29,11 +29,11 @@ NAME = "scenario"
 
 
 class ScenarioFailed(AssertionError):
-    """A step of a scenario did not turn out as it says; the message names its line."""
+    """Raised when a scenario step is invalid or its assertion fails. The message includes the line number."""
 
 
 class _Member:
-    """One candidate in a process of its own, with its own clock and its own link to the store."""
+    """A simulated process: one candidate with its own clock and store connection."""
 
     def __init__(self, number: int, store: FaultyStore, clock: Clock, rate: float, policy: LeasePolicy) -> None:
         self.who, self.link, self.rate, self.clock = str(number), store.link(), rate, clock
@@ -44,40 +44,40 @@ class _Member:
         self.term: LeaseTerm | None = None
         self.alive = self.willing = True
         self.paused = 0
-        self.trouble = ""
+        self.error = ""
 
     @property
     def valid(self) -> bool:
         return self.alive and self.term is not None and self.term.valid
 
     def step(self) -> None:
-        self.trouble = ""
+        self.error = ""
         try:
             self.renewer.renew_due()
             if not self.valid and self.willing:
                 self.term = self.candidate.attempt() or self.term
         except (StoreUnavailable, BadRecord) as exc:
-            self.trouble = f"{type(exc).__name__}: {exc}"
+            self.error = f"{type(exc).__name__}: {exc}"
 
 
 class Scenario:
-    """A small world of candidates, clocks and one store. You say what happens, one line at a time."""
+    """A simulated cluster of candidates and one store, driven by a script."""
 
     WORDS = """
-    candidates N · ttl S · drift D · store age S                (before anything else)
-    clock N RATE [OFFSET]      candidate N's clock runs RATE times as fast and shows OFFSET seconds more
-    join                       one more candidate
-    tick S                     let S seconds pass
-    leader within S            let time pass until somebody leads, S seconds at most
+    candidates N · ttl S · drift D · store age S                (setup: these come first)
+    clock N RATE [OFFSET]      candidate N's clock runs RATE times as fast and is OFFSET seconds ahead
+    join                       add a candidate
+    tick S                     advance S seconds
+    leader within S            advance until there is a leader, for at most S seconds
     cut store from N · heal N · kill N · pause N · resume N · resign N · stand N · ask
-    pause N before swap for S · pause N after swap for S       once, around its next swap
-    lose swap of N · lose answer of N · delay swap of N · spare swap of N       one each of the next swaps
-    deliver                    what was delayed
+    pause N before swap for S · pause N after swap for S       applies to its next swap only
+    lose swap of N · lose answer of N · delay swap of N · spare swap of N       each applies to one upcoming swap
+    deliver                    apply the delayed swaps
     restart store · flush store · evict · corrupt
-    backup · restore           what the store holds, and that again in another generation
-    forget · delete            by an operator: the command, and by hand
+    backup · restore           copy the store's contents, and restore them in a new generation
+    forget · delete            an operator runs `politics forget`, or deletes the record manually
     leader? N|none · valid? N yes|no · asked? N yes|no · trouble? N yes|no · state? WORD|foreign|none
-    fence grew? · fence kept?                                   since the last of these questions
+    fence grew? · fence kept?                                   compared with the previous such assertion
     """
 
     def __init__(self) -> None:
@@ -91,10 +91,10 @@ class Scenario:
         self._backup: dict[str, Cell] = {}
 
     def run(self, text: str, source: str = "scenario") -> None:
-        """Carry out the lines of `text`; what follows a `#` is for the reader.
+        """Run the script `text`. A `#` starts a comment.
 
         Raises:
-            ScenarioFailed: a line is not valid or not true; the message begins with `source` and its number.
+            ScenarioFailed: a step is invalid or fails. The message starts with `source` and the line number.
         """
         for number, line in enumerate(text.splitlines(), start=1):
             words = line.partition("#")[0].split()
@@ -102,11 +102,11 @@ class Scenario:
                 try:
                     self.step(*words)
                 except (AssertionError, LookupError, TypeError, ValueError) as exc:
-                    story = ", ".join(f"{m.who}: {m.term} {m.trouble}" for m in self.members.values())
-                    raise ScenarioFailed(f"{source}:{number}: {line.strip()}: {exc} ({story})") from exc
+                    states = ", ".join(f"{m.who}: {m.term} {m.error}" for m in self.members.values())
+                    raise ScenarioFailed(f"{source}:{number}: {line.strip()}: {exc} ({states})") from exc
 
     def step(self, *words: str) -> None:
-        """Carry out one line, in words."""
+        """Run one step, given as its words."""
         match words:
             case ("candidates", count):
                 for _ in range(int(count)):
@@ -127,11 +127,10 @@ class Scenario:
                 self._run(float(seconds), until=lambda: bool(self._leaders()))
                 assert self._leaders(), "nobody leads"
             case _:
-                self._strike(*words)
-        self._watch()
+                self._inject(*words)
+        self._verify()
 
-    def _strike(self, *words: str) -> None:
-        """Let a fault or a request happen."""
+    def _inject(self, *words: str) -> None:
         match words:
             case (("cut" | "heal"), *_, who):
                 self.members[who].link.cut = words[0] == "cut"
@@ -144,7 +143,7 @@ class Scenario:
             case ("pause", who, ("before" | "after") as when, "swap", "for", seconds):
                 self._pause_around_swap(self.members[who], when, float(seconds))
             case ("resign" | "stand", who):
-                self._stand(self.members[who], words[0] == "stand")
+                self._set_willing(self.members[who], words[0] == "stand")
             case ("ask",):
                 ask_to_resign(self.store.link(), NAME, clock=self.clock)
             case ("spare", "swap", "of", who):
@@ -174,35 +173,34 @@ class Scenario:
             case ("delete",):
                 self.store.cells.pop(NAME, None)
             case _:
-                self._ask(*words)
+                self._assert(*words)
 
-    def _ask(self, *words: str) -> None:
-        """Answer a question."""
+    def _assert(self, *words: str) -> None:
         match words:
             case ("leader?", *who):
-                _same(" ".join(m.who for m in self._leaders()) or "none", " ".join(who))
+                _assert_equal(" ".join(m.who for m in self._leaders()) or "none", " ".join(who))
             case ("valid?", who, answer):
-                _same(self.members[who].valid, answer)
+                _assert_equal(self.members[who].valid, answer)
             case ("asked?", who, answer):
                 term = self.members[who].term
-                _same(term is not None and "asked" in term.reason, answer)
+                _assert_equal(term is not None and "asked" in term.reason, answer)
             case ("trouble?", who, answer):
-                _same(bool(self.members[who].trouble), answer)
+                _assert_equal(bool(self.members[who].error), answer)
             case ("state?", answer):
                 record, _ = read_record(self.store.link(), NAME)
-                _same("none" if record is None else "foreign" if record.foreign else record.state.value, answer)
+                _assert_equal("none" if record is None else "foreign" if record.foreign else record.state.value, answer)
             case ("fence", ("grew?" | "kept?") as how):
                 before, self._fence = self._fence, max((term.fence for term in self.verifier.terms), default=0)
-                assert (self._fence > before) is (how == "grew?"), f"it was {before} and is {self._fence}"
+                assert (self._fence > before) is (how == "grew?"), f"the fence was {before} and is now {self._fence}"
             case _:
-                raise ValueError("no such step")
+                raise ValueError("unknown step")
 
     def _join(self) -> None:
         number = len(self.members) + 1
         rate, offset = self._clocks.get(str(number), (1.0, 0.0))
         self.members[str(number)] = _Member(number, self.store, self.clock.skewed(rate, offset), rate, self._policy)
 
-    def _stand(self, member: _Member, willing: bool) -> None:
+    def _set_willing(self, member: _Member, willing: bool) -> None:
         member.willing = willing
         if member.term and not willing:
             member.term.resign()
@@ -217,10 +215,10 @@ class Scenario:
             for member in self.members.values():
                 if member.alive and not member.paused:
                     member.step()
-                self._watch()
+                self._verify()
 
-    def _watch(self) -> None:
-        """Tell the verifier until when each term is valid, in true time, and which terms have ended early."""
+    def _verify(self) -> None:
+        """Report each term's validity to the verifier, converted to true time."""
         now = self.clock.now()
         for member in self.members.values():
             if member.term and member.valid:
@@ -231,7 +229,7 @@ class Scenario:
 
     def _pause_around_swap(self, member: _Member, when: str, seconds: float) -> None:
         def pause(method: str) -> None:
-            if method.startswith("swap"):  # alone, or with others
+            if method.startswith("swap"):  # `swap` or `swap_many`
                 setattr(member.link, when, lambda _method: None)
                 with _paused(member):
                     self._run(seconds, until=lambda: False)
@@ -246,6 +244,6 @@ def _paused(member: _Member) -> Iterator[None]:
     member.paused -= 1
 
 
-def _same(found: bool | str, wanted: str) -> None:
+def _assert_equal(found: bool | str, wanted: str) -> None:
     found = found if isinstance(found, str) else "yes" if found else "no"
     assert found == wanted, f"it is {found}"

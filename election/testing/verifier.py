@@ -1,4 +1,4 @@
-"""`Verifier`: raises an error if two led at one time, or if a fence did not grow."""
+"""`Verifier`: checks that terms never overlap and that fencing tokens increase."""
 
 import bisect
 import itertools
@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """Somebody's leadership: from `since` to `until`, in seconds on a clock that all claims share."""
+    """A claim to have led from `since` to `until`, in seconds on a clock that all claims share."""
 
     since: float
     until: float
@@ -16,20 +16,20 @@ class Claim:
     who: str = ""
 
     def __str__(self) -> str:
-        """One line for a log file, which `parse` reads."""
+        """Format the claim as a log line that `parse` can read."""
         return f"{self.since!r} {self.until!r} {self.fence} {self.who}"
 
     @classmethod
     def parse(cls, line: str) -> "Claim":
-        """The claim that such a line states."""
+        """Parse a line produced by `str(claim)`."""
         since, until, fence, *who = line.split(maxsplit=3)
         return cls(float(since), float(until), int(fence), "".join(who).strip())
 
 
 class Verifier:
-    """Watches claims of leadership for what must never happen: two at one time, or a fence that does not grow.
+    """Checks leadership claims for overlapping terms and non-increasing fencing tokens.
 
-    Claims may come in any order. Claims of one fence are one term, from the first `since` to the last `until`.
+    Claims may arrive in any order. Claims with the same token are merged into one term.
     """
 
     def __init__(self) -> None:
@@ -38,14 +38,14 @@ class Verifier:
 
     @property
     def terms(self) -> list[Claim]:
-        """The terms so far, in the order of their fences, which is the order of time."""
+        """The terms so far, ordered by fencing token and therefore by time."""
         return [self._terms[fence] for fence in self._fences]
 
     def claim(self, claim: Claim) -> None:
-        """Note that somebody led.
+        """Record a claim.
 
         Raises:
-            AssertionError: somebody else led at that time or with that fence, or the fence has not grown.
+            AssertionError: it overlaps another term, reuses another leader's token, or its token is out of order.
         """
         known = self._terms.get(claim.fence)
         if known is None:
@@ -62,12 +62,12 @@ class Verifier:
         assert earlier.until <= later.since, f"two leaders at one time, or a fence that shrinks: {earlier} and {later}"
 
     def end(self, fence: int, at: float) -> None:
-        """Note that the term with this fence ended at `at`, earlier than claimed."""
+        """Record that the term with this token ended at `at`, earlier than claimed."""
         if fence in self._terms:
             self._terms[fence] = replace(self._terms[fence], until=min(at, self._terms[fence].until))
 
     def read(self, lines: Iterable[str]) -> None:
-        """Note each claim of a log, one per line.
+        """Record the claims in a log, one per line.
 
         Raises:
             AssertionError: as `claim`.

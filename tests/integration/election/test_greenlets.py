@@ -85,11 +85,11 @@ def test_the_end_of_a_program_waits_for_what_real_threads_do() -> None:
     program = """
 from gevent import monkey
 monkey.patch_all()
-from election.runtime.greenlets import process_ends, real_threads, start_real_thread
+from election.runtime.greenlets import is_exiting, real_threads, start_real_thread
 real = real_threads()
 
 def work():
-    while not process_ends():
+    while not is_exiting():
         real.sleep(0.01)
     real.sleep(0.1)
     print("done")

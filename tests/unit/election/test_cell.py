@@ -8,7 +8,7 @@ import pytest
 
 from election.cell import LeaseCell, ask_to_resign, read_record, write_orders
 from election.errors import BadRecord
-from election.record import LONGEST_STATE, MAX_RECORD_BYTES, State, decode
+from election.record import MAX_RECORD_BYTES, MAX_STATE_LENGTH, State, decode
 from election.stores.memory import MemoryRegister
 from election.testing import FakeClock, FaultyStore
 from tests.support.fakes import NAME
@@ -45,7 +45,7 @@ def test_a_note_that_fitted_into_a_released_record_still_fits(cell: LeaseCell) -
     fields = json.loads(record.encode())
     released = ("v", "fence", "holder", "ttl_ms", "state", "host", "pid", "seq", "at_ms", "asked", "note")
     size = len(json.dumps({key: fields[key] for key in released}, separators=(",", ":")))
-    longest = {"a": "x" * (MAX_RECORD_BYTES - size - LONGEST_STATE + len(State.HELD))}
+    longest = {"a": "x" * (MAX_RECORD_BYTES - size - MAX_STATE_LENGTH + len(State.HELD))}
     assert decode(NAME, replace(record, note=longest).encode()).note == longest
 
 

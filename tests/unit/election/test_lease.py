@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from election import BadPolicy, LeasePolicy
-from election.lease import MAX_TTL, MIN_TTL, Lease
+from election.lease import MAX_TTL_SECONDS, MIN_TTL_SECONDS, Lease
 from election.record import Record, State
 
 
-@pytest.mark.parametrize("ttl", [MIN_TTL, 0.5, 10, MAX_TTL])
+@pytest.mark.parametrize("ttl", [MIN_TTL_SECONDS, 0.5, 10, MAX_TTL_SECONDS])
 def test_good_ttl(ttl: float) -> None:
     """From a tenth of a second to an hour."""
     assert LeasePolicy(ttl).ttl == ttl
@@ -39,7 +39,7 @@ def test_poll(ttl: float, poll: float) -> None:
     assert LeasePolicy(ttl).poll == poll
 
 
-@given(st.floats(MIN_TTL, MAX_TTL), st.floats(0, 0.2))
+@given(st.floats(MIN_TTL_SECONDS, MAX_TTL_SECONDS), st.floats(0, 0.2))
 def test_order(ttl: float, drift: float) -> None:
     """Retries come before renewals, two of which come before the deadline, which comes before the challenger."""
     policy = LeasePolicy(ttl, drift)

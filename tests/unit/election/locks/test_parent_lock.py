@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from election.locks.parent_lock import VARIABLE, ParentLockDeadlock, refuse_to_wait
+from election.locks.parent_lock import VARIABLE, ParentLockDeadlock, check_parent_deadlock
 from election.record import Record, State
 
 
@@ -19,10 +19,10 @@ def test_what_is_held_around_us_is_not_waited_for(monkeypatch: pytest.MonkeyPatc
     around = [(os.getpid(), "x", 7), (os.getpid(), "y/0", 3), (os.getpid(), "y/1", 4)]
     monkeypatch.setenv(VARIABLE, json.dumps(around))
     with pytest.raises(ParentLockDeadlock, match="take the lock once"):
-        refuse_to_wait("x", {"x": record()})
+        check_parent_deadlock("x", {"x": record()})
     with pytest.raises(ParentLockDeadlock):
-        refuse_to_wait("y", {"y/0": record(3), "y/1": record(4)})
-    refuse_to_wait("y", {"y/0": record(3), "y/1": record(5)})
+        check_parent_deadlock("y", {"y/0": record(3), "y/1": record(4)})
+    check_parent_deadlock("y", {"y/0": record(3), "y/1": record(5)})
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def test_what_is_held_around_us_is_not_waited_for(monkeypatch: pytest.MonkeyPatc
 def test_a_lock_that_is_over_refuses_nothing(monkeypatch: pytest.MonkeyPatch, found: Record | None, why: str) -> None:
     """A daemon that was started under it keeps the variable."""
     monkeypatch.setenv(VARIABLE, json.dumps([(os.getpid(), "x", 7)]))
-    refuse_to_wait("x", {"x": found})
+    check_parent_deadlock("x", {"x": found})
 
 
 @pytest.mark.parametrize(
@@ -51,4 +51,4 @@ def test_a_lock_that_is_over_refuses_nothing(monkeypatch: pytest.MonkeyPatch, fo
 def test_a_variable_that_makes_no_sense_refuses_nothing(monkeypatch: pytest.MonkeyPatch, value: str) -> None:
     """Nor does one that names a process that is not there."""
     monkeypatch.setenv(VARIABLE, value)
-    refuse_to_wait("x", {"x": record()})
+    check_parent_deadlock("x", {"x": record()})

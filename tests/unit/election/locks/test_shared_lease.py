@@ -7,7 +7,14 @@ import pytest
 from election import BadPolicy, LeaseTerm, StoreUnavailable, ask_to_resign, look
 from election.cell import write_orders
 from election.clock import wall_ms
-from election.locks.rules import LAST_SUCCESS_KEY, MOST, OTHERS, shared_metadata, sharers, with_me
+from election.locks.rules import (
+    LAST_SUCCESS_KEY,
+    MAX_LISTED_SHARERS,
+    UNLISTED_SHARERS,
+    shared_metadata,
+    sharers,
+    with_me,
+)
 from election.locks.shared_lease import SharedCandidate
 from election.record import MAX_NUMBER, Record, State
 from election.testing import Fault, FaultyRegister
@@ -170,9 +177,9 @@ def test_a_note_of_one_sharer_is_refused(world: World) -> None:
 
 def test_more_than_the_record_names_can_share(world: World) -> None:
     """Then nobody opens the lease, and it runs out after the last of them."""
-    terms = [share(world) for _ in range(MOST + 4)]
-    assert OTHERS in sharers(record(world))
-    assert len(sharers(record(world))) == MOST + 1
+    terms = [share(world) for _ in range(MAX_LISTED_SHARERS + 4)]
+    assert UNLISTED_SHARERS in sharers(record(world))
+    assert len(sharers(record(world))) == MAX_LISTED_SHARERS + 1
     world.live(2 * world.policy.ttl)
     assert all(term.valid for term in terms)
     for term in terms:
@@ -185,7 +192,7 @@ def test_more_than_the_record_names_can_share(world: World) -> None:
 
 def test_there_is_room_for_the_names_whatever_else_is_in_the_record() -> None:
     """A record that is as long as its fields allow can be written."""
-    names = functools.reduce(with_me, (f"{number:012x}" for number in range(MOST + 1)), frozenset[str]())
+    names = functools.reduce(with_me, (f"{number:012x}" for number in range(MAX_LISTED_SHARERS + 1)), frozenset[str]())
     note = shared_metadata("f" * 32, names, {LAST_SUCCESS_KEY: MAX_NUMBER}, True)
     Record(
         fence=MAX_NUMBER,
