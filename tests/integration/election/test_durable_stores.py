@@ -1,4 +1,4 @@
-"""Workers race for a lease in each store that keeps it on disk, while leaders and servers are killed and frozen."""
+"""Elections on each durable store, while leaders and servers are killed or frozen."""
 
 import signal
 from collections.abc import Iterator
@@ -17,15 +17,14 @@ TTL = 4.0
 
 @pytest.fixture(params=[name for name, kind in KINDS.items() if kind.server and not kind.forgets and not kind.quorum])
 def server(request: pytest.FixtureRequest) -> Iterator[StoreServer]:
-    """A server for this test alone."""
     make = KINDS[request.param].server
     assert make
     with make() as server:
         yield server
 
 
-def test_leaders_and_the_server_are_killed(server: StoreServer, make_stage: MakeStage) -> None:
-    """A killed leader is replaced, and a frozen server ends a term in time. One that is back in time costs no term."""
+def test_failover_when_the_leader_or_the_server_fails(server: StoreServer, make_stage: MakeStage) -> None:
+    """A killed leader is replaced, a quick server restart costs no term, and a frozen server ends the term on time."""
     stage = make_stage(server.url, lease_ttl=TTL)
     stage.start(3)
     killed, first = stage.elected()
@@ -50,8 +49,7 @@ def test_leaders_and_the_server_are_killed(server: StoreServer, make_stage: Make
     assert stage.elected(after=refused["t"])[1]["fence"] > second["fence"]
 
 
-def test_an_election_goes_on_without_any_one_member(make_stage: MakeStage) -> None:
-    """With three members of etcd, killing the one that leads them, and later the leading worker, ends no election."""
+def test_election_survives_the_loss_of_the_etcd_leader(make_stage: MakeStage) -> None:
     with cluster(3) as members:
         stage = make_stage("etcd://" + ",".join(member.address for member in members) + "?timeout=0.5", lease_ttl=10.0)
         stage.start(2)

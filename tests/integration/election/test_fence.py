@@ -1,4 +1,4 @@
-"""FenceGuard among processes that know nothing of each other."""
+"""`FenceGuard` across independent processes."""
 
 import sqlite3
 import subprocess
@@ -14,7 +14,7 @@ RIVAL = """
 import random, sqlite3, sys
 from election import FenceGuard, StaleFence
 sink, folder, fence = sys.argv[1], sys.argv[2], int(sys.argv[3])
-guard, refused = FenceGuard("rivals"), 0
+guard, rejected = FenceGuard("rivals"), 0
 db = sqlite3.connect(folder + "/effects.db", timeout=60)
 guard.prepare(db)
 print("ready", flush=True)
@@ -30,14 +30,13 @@ for step in range(40):
             with guard.locked(folder, mine), open(folder + "/effects", "a") as file:
                 file.write(f"{mine}\\n")
     except StaleFence:
-        refused += 1
-print(refused)
+        rejected += 1
+print(rejected)
 """
 
 
 @pytest.mark.parametrize("sink", ["table", "file"])
-def test_effects_of_rival_processes_never_go_back(tmp_path: Path, sink: str) -> None:
-    """Four processes write with numbers of their own, some with old ones: what lands only grows."""
+def test_fences_of_accepted_writes_never_decrease(tmp_path: Path, sink: str) -> None:
     with sqlite3.connect(tmp_path / "effects.db") as db:
         db.execute("CREATE TABLE effects (fence INTEGER)")
     rivals = [
@@ -52,16 +51,16 @@ def test_effects_of_rival_processes_never_go_back(tmp_path: Path, sink: str) -> 
     for rival in rivals:
         assert rival.stdout is not None
         assert rival.stdout.readline() == "ready\n"
-    for rival in rivals:  # all at once
+    for rival in rivals:  # start them together
         assert rival.stdin is not None
         rival.stdin.write("go\n")
         rival.stdin.flush()
-    refused = [int(rival.communicate(timeout=DEADLINE)[0]) for rival in rivals]
+    rejected = [int(rival.communicate(timeout=DEADLINE)[0]) for rival in rivals]
     if sink == "table":
         landed = [fence for (fence,) in db.execute("SELECT fence FROM effects ORDER BY rowid")]
     else:
         landed = [int(line) for line in (tmp_path / "effects").read_text().splitlines()]
     db.close()
     assert landed == sorted(landed)
-    assert len(landed) + sum(refused) == 4 * 40
-    assert sum(refused) > 0
+    assert len(landed) + sum(rejected) == 4 * 40
+    assert sum(rejected) > 0

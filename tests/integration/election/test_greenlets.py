@@ -1,4 +1,4 @@
-"""In a program that gevent or eventlet has patched, a lease is renewed although something blocks all greenlets."""
+"""Leases and workers under gevent and eventlet."""
 
 import contextlib
 import subprocess
@@ -33,7 +33,7 @@ if early == "after":
 
 def work(term):
     print("began")
-    os.read(0, 1)  # as a driver in C waits: no other greenlet runs
+    os.read(0, 1)  # blocks all greenlets, like a C driver
     print("valid:", term.valid)
 
 politics.TokenWorker(store=url, group="driver", lease_ttl=3.0, iteration_length=3600, announce=False).process(work)
@@ -42,7 +42,6 @@ politics.TokenWorker(store=url, group="driver", lease_ttl=3.0, iteration_length=
 
 @pytest.fixture(params=["sqlite", "one memcached", "two memcacheds"])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    """A file, a server, and one of several servers."""
     if request.param == "sqlite":
         yield f"sqlite:///{tmp_path}/leases.db"
     else:
@@ -52,9 +51,8 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
 
 @pytest.mark.parametrize("early", ["before", "after"])
 @pytest.mark.parametrize("patch", ["gevent", "eventlet"])
-def test_a_driver_that_blocks_costs_no_lease(url: str, patch: str, early: str) -> None:
-    """Whether the program is patched before or after politics is imported. So no other process does the same work."""
-    program = [sys.executable, "-u", "-c", PROGRAM, url, patch, early]  # not a warm one, which has imported politics
+def test_lease_is_renewed_while_a_c_driver_blocks_all_greenlets(url: str, patch: str, early: str) -> None:
+    program = [sys.executable, "-u", "-c", PROGRAM, url, patch, early]  # a warm process would have imported politics
     writes = set[int]()
     with (
         contextlib.closing(open_register(url)) as register,
@@ -80,8 +78,8 @@ def test_a_driver_that_blocks_costs_no_lease(url: str, patch: str, early: str) -
             process.kill()
 
 
-def test_the_end_of_a_program_waits_for_what_real_threads_do() -> None:
-    """They may be in the middle of a switch between greenlets. Python would stop them there, and crash."""
+def test_exit_waits_for_real_threads() -> None:
+    """Killing one during a greenlet switch would crash the interpreter."""
     program = """
 from gevent import monkey
 monkey.patch_all()
@@ -100,8 +98,7 @@ start_real_thread(real, work)
     assert (ended.returncode, ended.stdout) == (0, "done\n")
 
 
-def test_a_program_that_patches_sockets_alone_is_told(tmp_path: Path) -> None:
-    """A thread cannot use the connection of another one then."""
+def test_patching_sockets_without_threads_is_logged_once(tmp_path: Path) -> None:
     program = f"""
 from gevent import monkey
 monkey.patch_all(thread=False)
@@ -128,7 +125,7 @@ else:
 from politics import TokenWorker
 
 first = TokenWorker(store=sys.argv[1], group="first", lease_ttl=1.0)
-first.start(lambda term: None)  # it is announced by an event loop
+first.start(lambda term: None)  # its mDNS announcer runs an event loop
 second = TokenWorker(store=sys.argv[1], group="second", lease_ttl=1.0)
 second.process(lambda term: second.stop())
 print("ended")
@@ -136,8 +133,7 @@ print("ended")
 
 
 @pytest.mark.parametrize("patch", ["gevent", "eventlet"])
-def test_a_program_waits_for_one_worker_while_another_is_announced(tmp_path: Path, patch: str) -> None:
-    """The event loop that announces it is in another greenlet, and so does not stand still."""
+def test_announcers_event_loop_does_not_prevent_a_blocking_worker(tmp_path: Path, patch: str) -> None:
     program = [sys.executable, "-c", TWO_WORKERS, f"sqlite:///{tmp_path}/leases.db", patch]
     ended = subprocess.run(program, capture_output=True, text=True, timeout=DEADLINE, check=False)
     assert (ended.stdout.splitlines()[-1:], ended.returncode) == (["ended"], 0), ended.stderr

@@ -1,4 +1,4 @@
-"""`Lock`, `Semaphore` and `ReadWriteLock` between real processes, of which one is killed."""
+"""`Lock`, `Semaphore` and `ReadWriteLock` across real processes."""
 
 import contextlib
 import itertools
@@ -16,11 +16,11 @@ from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, until
 
 Section = tuple[float, float, int, str, int]
-"""From when until when a process has held the lock for certain, which process, its kind, and the fence."""
+"""A period in which a process provably held the lock: start, end, PID, lock kind and fencing token."""
 
 
 def sections(diary: Path) -> list[Section]:
-    """What the processes have written, in the order in which they took the lock."""
+    """Return the critical sections that the processes have logged, in order of acquisition."""
     held: dict[tuple[int, int], list[tuple[float, str, int]]] = {}
     for line in diary.read_text().splitlines(keepends=True):
         if line.endswith("\n"):
@@ -30,7 +30,7 @@ def sections(diary: Path) -> list[Section]:
 
 
 def most_together(done: list[Section]) -> int:
-    """How many have held it at one moment."""
+    """Return the largest number of concurrent holders."""
     steps = sorted(itertools.chain(*([(begin, 0), (end, 1)] for begin, end, *_ in done)))
     return max(itertools.accumulate(-1 if ends else 1 for _, ends in steps))
 
@@ -40,10 +40,9 @@ def most_together(done: list[Section]) -> int:
     [(["Lock"] * 4, 1), (["Semaphore"] * 5, 2), (["read", "read", "write", "read", "write"], 2)],
     ids=["Lock", "Semaphore", "ReadWriteLock"],
 )
-def test_no_more_than_may_and_one_that_is_killed_is_replaced(
+def test_holder_limit_is_respected_and_a_killed_holder_is_replaced(
     tmp_path: Path, own_memcached: Memcached, kinds: list[str], most: int
 ) -> None:
-    """Nobody is together with a writer, and its fence is larger than all before. The last process dies holding it."""
     diary = tmp_path / "diary"
     diary.touch()
     command = [sys.executable, "-m", "tests.support.programs.locker", diary, own_memcached.url]
@@ -52,8 +51,8 @@ def test_no_more_than_may_and_one_that_is_killed_is_replaced(
         others = {stack.enter_context(running(*command, kind)).popen.pid for kind in kinds[:-1]}
         assert killed.wait(DEADLINE) == -signal.SIGKILL
         died = max(end for _, end, who, *_ in sections(diary) if who == killed.pid)
-        until(lambda: {who for begin, _, who, *_ in sections(diary) if begin > died} == others, "everybody else")
-        until(lambda: most_together(sections(diary)) >= most, "as many as may")
+        until(lambda: {who for begin, _, who, *_ in sections(diary) if begin > died} == others, "all other processes")
+        until(lambda: most_together(sections(diary)) >= most, "the maximum number of holders")
     done = sections(diary)
     if "read" not in kinds:
         assert most_together(done) == most
@@ -71,8 +70,7 @@ Lock("x", store=sys.argv[1]).acquire()
 """
 
 
-def test_ctrl_c_ends_the_wait(old_store: str) -> None:
-    """At once, and nothing is held afterwards."""
+def test_ctrl_c_ends_the_wait_and_holds_nothing(old_store: str) -> None:
     with Lock("x", store=old_store), python(WAITS, old_store) as waiting:
         waiting.line("waits")
         waiting.popen.send_signal(signal.SIGINT)
@@ -80,9 +78,7 @@ def test_ctrl_c_ends_the_wait(old_store: str) -> None:
     Lock("x", store=old_store).acquire(timeout=0).resign()
 
 
-def test_the_command_line_and_programs_exclude_each_other(old_store: str) -> None:
-    """As flock(1) has it: those who say --shared are together, and never with one who does not."""
-
+def test_cli_and_library_locks_exclude_each_other(old_store: str) -> None:
     def status(*options: str) -> int:
         return politics("lock", "x", "--store", old_store, "--wait", "0", *options, "--", "true").status
 

@@ -1,4 +1,4 @@
-"""memcached restarts, is flushed, evicts the record or goes away, each in the middle of a term."""
+"""memcached restarts, is flushed, evicts the record or goes down in the middle of a term."""
 
 import signal
 import socket
@@ -24,27 +24,26 @@ def flush(server: Memcached) -> None:
 
 
 def evict(server: Memcached) -> None:
-    """Fill it with items of the record's size until the record has gone."""
+    """Fill memcached with items of the record's size until the record is evicted."""
     with (
         socket.create_connection(("127.0.0.1", server.port), timeout=SOON) as connection,
-        connection.makefile("rb") as says,
+        connection.makefile("rb") as responses,
     ):
         connection.sendall(b"mg politics:pork v\r\n")
-        value = says.read(int(says.readline().split()[1]))
-        assert says.readline() == b"\r\n"
+        value = responses.read(int(responses.readline().split()[1]))
+        assert responses.readline() == b"\r\n"
         for batch in range(1000):
             items = (b"ms pork%08d:%08d %d q\r\n%b\r\n" % (batch, item, len(value), value) for item in range(1000))
             connection.sendall(b"".join(items) + b"mg politics:pork\r\n")
-            if says.readline() == b"EN\r\n":
+            if responses.readline() == b"EN\r\n":
                 return
-    raise AssertionError("the record stays")
+    raise AssertionError("the record was not evicted")
 
 
 @pytest.mark.parametrize("lose", [restart, flush, evict])
-def test_a_lost_record_costs_no_leadership(
+def test_record_loss_keeps_a_live_leader_and_replaces_a_dead_one(
     own_memcached: Memcached, make_stage: MakeStage, lose: Callable[[Memcached], None]
 ) -> None:
-    """The healthy leader keeps its term and its fence; one that dies with its record is replaced a lease later."""
     stage = make_stage(f"{own_memcached.url}?timeout=5", group="pork", lease_ttl=TTL)
     stage.start(3)
     leader, election = stage.elected()
@@ -69,22 +68,19 @@ def test_a_lost_record_costs_no_leadership(
 
 
 @pytest.mark.parametrize(("on_failover", "uptime"), [("rerun", 0), ("skip", 0), ("rerun", 7)])
-def test_a_slot_that_may_have_been_begun_is_a_takeover(
+def test_iteration_lost_with_its_leader_is_a_takeover(
     own_memcached: Memcached, make_stage: MakeStage, on_failover: str, uptime: int
 ) -> None:
-    """The record and its leader are lost in a slot of which nobody has heard: it is announced, or skipped, as asked.
-
-    Also when memcached has been up for long enough to vouch that no lease is left.
-    """
+    """It is rerun or skipped according to `on_failover`, even once memcached is old enough to rule out a live lease."""
     options = {"iteration_length": 1.0, "seconds": 0.2, "sticky": True, "on_failover": on_failover}
     stage = make_stage(own_memcached.url, lease_ttl=3.0, **options)
     stage.start(2)
     leader, election = stage.elected()
     (standby,) = (process for process in stage.processes.values() if process is not leader)
     done = stage.wait("done", slot=1)["t"]
-    leader.send(signal.SIGSTOP)  # so that only the standby asks
+    leader.send(signal.SIGSTOP)  # so that only the standby polls
     asked = int(own_memcached.stats()["cmd_get"])
-    until(lambda: int(own_memcached.stats()["cmd_get"]) > asked + 2, "the standby to have heard of it")
+    until(lambda: int(own_memcached.stats()["cmd_get"]) > asked + 2, "the standby to read the record")
     leader.send(signal.SIGCONT)
     standby.send(signal.SIGSTOP)
     stage.wait("slot", after=done)
@@ -96,47 +92,45 @@ def test_a_slot_that_may_have_been_begun_is_a_takeover(
     succession = stage.wait("elected", who=standby.name)
     assert succession["fence"] > election["fence"]
     number = int(stage.log(standby.name, "elected leader")["text"].split("slot ")[1].rstrip(")"))
-    following = until(lambda: [each for each in stage.events("slot", who=standby.name) if each["slot"] > number])
+    following = until(lambda: [e for e in stage.events("slot", who=standby.name) if e["slot"] > number])
     assert not following[0]["takeover"]
     announced = [event["takeover"] for event in stage.events("slot", who=standby.name, slot=number)]
     assert announced == ([True] if on_failover == "rerun" else [])
 
 
-def test_everybody_outlives_a_memcached_that_is_gone(own_memcached: Memcached, make_stage: MakeStage) -> None:
-    """The leader steps down at its deadline and says so, standbys say once that they wait, and all recover."""
+def test_workers_recover_from_a_memcached_outage(own_memcached: Memcached, make_stage: MakeStage) -> None:
     stage = make_stage(own_memcached.url, lease_ttl=2.0)
-    everybody = {process.name for process in stage.start(3)}
+    workers = {process.name for process in stage.start(3)}
     leader, election = stage.elected()
     stage.wait("effect", who=leader.name)
     gone = now()
     own_memcached.stop()
-    stopped = now()  # a renewal may have come before that
+    stopped = now()  # a renewal may have landed just before
     refused = stage.wait("refused", who=leader.name)
     proven = max(claim["until"] for claim in stage.events("claim"))
     assert proven <= refused["t"] < proven + SLACK
     assert proven < stopped + 2.0
     stage.log(leader.name, "cannot renew")
     stage.log(leader.name, "not renewed within 1.98 s")
-    until(lambda: now() > gone + 3, "many looks at a store that is not there")
-    for name in everybody:
+    until(lambda: now() > gone + 3, "many polls of the stopped store")
+    for name in workers:
         stage.log(name, "waiting for the store")
     for phrase, most in (("waiting for the store", 3), ("cannot renew", 1), ("leadership ended", 1)):
         assert len([e for e in stage.events("log") if phrase in e["text"] and e["t"] > gone]) == most
-    said = [e["text"] for e in stage.events("log") if e["t"] > gone]
-    assert len([text for text in said if "this process stood still" not in text]) <= 6
+    messages = [e["text"] for e in stage.events("log") if e["t"] > gone]
+    assert len([text for text in messages if "this process stalled" not in text]) <= 6
     own_memcached.start()
     back = now()
     successor, succession = stage.elected(after=back)
     assert succession["fence"] > election["fence"]
-    for name in everybody:
-        stage.log(name, "the store answers again")
-    # And so do those who did not win.
+    for name in workers:
+        stage.log(name, "reachable again")
+    # The standbys have recovered too.
     killed = successor.send(signal.SIGKILL)
     stage.elected(after=killed)
 
 
-def test_a_silent_memcached_is_a_memcached_that_is_gone(own_memcached: Memcached, make_stage: MakeStage) -> None:
-    """A server that takes connections and says nothing ends the term at its deadline too, and is waited for."""
+def test_frozen_memcached_is_treated_as_an_outage(own_memcached: Memcached, make_stage: MakeStage) -> None:
     stage = make_stage(own_memcached.url, lease_ttl=1.0)
     stage.start(2)
     leader, election = stage.elected()

@@ -1,4 +1,4 @@
-"""A store that no waiting would mend: the start ends with one sentence that says what is wrong."""
+"""A permanently unusable store fails at start-up with a clear error."""
 
 import contextlib
 import os
@@ -26,11 +26,11 @@ class Mailer(TokenWorker):
 """
 
 
-def folder_in_its_place(path: Path) -> None:
+def directory_at_path(path: Path) -> None:
     path.mkdir()
 
 
-def file_above_it(path: Path) -> None:
+def file_as_parent(path: Path) -> None:
     path.parent.rmdir()
     path.parent.write_text("no folder")
 
@@ -39,41 +39,39 @@ def no_database(path: Path) -> None:
     path.write_text("This is a letter to Alice, and not a database of any kind.\n" * 20)
 
 
-def texts_in_utf_16(path: Path) -> None:
+def utf_16_database(path: Path) -> None:
     with contextlib.closing(sqlite3.connect(path)) as db:
         db.execute("PRAGMA encoding = 'UTF-16'")
         db.execute("CREATE TABLE letters (text)")
 
 
-every_trouble = pytest.mark.parametrize(
+every_defect = pytest.mark.parametrize(
     ("spoil", "why"),
     [
-        (folder_in_its_place, "unable to open database file"),
-        (file_above_it, "(File exists|Not a directory)"),
+        (directory_at_path, "unable to open database file"),
+        (file_as_parent, "(File exists|Not a directory)"),
         (no_database, "file is not a database"),
-        (texts_in_utf_16, "UTF-16"),
+        (utf_16_database, "UTF-16"),
     ],
 )
 
 
-@every_trouble
-def test_a_worker_does_not_wait_for_what_no_waiting_mends(
+@every_defect
+def test_worker_fails_at_start_without_a_traceback(
     tmp_path: Path, spoil: Callable[[Path], None], why: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its start ends with an error that names the file; the log has one sentence, and no traceback."""
     path = tmp_path / "folder" / "leases.db"
     path.parent.mkdir()
     spoil(path)
     worker = TokenWorker(group="mailer", store=f"sqlite:///{path}", announce=False)
     with pytest.raises(StoreUnusable, match=rf"mailer: SQLite store {path} cannot be used: .*{why}"):
         worker.process(lambda term: None)
-    (said,) = [record for record in caplog.records if record.levelname == "CRITICAL"]
-    assert not said.exc_info
+    (logged,) = [record for record in caplog.records if record.levelname == "CRITICAL"]
+    assert not logged.exc_info
 
 
 @pytest.mark.parametrize("command", [("run", "mailer.py:Mailer"), ("lock", "x", "--", "true"), ("resign", "mailer")])
-def test_no_command_waits_for_it(tmp_path: Path, command: tuple[str, ...]) -> None:
-    """It says in one sentence what is wrong, and ends."""
+def test_commands_fail_without_a_traceback(tmp_path: Path, command: tuple[str, ...]) -> None:
     (tmp_path / "mailer.py").write_text(WORKER)
     (tmp_path / "leases.db").mkdir()
     name, *rest = command
@@ -83,12 +81,11 @@ def test_no_command_waits_for_it(tmp_path: Path, command: tuple[str, ...]) -> No
     assert "Traceback" not in ended.said
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may become somebody else")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can switch users")
 @pytest.mark.parametrize(
     ("mode", "why"), [(0o600, "Permission denied"), (0o666, "attempt to write a readonly database")]
 )
-def test_permission_denied_ends_the_start(mode: int, why: str) -> None:
-    """A file that is not ours is refused at once, as is a folder in which the database can have no log."""
+def test_permission_denied_fails_at_start(mode: int, why: str) -> None:
     program = (
         "import os, sys, discovery.signals, election.stores.sqlite.register\n"
         "from politics import TokenWorker\n"
@@ -108,8 +105,7 @@ def test_permission_denied_ends_the_start(mode: int, why: str) -> None:
     assert "write permission" in ended.stderr
 
 
-def test_what_breaks_later_is_waited_for(tmp_path: Path) -> None:
-    """Once the store has answered it is an outage: somebody may be about to mend it, and the leader would lose more."""
+def test_permanent_error_after_a_successful_start_is_retried(tmp_path: Path) -> None:
     path = tmp_path / "leases.db"
     with contextlib.closing(open_register(f"sqlite:///{path}")) as register:
         candidate = Candidate(register, "mailer", LeasePolicy(1.0))
@@ -121,24 +117,22 @@ def test_what_breaks_later_is_waited_for(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("command", [("status",), ("run", "mailer.py:Mailer"), ("lock", "x", "--", "true")])
-def test_without_a_home_it_asks_for_a_store(
+def test_missing_home_directory_requires_an_explicit_store(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
 ) -> None:
-    """A user who is in no list, as in a container, has no folder for the default store."""
-
-    def nobody(_uid: int) -> None:
+    def unknown_user(_uid: int) -> None:
         raise KeyError
 
     (tmp_path / "mailer.py").write_text(WORKER)
     for variable in ("HOME", "XDG_STATE_HOME", "POLITICS_STORE"):
         monkeypatch.delenv(variable, raising=False)
-    monkeypatch.setattr(pwd, "getpwuid", nobody)
+    monkeypatch.setattr(pwd, "getpwuid", unknown_user)
     ended = politics(*command, cwd=tmp_path)
     if command == ("status",):  # it needs no store
         assert ended.status == 0
     else:
         assert ended.status == 2
-        assert "there is no home directory for a file: name one with" in ended.said
+        assert "home directory" in ended.said
     ended = politics(command[0], "--store", "sqlite:///~/leases.db", *command[1:], cwd=tmp_path)
     assert ended.status == 2
     assert "home directory" in ended.said

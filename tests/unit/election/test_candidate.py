@@ -1,4 +1,4 @@
-"""A candidate looks, waits, takes, and finds out what became of what it was not told."""
+"""`Candidate`: campaigning, observing, and recovering from writes with an unknown outcome."""
 
 import logging
 import os
@@ -32,12 +32,10 @@ from tests.support.waiting import DEADLINE, SOON, until
 
 @pytest.fixture
 def world() -> World:
-    """A store that remembers, and a lease of 10 s."""
     return World()
 
 
-def test_constructing_does_nothing(world: World) -> None:
-    """A candidate that has not looked yet has not touched the store; nonsense is refused at once."""
+def test_constructor_validates_without_io(world: World) -> None:
     link = world.store.link()
     world.candidate(link=link)
     assert link.calls == 0
@@ -45,8 +43,7 @@ def test_constructing_does_nothing(world: World) -> None:
         Candidate(link, "")
 
 
-def test_the_old_name_of_renew_with(world: World) -> None:
-    """`keep` does the same, with a warning."""
+def test_keep_is_a_deprecated_alias_of_renew_with(world: World) -> None:
     kept: list[LeaseTerm] = []
     with pytest.warns(DeprecationWarning, match="is now Candidate.renew_with"):
         candidate = Candidate(world.store.link(), NAME, keep=lambda _register, term: kept.append(term))
@@ -54,29 +51,28 @@ def test_the_old_name_of_renew_with(world: World) -> None:
 
 
 def test_first_election_is_immediate(world: World) -> None:
-    """In a store that remembers, the first look elects: read, post, ask, take."""
+    """A store that has lost nothing needs four requests: read, post a vacancy, `remembers` and take."""
     link = world.store.link()
     assert world.leader(link=link).valid
     assert link.calls == 4
 
 
-def test_one_leader(world: World) -> None:
-    """While somebody leads, nobody else does; nor is the leader elected twice."""
+def test_held_lease_cannot_be_taken(world: World) -> None:
     candidate = world.candidate()
     assert candidate.attempt()
     assert candidate.attempt() is None
     assert world.candidate().attempt() is None
 
 
-def test_names_are_apart(world: World) -> None:
-    """Each name is a lease of its own."""
+def test_names_are_independent_leases(world: World) -> None:
     assert world.leader("one").valid
     assert world.leader("two").valid
 
 
 @pytest.mark.parametrize(("fault", "lands"), [(Fault.UNANSWERED, True), (Fault.DROPPED, False), (Fault.DELAYED, True)])
-def test_unanswered_takeover(world: World, fault: Fault, lands: bool) -> None:
-    """A takeover without an answer is adopted if it has landed, from when it was sent, and made again if not."""
+def test_timed_out_takeover_is_adopted_if_it_landed_and_retried_otherwise(
+    world: World, fault: Fault, lands: bool
+) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
     link.fail(None, fault)  # the vacancy, the takeover
@@ -92,8 +88,7 @@ def test_unanswered_takeover(world: World, fault: Fault, lands: bool) -> None:
 
 
 @pytest.mark.parametrize("fault", Fault)
-def test_unanswered_vacancy(world: World, fault: Fault) -> None:
-    """Whatever became of the vacancy, the next look finds its way."""
+def test_timed_out_vacancy_does_not_block_the_next_attempt(world: World, fault: Fault) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
     link.fail(fault)
@@ -104,8 +99,7 @@ def test_unanswered_vacancy(world: World, fault: Fault) -> None:
     assert look(link, NAME).state is State.HELD  # type: ignore[union-attr]
 
 
-def test_takeover_that_lands_too_late(world: World) -> None:
-    """A takeover that is found to have landed after its lease was over is nobody's, and is waited out."""
+def test_takeover_that_lands_after_its_deadline_is_waited_out(world: World) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
     link.fail(None, Fault.DELAYED)
@@ -120,8 +114,7 @@ def test_takeover_that_lands_too_late(world: World) -> None:
     assert candidate.attempt()
 
 
-def test_answer_after_the_deadline(world: World) -> None:
-    """A takeover whose answer takes longer than the lease does not lead."""
+def test_takeover_response_after_the_deadline_does_not_elect(world: World) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
     link.after = lambda method: world.clock.advance(10 if method == "swap" else 0)
@@ -129,8 +122,7 @@ def test_answer_after_the_deadline(world: World) -> None:
     assert candidate.attempt() is None
 
 
-def test_interrupted_takeover(world: World) -> None:
-    """Ctrl-C in the middle of a takeover leaves a lease that the same candidate finds again."""
+def test_takeover_interrupted_by_ctrl_c_is_adopted_later(world: World) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
 
@@ -147,8 +139,7 @@ def test_interrupted_takeover(world: World) -> None:
     assert candidate.attempt()
 
 
-def test_store_that_loses_between_answer_and_takeover(world: World) -> None:
-    """A store's word that it remembers is worth nothing if the vacancy is gone when it is to be taken."""
+def test_store_restart_between_remembers_and_takeover_forces_a_wait(world: World) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
     link.after = lambda method: world.store.restart() if method == "remembers" else None
@@ -159,8 +150,7 @@ def test_store_that_loses_between_answer_and_takeover(world: World) -> None:
     assert candidate.attempt()
 
 
-def test_leader_and_rival_after_a_loss(world: World) -> None:
-    """A rival that finds the cell empty does not lead before the leader's deadline, though the leader is cut off."""
+def test_rival_waits_out_a_partitioned_leader_after_a_record_loss(world: World) -> None:
     link = world.store.link()
     term, rival = world.leader(link=link), world.candidate()
     link.cut = True
@@ -171,8 +161,7 @@ def test_leader_and_rival_after_a_loss(world: World) -> None:
     assert successor.fence > term.fence
 
 
-def test_a_lease_of_a_fraction_of_a_millisecond_more() -> None:
-    """The record never says less than its holder believes, so that no margin at all is enough where clocks agree."""
+def test_stored_ttl_is_rounded_up() -> None:
     world = World()
     world.policy = LeasePolicy(0.1004, drift=0)
     term, rival = world.leader(), world.candidate()
@@ -182,8 +171,7 @@ def test_a_lease_of_a_fraction_of_a_millisecond_more() -> None:
     assert not term.valid
 
 
-def test_plan(world: World) -> None:
-    """The plan sees what is there, says what is written beside the lease, and may stand by."""
+def test_plan_sees_the_view_and_chooses_the_note_or_standby(world: World) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
     seen = []
@@ -194,8 +182,7 @@ def test_plan(world: World) -> None:
     assert look(link, NAME).note == {"slot": 4}  # type: ignore[union-attr]
 
 
-def test_unknown_fields_survive(world: World) -> None:
-    """What a later version has added to the record is kept by this one."""
+def test_unknown_fields_survive_a_takeover(world: World) -> None:
     data = b'{"v":1,"fence":1,"holder":"x","seq":1,"ttl_ms":10000,"state":"open","later":{"a":1},"store":"1"}'
     world.store.corrupt(NAME, data)
     term = world.leader()
@@ -203,8 +190,7 @@ def test_unknown_fields_survive(world: World) -> None:
     assert look(world.store.link(), NAME).unknown == {"later": {"a": 1}}  # type: ignore[union-attr]
 
 
-def test_a_nudge_ends_a_pause_of_a_forked_child_too(world: World) -> None:
-    """A campaign whose store is silent waits on the very event that `nudge` sets, also as the first act of a child."""
+def test_nudge_interrupts_backoff_in_a_forked_child(world: World) -> None:
     link, stop = world.store.link(), threading.Event()
     link.cut = True
     woken: list[bool] = []
@@ -219,7 +205,7 @@ def test_a_nudge_ends_a_pause_of_a_forked_child_too(world: World) -> None:
     candidate = world.candidate(link=link, clock=Clock())
 
     def campaign() -> bool:
-        with pytest.raises(NotElected, match="told to stop"):
+        with pytest.raises(NotElected, match="stopped"):
             candidate.campaign(stop=stop)
         return woken == [True]
 
@@ -227,8 +213,7 @@ def test_a_nudge_ends_a_pause_of_a_forked_child_too(world: World) -> None:
     assert campaign()
 
 
-def test_bad_record(world: World) -> None:
-    """A cell that is not ours is an error that names it, and is left as it is."""
+def test_bad_record_raises_and_is_left_untouched(world: World) -> None:
     link = world.store.link()
     world.store.corrupt(NAME, b"mine!")
     for act in (world.candidate(link=link).attempt, lambda: look(link, NAME), lambda: ask_to_resign(link, NAME)):
@@ -237,8 +222,7 @@ def test_bad_record(world: World) -> None:
     assert world.store.cells[NAME].data == b"mine!"
 
 
-def test_reelection_spares_the_look(world: World) -> None:
-    """A leader that resigned takes the lease back with one swap, unless somebody has been there since."""
+def test_reelection_after_resigning_skips_the_read(world: World) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
     candidate.attempt().resign()  # type: ignore[union-attr]
@@ -252,8 +236,7 @@ def test_reelection_spares_the_look(world: World) -> None:
     assert other.valid
 
 
-def test_campaign(world: World) -> None:
-    """A campaign waits until it can lead, and is then followed by a larger fence each time."""
+def test_successive_campaigns_have_increasing_fences(world: World) -> None:
     leader, fences = world.leader(), []
     fences.append(leader.fence)
     for _ in range(3):
@@ -262,8 +245,7 @@ def test_campaign(world: World) -> None:
     assert fences == sorted(set(fences))
 
 
-def test_campaign_timeout(world: World) -> None:
-    """A campaign ends by its timeout, in time."""
+def test_campaign_ends_at_its_timeout(world: World) -> None:
     term, begin = world.leader(), world.clock.now()
     world.clock = FakeClock(begin, on_advance=lambda now: setattr(term._clock, "_now", now))
     with pytest.raises(NotElected, match="within 3 s"):
@@ -271,8 +253,7 @@ def test_campaign_timeout(world: World) -> None:
     assert world.clock.now() == pytest.approx(begin + 3)
 
 
-def test_campaign_stop(world: World) -> None:
-    """A campaign that is told to stop ends, before it has looked if it was told so early."""
+def test_campaign_ends_when_stop_is_set(world: World) -> None:
     world.leader()
     stop = threading.Event()
     stop.set()
@@ -281,19 +262,18 @@ def test_campaign_stop(world: World) -> None:
 
 
 def test_nudge_wakes_a_campaign() -> None:
-    """A standby that is nudged looks at once, however long its polling interval is."""
     register, policy = MemoryRegister(), LeasePolicy(600, poll_every=600)
     leader, standby = Candidate(register, NAME, policy).campaign(), Candidate(register, NAME, policy)
     won: list[LeaseTerm] = []
-    looked = threading.Event()
+    polled = threading.Event()
 
     def plan(_view: object) -> dict[str, int]:
-        looked.set()
+        polled.set()
         return {}
 
     thread = threading.Thread(target=lambda: won.append(standby.campaign(plan=plan)))
     thread.start()
-    assert looked.wait(DEADLINE)
+    assert polled.wait(DEADLINE)
     leader.resign()
     standby.nudge()
     thread.join(DEADLINE)
@@ -301,8 +281,7 @@ def test_nudge_wakes_a_campaign() -> None:
     won[0].resign()
 
 
-def test_campaign_waits_for_the_store(world: World, caplog: pytest.LogCaptureFixture) -> None:
-    """A store that does not answer is reported once, waited for, and reported once more when it is back."""
+def test_campaign_logs_an_outage_and_its_end_once(world: World, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "election")
     link = world.store.link()
     link.cut = True
@@ -317,8 +296,7 @@ def test_campaign_waits_for_the_store(world: World, caplog: pytest.LogCaptureFix
     assert candidate.attempt() is None
 
 
-def test_a_poll_asks_for_the_version_alone(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A standby reads the record at its first look, when it is another one, and after a nudge, and never else."""
+def test_routine_poll_reads_only_the_version(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     link = world.store.link()
     leader, reads = world.leader(), []
     versions = iter([None] * 4 + ["renew"] + [None] * 4 + ["nudge"] + [None] * 4 + ["stop"])
@@ -343,8 +321,7 @@ def test_a_poll_asks_for_the_version_alone(world: World, monkeypatch: pytest.Mon
     assert candidate.view.version == world.store.cells[NAME].version
 
 
-def test_what_was_left_is_forgotten_after_a_poll(world: World) -> None:
-    """A candidate that comes back later looks first, since others have looked meanwhile."""
+def test_resigned_record_is_not_reused_after_a_poll_interval(world: World) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
     candidate.attempt().resign()  # type: ignore[union-attr]
@@ -355,8 +332,7 @@ def test_what_was_left_is_forgotten_after_a_poll(world: World) -> None:
     assert methods == ["read", "swap"]
 
 
-def test_an_outage_costs_few_tries(world: World) -> None:
-    """A standby asks a store that refuses its connections two to four times a second, however long that lasts."""
+def test_outage_costs_two_to_four_requests_per_second(world: World) -> None:
     link = world.store.link()
     link.cut = True
     with pytest.raises(NotElected):
@@ -364,8 +340,7 @@ def test_an_outage_costs_few_tries(world: World) -> None:
     assert 2 * 600 < link.calls < 4 * 600
 
 
-def test_observe(world: World) -> None:
-    """An observer hears of each leader once, and of the times when there is none."""
+def test_observe_yields_each_leader_change_once(world: World) -> None:
     stop = threading.Event()
     events: Iterator[Leader | None] = world.candidate("lease").observe(stop)
     assert next(events) is None
@@ -377,13 +352,12 @@ def test_observe(world: World) -> None:
     assert next(events) is None
     second = world.leader()
     assert next(events).fence == second.fence  # type: ignore[union-attr]
-    assert next(events) is None  # nobody renewed it
+    assert next(events) is None  # the lease was not renewed
     stop.set()
     assert list(events) == []
 
 
-def test_ask_to_resign(world: World) -> None:
-    """The leader hears of it at its next renewal, hands over when it likes, and the request is then forgotten."""
+def test_request_to_resign_is_noticed_at_renewal_and_then_cleared(world: World) -> None:
     link = world.store.link()
     assert ask_to_resign(link, NAME) is None
     term = world.leader()
@@ -399,21 +373,19 @@ def test_ask_to_resign(world: World) -> None:
     assert ask_to_resign(link, NAME) is None
 
 
-def test_asking_is_tried_again_when_somebody_else_writes(world: World) -> None:
-    """A request that lost against renewals is written again after a pause, which is short and grows."""
+def test_request_to_resign_is_retried_after_a_conflict(world: World) -> None:
     term, link = world.leader(), world.store.link()
-    renewals, begun = iter(range(3)), world.clock.now()
+    renewals, started = iter(range(3)), world.clock.now()
     link.before = lambda method: term.renew() if method == "swap" and next(renewals, None) is not None else None
     record = ask_to_resign(link, NAME, clock=world.clock)
     assert record is not None
     assert record.fence == term.fence
     assert look(link, NAME).asked  # type: ignore[union-attr]
     assert link.calls == 2 * 4 + 1
-    assert 0 < world.clock.now() - begun < 0.1
+    assert 0 < world.clock.now() - started < 0.1
 
 
-def test_asked_before_it_knew(world: World) -> None:
-    """A leader that was asked before it knew that it leads is told so when it finds out."""
+def test_request_to_resign_reaches_an_adopted_term(world: World) -> None:
     link = world.store.link()
     candidate = world.candidate(link=link)
     link.fail(None, Fault.UNANSWERED)
@@ -425,8 +397,7 @@ def test_asked_before_it_knew(world: World) -> None:
     assert term.reason == "asked to hand over"
 
 
-def test_asking_gives_no_dead_leader_more_time(world: World) -> None:
-    """A lease that nobody renews ends when it would have, however often it is asked for."""
+def test_request_to_resign_does_not_extend_a_dead_leaders_lease(world: World) -> None:
     world.leader()
     rival = world.candidate()
     assert rival.attempt() is None
@@ -441,12 +412,11 @@ def test_asking_gives_no_dead_leader_more_time(world: World) -> None:
 
 
 def leave_open(register: Register, name: str) -> None:
-    """Lead for a moment, so that the next leader need not wait until a new store remembers for a whole lease."""
+    """Leave an open record, so that the next leader need not wait a full TTL on a new store."""
     Candidate(register, name, LeasePolicy(0.1)).campaign().resign()
 
 
-def test_a_fork_is_another_candidate(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """A forked child leads nothing, waits like everybody else, and is elected when its parent resigns."""
+def test_forked_child_is_a_new_candidate(tmp_path_factory: pytest.TempPathFactory) -> None:
     register = open_register(f"sqlite:///{tmp_path_factory.mktemp('fork')}/store.db")
     leave_open(register, NAME)
     candidate = Candidate(register, NAME, LeasePolicy(60))
@@ -470,8 +440,7 @@ def test_a_fork_is_another_candidate(tmp_path_factory: pytest.TempPathFactory) -
     os.close(write)
 
 
-def test_a_forked_leader_goes_on_in_its_parent(memcached: Memcached) -> None:
-    """A child that uses the parent's register does not disturb the parent's renewals."""
+def test_child_using_the_register_does_not_disturb_the_parents_renewals(memcached: Memcached) -> None:
     register, name = open_register(f"{memcached.url}?timeout={SOON:g}"), f"fork {os.getpid()}"
     leave_open(register, name)
     with Candidate(register, name, LeasePolicy(5.0)).campaign() as term:

@@ -1,4 +1,4 @@
-"""One place builds all records of a candidate and posts its vacancies."""
+"""`LeaseCell`: building and writing records."""
 
 import json
 import os
@@ -16,12 +16,10 @@ from tests.support.fakes import NAME
 
 @pytest.fixture
 def cell() -> LeaseCell:
-    """An empty cell."""
     return LeaseCell(MemoryRegister(), NAME)
 
 
-def test_each_record_has_a_name_of_its_own(cell: LeaseCell) -> None:
-    """The number grows with each record, the holder and its process stay, and no lease is written down too short."""
+def test_records_have_increasing_sequence_numbers(cell: LeaseCell) -> None:
     records = [cell.record(7, State.HELD, ttl=0.1004, note={"a": 1}, before=None) for _ in range(3)]
     assert [record.seq for record in records] == [1, 2, 3]
     assert {(record.holder, record.pid) for record in records} == {(cell.id, os.getpid())}
@@ -29,8 +27,7 @@ def test_each_record_has_a_name_of_its_own(cell: LeaseCell) -> None:
     assert LeaseCell(cell.register, NAME).id != cell.id
 
 
-def test_a_record_carries_on_what_is_not_its_own(cell: LeaseCell) -> None:
-    """Orders, and fields of later versions, go from each record to the next one. The note and a request do not."""
+def test_orders_and_unknown_fields_are_inherited_but_the_note_is_not(cell: LeaseCell) -> None:
     first = cell.record(7, State.HELD, ttl=1.0, note={"a": 1}, before=None)
     assert (first.orders, first.unknown) == ({}, {})
     before = replace(first, orders={"stop": True}, unknown={"later": 2}, asked=True, forgotten=True)
@@ -39,8 +36,7 @@ def test_a_record_carries_on_what_is_not_its_own(cell: LeaseCell) -> None:
     assert (after.note, after.asked, after.forgotten) == ({}, False, False)
 
 
-def test_a_note_that_fitted_into_a_released_record_still_fits(cell: LeaseCell) -> None:
-    """A field that was added later is left out if there is no room for it."""
+def test_longest_note_of_a_released_version_still_fits(cell: LeaseCell) -> None:
     record = cell.record(7, State.HELD, ttl=10.0, note={"a": ""}, before=None)
     fields = json.loads(record.encode())
     released = ("v", "fence", "holder", "ttl_ms", "state", "host", "pid", "seq", "at_ms", "asked", "note")
@@ -49,8 +45,7 @@ def test_a_note_that_fitted_into_a_released_record_still_fits(cell: LeaseCell) -
     assert decode(NAME, replace(record, note=longest).encode()).note == longest
 
 
-def test_only_an_empty_cell_is_filled_and_with_a_vacancy(cell: LeaseCell) -> None:
-    """A vacancy keeps the note for the next leader, and does nothing where somebody was first."""
+def test_vacancy_is_posted_only_to_an_empty_cell(cell: LeaseCell) -> None:
     posted = cell.post_vacancy(7, ttl=1.0, note={"slot": 1}, before=None)
     assert posted is not None
     record, version = posted
@@ -60,8 +55,7 @@ def test_only_an_empty_cell_is_filled_and_with_a_vacancy(cell: LeaseCell) -> Non
     assert cell.read() == (record, version)
 
 
-def test_a_swap_names_the_version_that_it_replaces(cell: LeaseCell) -> None:
-    """A record is written over exactly what was seen."""
+def test_swap_requires_the_current_version(cell: LeaseCell) -> None:
     assert cell.read() == (None, None)
     first = cell.record(7, State.HELD, ttl=1.0, note={}, before=None)
     version = cell.swap(first, None)
@@ -71,8 +65,7 @@ def test_a_swap_names_the_version_that_it_replaces(cell: LeaseCell) -> None:
     assert read_record(cell.register, NAME)[0] == second
 
 
-def test_a_record_names_the_generation_of_what_it_replaces() -> None:
-    """One that fills an empty cell replaces nothing, and names none."""
+def test_record_has_the_generation_of_the_version_it_replaces() -> None:
     store = FaultyStore(FakeClock())
     cell = LeaseCell(store.link(), NAME)
     posted = cell.post_vacancy(7, ttl=1.0, note={}, before=None)
@@ -89,8 +82,7 @@ def test_a_record_names_the_generation_of_what_it_replaces() -> None:
 
 
 @pytest.mark.parametrize("state", State)
-def test_orders_over_a_record_of_another_generation_do_not_make_it_one_of_this(state: State) -> None:
-    """They are written, and what it says of its holder, and of where it was written, stays as it is."""
+def test_writing_orders_keeps_a_restored_record_foreign(state: State) -> None:
     store = FaultyStore(FakeClock())
     cell = LeaseCell(store.link(), NAME)
     before = replace(cell.record(7, state, ttl=1.0, note={"a": 1}, before=None), unknown={"b": 2}, store="1")
@@ -103,8 +95,7 @@ def test_orders_over_a_record_of_another_generation_do_not_make_it_one_of_this(s
     assert decode(NAME, store.cells[NAME].data) == replace(before, orders={"foreign": True})
 
 
-def test_what_is_not_ours_is_an_error(cell: LeaseCell) -> None:
-    """A cell that cannot be read is never taken for an empty one."""
+def test_unreadable_cell_raises(cell: LeaseCell) -> None:
     cell.register.swap(NAME, b"mine!", None)
     with pytest.raises(BadRecord, match=NAME):
         cell.read()

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from election import BadPolicy, Candidate, LeasePolicy, Lock, NotElected, Semaphore, open_register
-from election.durations import parse_duration, to_seconds
+from election.durations import format_duration, parse_duration, to_seconds
 from election.testing import FakeClock
 from politics.jobs import Jobs, JobWorker
 from politics.leading import Standing
@@ -72,3 +72,16 @@ def test_fake_clock_accepts_a_timedelta():
     clock = FakeClock(0.0)
     clock.advance(timedelta(minutes=5))
     assert (clock.now(), clock.skewed(offset=SECOND).now()) == (300, 301)
+
+
+@pytest.mark.parametrize("value", [0.5, 61, timedelta(hours=1)])
+def test_duration_out_of_range(value):
+    with pytest.raises(BadPolicy, match=r"ttl .* 1 .* 60 "):
+        to_seconds(value, "ttl", minimum=1, maximum=60)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"), [(0.31, "0.3 s"), (42, "42 s"), (320, "5 min 20 s"), (3660, "1 h 1 min"), (273_600, "3 d 4 h")]
+)
+def test_format(seconds, text):
+    assert format_duration(seconds) == text

@@ -1,4 +1,4 @@
-"""What a hook and the log hear of leases and slots."""
+"""Lease and iteration events, as seen by hooks and by the log."""
 
 import dataclasses
 import logging
@@ -19,7 +19,6 @@ from tests.support.waiting import DEADLINE, until
 
 
 def candidate(world: World, hook: Callable[[Event], object], link: Any = None) -> Candidate:
-    """One that reports to `hook`."""
     renew_with: Callable[[Any, LeaseTerm], None] = lambda _register, term: world.renewer.add(term)  # noqa: E731
     return Candidate(
         link or world.store.link(), NAME, world.policy, clock=world.clock, renew_with=renew_with, on_event=hook
@@ -27,12 +26,10 @@ def candidate(world: World, hook: Callable[[Event], object], link: Any = None) -
 
 
 def kinds(events: list[Event]) -> list[EventKind]:
-    """Of these events."""
     return [event.kind for event in events]
 
 
-def test_a_term_from_its_election_to_its_end() -> None:
-    """A leader hears that it was elected and until when, of each renewal, and once why it ended."""
+def test_leader_gets_elected_renewed_and_ended_events() -> None:
     world, events = World(), list[Event]()
     term = candidate(world, events.append).attempt()
     assert term is not None
@@ -49,8 +46,7 @@ def test_a_term_from_its_election_to_its_end() -> None:
     assert (events[-1].group, events[-1].fence, events[-1].reason) == (NAME, term.fence, "asked by a test")
 
 
-def test_a_standby_hears_who_leads_and_when_nobody_does() -> None:
-    """One event for each change, and a takeover is called one."""
+def test_standby_gets_one_event_per_leader_change() -> None:
     world, events = World(), list[Event]()
     first = world.leader()
     standby = candidate(world, events.append)
@@ -65,8 +61,7 @@ def test_a_standby_hears_who_leads_and_when_nobody_does() -> None:
     ]
 
 
-def test_a_store_that_falls_silent() -> None:
-    """The leader hears of each renewal that failed, a candidate of the beginning and the end of the silence."""
+def test_outage_emits_renewal_failures_and_store_events() -> None:
     world, events, waiting = World(), list[Event](), list[Event]()
     link = world.store.link()
     term = candidate(world, events.append, link).attempt()
@@ -85,9 +80,7 @@ def test_a_store_that_falls_silent() -> None:
     ]  # fmt: skip
 
 
-def test_a_hook_that_raises_does_no_harm(caplog: pytest.LogCaptureFixture) -> None:
-    """The lease is won, kept and handed over, and the log says what the hook did."""
-
+def test_exception_in_a_hook_is_only_logged(caplog: pytest.LogCaptureFixture) -> None:
     def hook(event: Event) -> None:
         raise ZeroDivisionError(event.kind)
 
@@ -102,8 +95,7 @@ def test_a_hook_that_raises_does_no_harm(caplog: pytest.LogCaptureFixture) -> No
     assert "ZeroDivisionError" in caplog.text
 
 
-def test_an_event_is_frozen_and_knows_its_fields() -> None:
-    """It cannot be changed by a hook, and the log gets only what applies."""
+def test_event_is_frozen_and_omits_unset_fields() -> None:
     event = Event(EventKind.SLOT_DONE, "pork", fence=7, slot=3, seconds=0.5)
     with pytest.raises(dataclasses.FrozenInstanceError):
         event.fence = 8  # type: ignore[misc]
@@ -111,7 +103,7 @@ def test_an_event_is_frozen_and_knows_its_fields() -> None:
 
 
 class Worker(TokenWorker):
-    """Slots that are done, that fail and that are interrupted, in turn."""
+    """Its iterations succeed, fail, overrun and are interrupted, in that order."""
 
     iteration_length = 0.05
     lease_ttl = 5.0
@@ -120,16 +112,14 @@ class Worker(TokenWorker):
     def __init__(self, **options: Any) -> None:
         super().__init__(group="events", store=f"memory://{uuid.uuid4()}", **options)
         self.events: list[Event] = []
-        self.enough = threading.Event()
+        self.interrupted = threading.Event()
 
     def on_event(self, event: Event) -> None:
-        """Collect."""
         self.events.append(event)
         if event.kind is EventKind.SLOT_INTERRUPTED:
-            self.enough.set()
+            self.interrupted.set()
 
     def perform(self, term: Any) -> None:
-        """One of each."""
         match [event.kind for event in self.events].count(EventKind.SLOT_STARTED):
             case 1:
                 return
@@ -143,12 +133,11 @@ class Worker(TokenWorker):
                 term.check()
 
 
-def test_slots_by_their_results(caplog: pytest.LogCaptureFixture) -> None:
-    """The hook of a worker hears of its slots; the log lines have the same fields."""
+def test_iteration_events_reach_the_hook_and_the_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG, "politics")
     worker = Worker()
     worker.start()
-    assert worker.enough.wait(DEADLINE)
+    assert worker.interrupted.wait(DEADLINE)
     worker.stop()
     slots = [event for event in worker.events if event.slot is not None]
     ends = [EventKind.SLOT_DONE, EventKind.SLOT_FAILED, EventKind.SLOT_DONE, EventKind.SLOT_INTERRUPTED]
@@ -165,8 +154,7 @@ def test_slots_by_their_results(caplog: pytest.LogCaptureFixture) -> None:
 
 
 @pytest.mark.parametrize(("end", "reason"), [(SystemExit(3), "SystemExit(3)"), (KeyboardInterrupt(), "Keyboard")])
-def test_work_that_ends_its_worker_was_interrupted(end: BaseException, reason: str) -> None:
-    """Its slot began and has an end, like every other. Whoever leads next runs it again."""
+def test_exit_from_the_job_is_reported_as_an_interruption(end: BaseException, reason: str) -> None:
     events = list[Event]()
     worker = TokenWorker(group="ends", store=f"memory://{uuid.uuid4()}", announce=False, on_event=events.append)
 
@@ -179,8 +167,7 @@ def test_work_that_ends_its_worker_was_interrupted(end: BaseException, reason: s
     assert f"the worker ends: {reason}" in str(events[-2].reason)
 
 
-def test_a_hook_can_be_passed_instead() -> None:
-    """As with every other option, the argument overrides the class."""
+def test_on_event_argument_overrides_the_method() -> None:
     events, elected = list[Event](), threading.Event()
 
     def hook(event: Event) -> None:
@@ -196,7 +183,6 @@ def test_a_hook_can_be_passed_instead() -> None:
     assert worker.events == []
 
 
-def test_the_core_does_without_the_exporter() -> None:
-    """Nobody needs, or pays for, the Prometheus library who does not serve metrics."""
+def test_core_does_not_import_prometheus_client() -> None:
     code = "import sys, politics, politics.cli; sys.exit('prometheus_client' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], timeout=DEADLINE).returncode == 0

@@ -1,4 +1,4 @@
-"""A forked child is told that it is not its parent's process."""
+"""Fork detection, fork callbacks and per-process state."""
 
 import gc
 import os
@@ -7,29 +7,27 @@ import sys
 import threading
 import time
 
-from election.runtime.forks import call_after_fork, fork_detector, no_fork
+from election.runtime.forks import ProcessLocal, call_after_fork, fork_detector, no_fork
 from tests.support.waiting import DEADLINE
 
 
 class Owner:
-    """Something that asks whether it is in a child, and counts how often it was told."""
-
     def __init__(self) -> None:
-        self.told = 0
+        self.calls = 0
         self.forked = fork_detector()
-        call_after_fork(self.tell)
+        call_after_fork(self.after_fork)
 
-    def tell(self) -> None:
-        self.told += 1
+    def after_fork(self) -> None:
+        self.calls += 1
 
 
-def in_child(question: str, owner: Owner) -> bytes:
-    """Return what a forked child answers to a question about the owner."""
+def in_child(expression: str, owner: Owner) -> bytes:
+    """Evaluate an expression in a forked child, and return the `repr` of its value."""
     reading, writing = os.pipe()
     child = os.fork()
     if child == 0:
         try:
-            os.write(writing, repr(eval(question)).encode())
+            os.write(writing, repr(eval(expression)).encode())
         finally:
             os._exit(0)
     os.close(writing)
@@ -38,40 +36,36 @@ def in_child(question: str, owner: Owner) -> bytes:
         return answer.read()
 
 
-def test_a_child_knows_that_it_is_one() -> None:
-    """It is told before `fork` returns, each child once; the parent never is. A detector made there says no."""
+def test_detector_and_callback_fire_only_in_the_child() -> None:
     owner = Owner()
     for _ in range(2):
-        assert in_child("owner.forked(), owner.told, fork_detector()()", owner) == b"(True, 1, False)"
-    assert (owner.forked(), owner.told) == (False, 0)
+        assert in_child("owner.forked(), owner.calls, fork_detector()()", owner) == b"(True, 1, False)"
+    assert (owner.forked(), owner.calls) == (False, 0)
 
 
-def test_a_function_is_called_too() -> None:
-    """One of a module resets its globals."""
+def test_plain_function_can_be_a_callback() -> None:
     owner = Owner()
-    call_after_fork(lambda: setattr(owner, "told", owner.told + 7))
-    assert in_child("owner.told", owner) == b"8"
+    call_after_fork(lambda: setattr(owner, "calls", owner.calls + 7))
+    assert in_child("owner.calls", owner) == b"8"
 
 
-def test_a_fork_waits_for_a_thread_that_wants_none() -> None:
-    """Otherwise the child may get a library in the middle of its work. Its own threads can say the same."""
+def test_fork_waits_for_no_fork() -> None:
     owner, busy = Owner(), threading.Event()
 
     def work() -> None:
         with no_fork:
             busy.set()
             time.sleep(0.05)
-            owner.told = 10
+            owner.calls = 10
 
     thread = threading.Thread(target=work)
     thread.start()
     busy.wait(DEADLINE)
-    assert in_child("owner.told, no_fork.acquire(timeout=1)", owner) == b"(11, True)"
+    assert in_child("owner.calls, no_fork.acquire(timeout=1)", owner) == b"(11, True)"
     thread.join()
 
 
-def test_an_object_is_not_kept_alive() -> None:
-    """One that nobody uses any more ends at once."""
+def test_callback_does_not_keep_its_object_alive() -> None:
     gc.disable()
     try:
         ended = []
@@ -83,8 +77,7 @@ def test_an_object_is_not_kept_alive() -> None:
         gc.enable()
 
 
-def test_a_child_of_uwsgi_notices_it_by_itself() -> None:
-    """uWSGI forks in C, and does not tell Python. Who has a lease before is warned, since its thread may hang."""
+def test_fork_by_uwsgi_is_detected_and_warned_about() -> None:
     program = """
 import ctypes, logging, os, sys
 from types import SimpleNamespace
@@ -93,7 +86,7 @@ sys.modules["uwsgi"] = SimpleNamespace(worker_id=zero, mule_id=zero, masterpid=o
 from election import Lock
 from election.runtime.forks import call_after_fork, fork_detector
 forked = fork_detector()
-call_after_fork(lambda: print("told"))
+call_after_fork(lambda: print("calls"))
 assert not forked()
 if child := ctypes.PyDLL(None).fork():
     os.waitpid(child, 0)
@@ -103,7 +96,7 @@ else:
     print(forked(), forked(), fork_detector()(), flush=True)
 """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=DEADLINE)
-    assert ended.stdout == "told\nTrue True False\n"
+    assert ended.stdout == "calls\nTrue True False\n"
     assert "set `lazy-apps = true`" in ended.stderr
 
 
@@ -127,6 +120,14 @@ sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 """
 
 
-def test_a_child_that_is_forked_while_a_thread_opens_a_store_can_open_one() -> None:
-    """Python's locks of modules stay locked in a child."""
+def test_child_forked_during_a_store_import_can_open_a_store() -> None:
+    """Python's import locks would otherwise stay locked in the child."""
     subprocess.run([sys.executable, "-W", "ignore", "-c", FORK_WHILE_IMPORTING], check=True)
+
+
+def test_process_local_is_rebuilt_once_in_a_child():
+    owner = Owner()
+    owner.pids = ProcessLocal(lambda: [os.getpid()])
+    expression = "owner.pids.peek(), owner.pids.get() == [os.getpid()], owner.pids.get() is owner.pids.peek()"
+    assert in_child(expression, owner) == b"(None, True, True)"
+    assert owner.pids.peek() == [os.getpid()]

@@ -1,4 +1,4 @@
-"""A resignation that is held up harms nobody."""
+"""A resignation that is delayed past the leader's deadline."""
 
 from typing import Any
 
@@ -7,38 +7,31 @@ from election.stores.memory import MemoryRegister
 
 
 class Clock:
-    """A clock that a test sets."""
-
     time = 0.0
 
     def now(self) -> float:
-        """What the test has set."""
         return self.time
 
     def wait(self, event: object, seconds: float) -> bool:
-        """Fail: nothing may wait in this test."""
-        raise AssertionError("nobody waits here")
+        raise AssertionError("unexpected wait")
 
 
-class HeldUp(MemoryRegister):
-    """A store in which much happens right after a swap that failed."""
+class PausingStore(MemoryRegister):
+    """A store that runs a callback after the next failed swap, as if the caller had been paused."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.sure = True
+        self.lossless = True
         self.meanwhile: Any = None
 
     def lose(self) -> None:
-        """Forget every cell, and remember that something was lost."""
         self._cells.clear()
-        self.sure = False
+        self.lossless = False
 
     def remembers(self, seconds: float) -> bool:
-        """Return True until something was lost."""
-        return self.sure
+        return self.lossless
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
-        """Swap as usual. After a failed swap, call `meanwhile`, as if the process was paused."""
         version = super().swap(name, data, expected)
         if version is None and self.meanwhile is not None:
             meanwhile, self.meanwhile = self.meanwhile, None
@@ -46,9 +39,8 @@ class HeldUp(MemoryRegister):
         return version
 
 
-def test_a_leader_that_is_paused_while_it_resigns_frees_no_later_leaders_lease() -> None:
-    """A vacant record is opened only by a holder that saw it before its own deadline."""
-    store, clock, policy = HeldUp(), Clock(), LeasePolicy(ttl=10)
+def test_paused_resignation_does_not_free_a_later_leaders_lease() -> None:
+    store, clock, policy = PausingStore(), Clock(), LeasePolicy(ttl=10)
 
     def candidate() -> Candidate:
         return Candidate(store, "group", policy, clock=clock, renew_with=lambda _register, _term: None)
@@ -59,7 +51,7 @@ def test_a_leader_that_is_paused_while_it_resigns_frees_no_later_leaders_lease()
     terms = []
 
     def meanwhile() -> None:
-        # The first leader is paused: the second is elected after a whole lease, and then its record is lost as well.
+        # While the first leader is paused, the second is elected after a full TTL and also loses its record.
         assert second.attempt() is None
         clock.time += 11
         terms.append(second.attempt())

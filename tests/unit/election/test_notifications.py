@@ -1,4 +1,4 @@
-"""Hints that a cell may have changed: what standbys and holders make of them, and what it costs when there are none."""
+"""How standbys and leaders use change notifications (hints), and what lost ones cost."""
 
 import threading
 from collections.abc import Iterator
@@ -17,13 +17,12 @@ from tests.contract.test_register import in_fork
 from tests.support.fakes import NAME, World
 from tests.support.waiting import SOON, until
 
-POLL, LONG = 0.25, 2.5
-"""Of the default policy: seconds between two polls, and between two looks while hints are live."""
+POLL, HINTED_POLL = 0.25, 2.5
+"""The default poll interval in seconds, without and with live hints."""
 
 
 @pytest.fixture
 def world() -> World:
-    """A world whose store sends hints, and whose terms are renewed as its clock goes."""
     world = World()
     world.store.hints = True
     world.clock._on_advance = lambda _now: world.renewer.renew_due() and None
@@ -31,56 +30,51 @@ def world() -> World:
 
 
 def standby(world: World, seconds: float, link: FaultyRegister | None = None) -> LeaseTerm | None:
-    """Return what a new candidate's campaign comes to."""
+    """Campaign with a new candidate for `seconds`, and return its term if it wins."""
     try:
         return world.candidate(link=link).campaign(seconds)
     except NotElected:
         return None
 
 
-def test_a_standby_looks_a_tenth_as_often(world: World) -> None:
-    """Beside a leader that renews, a standby whose hints are live asks once for each renewal, and each tenth poll."""
+def test_standby_with_hints_polls_ten_times_less_often(world: World) -> None:
     world.leader()
     link = world.store.link()
     assert standby(world, 60, link) is None
-    assert link.calls <= 60 / LONG + 2 * 60 / (10 / 3)
+    assert link.calls <= 60 / HINTED_POLL + 2 * 60 / (10 / 3)
     link.calls, world.store.live = 0, False
     assert standby(world, 60, link) is None
     assert link.calls >= 60 / POLL
 
 
-def test_a_standby_looks_when_the_lease_is_free(world: World) -> None:
-    """A leader that has died is replaced at the moment at which its last record proves nothing any more."""
+def test_standby_polls_when_the_lease_expires(world: World) -> None:
     world.leader()
-    world.renewer = World().renewer  # nobody renews
-    begun = world.clock.now()
+    world.renewer = World().renewer  # stop renewing
+    started = world.clock.now()
     assert standby(world, 60)
-    assert world.clock.now() - begun == pytest.approx(10.1)
+    assert world.clock.now() - started == pytest.approx(10.1)
 
 
-def test_a_hint_that_is_lost_costs_ten_polls(world: World) -> None:
-    """A standby that hears nothing of a resignation finds out after ten polls at most."""
+def test_lost_hint_delays_a_standby_by_ten_polls(world: World) -> None:
     term = world.leader()
     link = world.store.link()
     world.store.mute = True
     link.after = lambda _method: term.resign()
-    begun = world.clock.now()
+    started = world.clock.now()
     assert standby(world, 60, link)
-    assert world.clock.now() - begun == pytest.approx(LONG)
+    assert world.clock.now() - started == pytest.approx(HINTED_POLL)
 
 
-def test_a_hint_is_looked_at_at_once(world: World) -> None:
-    """A standby that hears of a resignation leads in that moment."""
+def test_hint_triggers_an_immediate_poll(world: World) -> None:
     term = world.leader()
     link = world.store.link()
     link.after = lambda _method: term.resign()
-    begun = world.clock.now()
+    started = world.clock.now()
     assert standby(world, 60, link)
-    assert world.clock.now() == begun
+    assert world.clock.now() == started
 
 
-def test_a_stream_that_is_lost_makes_a_standby_poll(world: World) -> None:
-    """It is told that the stream is lost, and polls from then on."""
+def test_lost_subscription_restores_normal_polling(world: World) -> None:
     term = world.leader()
     link = world.store.link()
 
@@ -91,13 +85,12 @@ def test_a_stream_that_is_lost_makes_a_standby_poll(world: World) -> None:
             term.resign()
 
     link.after = lose
-    begun = world.clock.now()
+    started = world.clock.now()
     assert standby(world, 60, link)
-    assert world.clock.now() - begun <= POLL
+    assert world.clock.now() - started <= POLL
 
 
-def test_a_storm_does_not_become_one_of_looks(world: World) -> None:
-    """However many hints come, a standby looks ten times at once and then ten times in a poll; a holder does too."""
+def test_hint_storm_is_rate_limited(world: World) -> None:
     holder, link = world.store.link(), world.store.link()
     term = world.leader(link=holder)
 
@@ -113,22 +106,20 @@ def test_a_storm_does_not_become_one_of_looks(world: World) -> None:
     assert term.valid
 
 
-def test_the_holders_own_writes_cost_no_look(world: World) -> None:
-    """Of the hints that its renewals cause, a holder takes one for each renewal as an echo of that."""
+def test_leaders_own_writes_cause_no_polls(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     world.live(60)
     assert term.valid
     with_hints, renewals = link.calls, 60 / (10 / 3)
-    assert with_hints <= renewals + 60 / LONG + 3
+    assert with_hints <= renewals + 60 / HINTED_POLL + 3
     world.store.live, link.calls = False, 0
     world.live(60)
     assert link.calls > 5 * with_hints
 
 
 @pytest.mark.parametrize("since_written", [0.0, 0.01, 1.0])
-def test_a_holder_hears_at_once_that_it_is_asked(world: World, since_written: float) -> None:
-    """Whenever it has renewed, a holder finds in the moment of the hint that it is asked to hand over."""
+def test_leader_notices_a_request_to_resign_immediately(world: World, since_written: float) -> None:
     term = world.leader()
     world.live(3.4)
     term.renew()
@@ -138,19 +129,17 @@ def test_a_holder_hears_at_once_that_it_is_asked(world: World, since_written: fl
     assert term.reason == "asked to hand over"
 
 
-def test_a_request_that_no_hint_tells_of_costs_ten_polls(world: World) -> None:
-    """A holder whose hints are lost looks a tenth as often, and finds that it is asked to hand over then."""
+def test_request_without_a_hint_is_noticed_within_ten_polls(world: World) -> None:
     term = world.leader()
     world.store.mute = True
     ask_to_resign(world.store.link(), NAME)
-    world.live(LONG - 0.2)
+    world.live(HINTED_POLL - 0.2)
     assert not term.lost.is_set()
     world.live(0.3)
     assert term.lost.is_set()
 
 
-def test_a_request_whose_hint_is_taken_for_an_echo_costs_ten_polls(world: World) -> None:
-    """If the hint of a renewal is lost and that of a request comes, the request is found by the next look."""
+def test_request_mistaken_for_an_echo_is_noticed_within_ten_polls(world: World) -> None:
     term = world.leader()
     world.live(1)
     world.store.mute = True
@@ -159,25 +148,23 @@ def test_a_request_whose_hint_is_taken_for_an_echo_costs_ten_polls(world: World)
     ask_to_resign(world.store.link(), NAME)
     world.live(0.2)
     assert not term.lost.is_set()
-    world.live(LONG)
+    world.live(HINTED_POLL)
     assert term.lost.is_set()
 
 
-def test_a_hint_while_a_look_could_hold_up_a_renewal(world: World) -> None:
-    """A hint that comes while the store is slow is not forgotten: it is looked at after a poll, or by the renewal."""
+def test_hint_deferred_by_a_slow_store_is_not_dropped(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
-    world.renewer._trip = 5.0
+    world.renewer._round_trip = 5.0
     ask_to_resign(world.store.link(), NAME)
     world.renewer.renew_due()
     assert not term.lost.is_set()
-    world.renewer._trip = 0.0
+    world.renewer._round_trip = 0.0
     world.live(POLL + 0.1)
     assert term.lost.is_set()
 
 
-def test_a_hint_while_the_holder_writes(world: World) -> None:
-    """While another thread of the holder writes, a hint waits for the answer, which tells whose write it was."""
+def test_hint_during_a_write_waits_for_its_response(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     world.live(1)
@@ -194,8 +181,7 @@ def test_a_hint_while_the_holder_writes(world: World) -> None:
     assert calls == ["swap", "meanwhile"]
 
 
-def test_watches_end(world: World) -> None:
-    """With the campaign, with the observation, and a while after the term, the watches of a cell end."""
+def test_subscriptions_are_closed(world: World) -> None:
     term = world.leader()
     (watches,) = world.store._watches.values()
     assert len(watches) == 1
@@ -212,9 +198,7 @@ def test_watches_end(world: World) -> None:
     assert not world.store._watches
 
 
-def test_hints_that_fail_cost_no_lease(world: World) -> None:
-    """Hints of a store that a user wrote may raise errors: leases are renewed all the same, and polled for."""
-
+def test_failing_subscription_does_not_affect_renewals(world: World) -> None:
     class Hints:
         @property
         def live(self) -> bool:
@@ -235,11 +219,10 @@ def test_hints_that_fail_cost_no_lease(world: World) -> None:
     assert term.valid
 
 
-def test_a_polite_handover_needs_no_poll() -> None:
-    """Asked by an operator, a holder hands over and a standby leads, in a dozen requests of which none is a poll."""
+def test_graceful_handover_needs_no_polling() -> None:
     store = FaultyStore(SystemClock(), hints=True)
     asker, holder, link = store.link(), store.link(), store.link()
-    policy = LeasePolicy(60, poll_every=60)  # nothing but hints in this test's time
+    policy = LeasePolicy(60, poll_every=60)  # no poll is due during the test
     term = Candidate(holder, NAME, policy).campaign()
     led: list[LeaseTerm] = []
     thread = threading.Thread(target=lambda: led.append(Candidate(link, NAME, policy).campaign()))
@@ -251,14 +234,13 @@ def test_a_polite_handover_needs_no_poll() -> None:
     term.resign()
     thread.join(SOON)
     assert led
-    assert asker.calls == 2  # it reads, and writes
-    assert holder.calls <= 4  # finds the request, reads it, confirms it, resigns
-    assert link.calls <= 5  # looks at each of these three writes, and takes the lease
+    assert asker.calls == 2  # read, write
+    assert holder.calls <= 4  # check the version, read, clear the request, resign
+    assert link.calls <= 5  # read after each of the three writes, then take the lease
     led[0].resign()
 
 
-def test_a_fork_while_watching() -> None:
-    """A child that goes on with an observation polls, as another candidate, and the parent hears as before."""
+def test_observation_continues_in_parent_and_child_after_a_fork() -> None:
     register = MemoryRegister()
     policy = LeasePolicy(60, poll_every=0.05)
     observer = Candidate(register, NAME, policy)
@@ -268,7 +250,7 @@ def test_a_fork_while_watching() -> None:
 
     def child() -> bool:
         assert leader.attempt()
-        assert len(register._watches[NAME]) == 1  # that of the child's own term
+        assert len(register._watches[NAME]) == 1  # the child's own term
         return next(observation) is not None and observer.id != parent
 
     assert in_fork(child)
@@ -281,8 +263,7 @@ def test_a_fork_while_watching() -> None:
     assert next(observation) is None
 
 
-def test_a_fork_before_watching() -> None:
-    """A candidate that a child inherits watches there for itself, and ends its watch as any other does."""
+def test_inherited_candidate_subscribes_in_the_child() -> None:
     register = MemoryRegister()
     policy = LeasePolicy(60, poll_every=6)
     term, candidate = Candidate(register, NAME, policy).campaign(), Candidate(register, NAME, policy)
@@ -303,8 +284,7 @@ def test_a_fork_before_watching() -> None:
     term.resign()
 
 
-def test_hundreds_of_names() -> None:
-    """Three hundred leases in one process are watched, renewed and handed over, and then no watch is left."""
+def test_hundreds_of_leases_leave_no_subscriptions() -> None:
     world = World()
     world.store.hints = True
     link = world.store.link()
@@ -320,11 +300,11 @@ def test_hundreds_of_names() -> None:
     assert not world.store._watches
 
 
-class _Told:
-    """A stream that brings nothing, and keeps what it is told."""
+class RecordingStream:
+    """An idle notification stream that records its calls."""
 
     def __init__(self) -> None:
-        self.told: list[str] = []
+        self.calls: list[str] = []
         self._closed = threading.Event()
 
     def __iter__(self) -> Iterator[list[str]]:
@@ -332,18 +312,17 @@ class _Told:
         self._closed.wait(SOON)
 
     def want(self, name: str) -> None:
-        self.told.append(f"want {name}")
+        self.calls.append(f"want {name}")
 
     def forget(self, name: str) -> None:
-        self.told.append(f"forget {name}")
+        self.calls.append(f"forget {name}")
 
     def close(self) -> None:
         self._closed.set()
 
 
-def test_a_stream_is_told_what_nobody_watches_any_more() -> None:
-    """A name is wanted once, however many watch it, and forgotten with the last of them."""
-    stream = _Told()
+def test_stream_unsubscribes_after_the_last_watcher() -> None:
+    stream = RecordingStream()
     listener = HintListener(lambda: stream)
     first = listener.watch("a", lambda: None)
     until(lambda: first.live)
@@ -352,19 +331,17 @@ def test_a_stream_is_told_what_nobody_watches_any_more() -> None:
     first.close()
     assert not first.live
     assert second.live
-    assert stream.told == ["want a", "want b"]
+    assert stream.calls == ["want a", "want b"]
     second.close()
-    assert stream.told == ["want a", "want b", "forget a"]
+    assert stream.calls == ["want a", "want b", "forget a"]
     other.close()
 
 
-def test_hints_are_missing_only_as_long_as_there_is_no_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine may have no thread left for a moment. Who watches then polls, and the next one listens again."""
-
+def test_listener_recovers_after_a_failed_thread_start(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
-    listener = HintListener(_Told)
+    listener = HintListener(RecordingStream)
     with monkeypatch.context() as patched:
         patched.setattr(threading.Thread, "start", refuse)
         assert not listener.watch("a", lambda: None).live

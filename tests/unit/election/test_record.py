@@ -1,4 +1,4 @@
-"""The record in the cell: what is written can be read, and nothing else is taken for it."""
+"""Encoding and decoding of lease records, and validation of lease names."""
 
 import contextlib
 import json
@@ -42,28 +42,26 @@ RECORDS = st.builds(
 )
 
 
-def as_far_as_there_is_room(record: Record) -> tuple[Record, ...]:
-    """What may be read of a record that was written: all, or without unknown fields, or without orders too."""
+def truncations(record: Record) -> tuple[Record, ...]:
+    """Return the record with all fields, without its unknown fields, and without its orders too."""
     return record, replace(record, unknown={}), replace(record, unknown={}, orders={})
 
 
 @given(RECORDS)
-def test_round_trip(record: Record) -> None:
-    """Whatever fits is read back unchanged; unknown fields, and then orders, are left out if only they do not fit."""
+def test_round_trip_drops_only_what_does_not_fit(record: Record) -> None:
     try:
         data = record.encode()
     except BadPolicy:  # too long
         return
     assert len(data) <= MAX_RECORD_BYTES
     read = decode("a", data)
-    assert read in as_far_as_there_is_room(record)
+    assert read in truncations(record)
     left_out = len(json.dumps(record.unknown)) + len(json.dumps(record.orders)) * (read.orders != record.orders)
     assert read == record or left_out + len(data) > MAX_RECORD_BYTES - 100
 
 
 @given(st.binary(max_size=1100) | JSON.map(lambda value: json.dumps(value).encode()))
-def test_any_bytes(data: bytes) -> None:
-    """Arbitrary bytes are an error that names the cell, and nothing worse."""
+def test_arbitrary_bytes_raise_bad_record(data: bytes) -> None:
     with pytest.raises(BadRecord, match="'the name'"):
         decode("the name", data)
 
@@ -71,8 +69,7 @@ def test_any_bytes(data: bytes) -> None:
 @given(
     st.dictionaries(st.sampled_from([*json.loads(RECORD.encode()), "store"]), JSON | st.just(float("nan")), max_size=3)
 )
-def test_any_fields(fields: dict[str, Any]) -> None:
-    """A record with a few odd values is refused, or is one that can be written again."""
+def test_arbitrary_fields_are_rejected_or_rewritable(fields: dict[str, Any]) -> None:
     data = json.dumps({**json.loads(RECORD.encode()), **fields}).encode()
     try:
         record = decode("a", data)
@@ -89,15 +86,13 @@ def test_any_fields(fields: dict[str, Any]) -> None:
      b'"new":' + b"[" * 100 + b"]" * 100, b'"note":{"a":' + b'{"b":' * 100 + b"1" + b"}" * 101,
      b'"seq":null', b'"state":"free"', b'"v":2', b'"holder":5', b'"asked":1', b'"new":"' + b"x" * 1000 + b'"'],
 )  # fmt: skip
-def test_what_is_not_ours(data: bytes) -> None:
-    """A field of the wrong type or value, or one that could not be written again, makes the record unusable."""
+def test_invalid_field_is_rejected(data: bytes) -> None:
     with pytest.raises(BadRecord, match="'a'"):
         decode("a", RECORD.encode()[:-1] + b"," + data + b"}")
 
 
 @pytest.mark.parametrize("field", ["fence", "holder", "seq", "ttl_ms", "state"])
-def test_missing_field(field: str) -> None:
-    """A record without one of these is unusable, and the message says which."""
+def test_missing_field_is_named_in_the_error(field: str) -> None:
     fields = json.loads(RECORD.encode())
     del fields[field]
     with pytest.raises(BadRecord, match=field):
@@ -105,8 +100,7 @@ def test_missing_field(field: str) -> None:
 
 
 @given(RECORDS, st.sampled_from([b"1E9", b"1e300", b"0.10", b"1e999", b"NaN", b"-Infinity", b"2.5", b"1e16", b"-0"]))
-def test_what_is_read_can_be_written_again(record: Record, number: bytes) -> None:
-    """Whatever is taken for a record fits into a cell in every state, with the request to resign and without."""
+def test_decoded_record_can_be_rewritten_in_every_state(record: Record, number: bytes) -> None:
     with contextlib.suppress(BadPolicy, BadRecord):
         data = record.encode()
         found = decode("a", data[: -len(b"}")] + b',"number":[' + b",".join([number] * 20) + b"]}")
@@ -117,31 +111,27 @@ def test_what_is_read_can_be_written_again(record: Record, number: bytes) -> Non
                 assert decode("a", again).unknown in (found.unknown, {})
 
 
-def test_a_number_that_grows_when_it_is_written() -> None:
-    """Unknown fields whose numbers are short, but too long when they are written again, are dropped then."""
+def test_unknown_field_that_grows_on_encoding_is_dropped() -> None:
     data = RECORD.encode()[:-1] + b',"later":[' + b",".join([b"1E15"] * 100) + b"]}"
     assert len(data) < MAX_RECORD_BYTES
     assert decode("a", data).encode() == RECORD.encode()
 
 
 @given(RECORDS, NAT, NAT, st.dictionaries(SMALL, JSON, max_size=2))
-def test_a_record_that_is_written_over_and_over(record: Record, seq: int, at_ms: int, note: dict[str, Any]) -> None:
-    """What is prepared once says the same as a record that is made anew."""
+def test_rewriter_matches_encode(record: Record, seq: int, at_ms: int, note: dict[str, Any]) -> None:
     with contextlib.suppress(BadPolicy):
         assert record.rewriter()(seq, at_ms, note) == replace(record, seq=seq, at_ms=at_ms, note=note).encode()
         made = replace(record, seq=seq, at_ms=at_ms, note=note)
-        assert decode("a", record.rewriter()(seq, at_ms, note)) in as_far_as_there_is_room(made)
+        assert decode("a", record.rewriter()(seq, at_ms, note)) in truncations(made)
 
 
 @pytest.mark.parametrize("note", [{"a": object()}, {"a": float("nan")}, {"a": {1, 2}}, 5, ["list"], {("t",): 1}])
-def test_bad_note(note: Any) -> None:
-    """A note that is no mapping, or cannot be written as JSON, is refused before anything is written."""
+def test_non_json_note_is_rejected(note: Any) -> None:
     with pytest.raises(BadPolicy, match="note"):
         replace(RECORD, note=note).encode()
 
 
-def test_deep_note() -> None:
-    """A note that is nested too deeply is refused like any other."""
+def test_deeply_nested_note_is_rejected() -> None:
     deep: Any = {}
     for _ in range(100_000):
         deep = {"a": deep}
@@ -151,14 +141,12 @@ def test_deep_note() -> None:
         deep = deep.pop("a")
 
 
-def test_long_note() -> None:
-    """A note that makes the record too long is refused."""
-    with pytest.raises(BadPolicy, match="shorten"):
+def test_oversized_note_is_rejected() -> None:
+    with pytest.raises(BadPolicy, match="Shorten"):
         replace(RECORD, note={"a": "x" * MAX_RECORD_BYTES}).encode()
 
 
-def test_whatever_fits_fits_in_every_state() -> None:
-    """Any record that could be written can be asked for, opened and posted again, though it fills its cell."""
+def test_full_record_fits_in_every_state() -> None:
     free = MAX_RECORD_BYTES - len(replace(RECORD, note={"a": ""}, state=State.VACANT).encode())
     full = replace(RECORD, note={"a": "x" * free})
     assert len(replace(full, state=State.VACANT, asked=False).encode()) == MAX_RECORD_BYTES
@@ -168,21 +156,18 @@ def test_whatever_fits_fits_in_every_state() -> None:
 
 
 @pytest.mark.parametrize("store", ["g" * 65, "é", "a\n"])
-def test_a_generation_that_could_not_be_read_again(store: str) -> None:
-    """A record that names its store's generation in a way that nobody could read is not written."""
-    with pytest.raises(BadPolicy, match="generation has 64 printable ASCII characters"):
+def test_invalid_generation_is_rejected(store: str) -> None:
+    with pytest.raises(BadPolicy, match="generation"):
         replace(RECORD, store=store).encode()
 
 
-def test_a_record_without_a_generation_is_written_as_before() -> None:
-    """The field is there only where the store has generations."""
+def test_empty_generation_is_omitted() -> None:
     assert b"store" not in RECORD.encode()
     assert decode("a", replace(RECORD, store="g1").encode()) == replace(RECORD, store="g1")
 
 
 @pytest.mark.parametrize("state", State)
-def test_a_record_of_another_generation_is_a_forgotten_vacancy(state: State) -> None:
-    """Whatever it says of its holder; all else stays. In its own generation it says what it says."""
+def test_record_of_another_generation_is_a_forgotten_vacancy(state: State) -> None:
     record = replace(RECORD, state=state, store="g1")
     assert record.found_in("g1") is record
     for other in ("g2", ""):
@@ -191,35 +176,31 @@ def test_a_record_of_another_generation_is_a_forgotten_vacancy(state: State) -> 
 
 
 @pytest.mark.parametrize(("state", "native"), [(State.HELD, True), (State.VACANT, True), (State.OPEN, False)])
-def test_a_record_that_names_no_generation(state: State, native: bool) -> None:
-    """It is read as before; but where the store has generations, an open one may be of any time, and is not free."""
+def test_record_without_a_generation_is_foreign_only_if_open(state: State, native: bool) -> None:
     record = replace(RECORD, state=state)
     assert record.found_in("") is record
     assert record.found_in("g1").foreign is not native
 
 
-def test_for_people() -> None:
-    """A record says in a log line who and where."""
+def test_str_shows_host_pid_and_fence() -> None:
     assert str(RECORD) == "here:42 (fence 7)"
 
 
 @pytest.mark.parametrize("name", ["a", "Zürich ☃", "x" * 80, "é" * 40])
-def test_good_name(name: str) -> None:
-    """Printable text of up to 80 bytes can name a lease."""
+def test_valid_name(name: str) -> None:
     assert check_name(name) == name
 
 
 @pytest.mark.parametrize("name", ["", "  ", "x" * 81, "é" * 41, "a\nb", "a\0", "\ud800", None, 5, b"a"])
-def test_bad_name(name: Any) -> None:
-    """Anything else is refused with a sentence that names it."""
+def test_invalid_name(name: Any) -> None:
     with pytest.raises(BadPolicy, match="name"):
         check_name(name)
 
 
 @pytest.mark.parametrize(
-    ("name", "instead"),
+    ("name", "suggestion"),
     [
-        ("https://example.org/" + "x" * 80, "https://example.org/" + "x" * 40 + "-"),
+        ("https://example.com/" + "x" * 80, "https://example.com/" + "x" * 40 + "-"),
         ("\u5099\u4efd" * 14, "\u5099\u4efd" * 10 + "-"),
         ("\u0646\u06cc\u0645\u200c\u0641\u0627\u0635\u0644\u0647", "\u0646\u06cc\u0645 \u0641\u0627\u0635\u0644\u0647"),
         ("nightly\u200b", "nightly"),
@@ -227,14 +208,13 @@ def test_bad_name(name: Any) -> None:
     ],
     ids=["URL", "Chinese", "Persian", "pasted", "both"],
 )
-def test_a_name_to_write_instead(name: str, instead: str) -> None:
-    """A lease can have it, also with what a lock or a job appends. Two long names do not become the same."""
+def test_suggested_name_is_valid_and_unique(name: str, suggestion: str) -> None:
     offered = []
-    for each in (name, name + "2"):
-        with pytest.raises(BadPolicy) as refused:
-            check_name(each)
-        (found,) = re.findall("; try '(.*)'$", str(refused.value))
-        assert found.startswith(instead)
+    for invalid in (name, name + "2"):
+        with pytest.raises(BadPolicy) as raised:
+            check_name(invalid)
+        (found,) = re.findall("Try '(.*)'$", str(raised.value))
+        assert found.startswith(suggestion)
         assert check_name(f"{found}/next") == f"{found}/next"
         offered.append(found)
     assert len(set(offered)) == 2

@@ -1,4 +1,4 @@
-"""Store URLs, and what is said of those that make no sense."""
+"""Store URLs, and custom registers that do not subclass `Register`."""
 
 import contextlib
 import os
@@ -17,28 +17,25 @@ from tests.support.waiting import until
 @pytest.mark.parametrize(
     ("url", "host", "port"),
     [
-        ("memcached://10.0.0.5", "10.0.0.5", 11211),
-        ("memcached://cache.example:1", "cache.example", 1),
+        ("memcached://192.0.2.5", "192.0.2.5", 11211),
+        ("memcached://cache.example.com:1", "cache.example.com", 1),
         ("memcached://[::1]:11212", "::1", 11212),
-        ("memcached://[fe80::1]", "fe80::1", 11211),
+        ("memcached://[2001:db8::1]", "2001:db8::1", 11211),
     ],
 )
-def test_memcached(url: str, host: str, port: int) -> None:
-    """One server, by name or number, with or without its port; nothing is connected."""
+def test_memcached_url(url: str, host: str, port: int) -> None:
     register = open_register(url)
     assert isinstance(register, MemcachedRegister)
     assert (register.host, register.port, register.timeout) == (host, port, 0.5)
 
 
-def test_several_servers() -> None:
-    """Several servers share the names, and the timeout is an option."""
+def test_memcached_url_with_several_servers() -> None:
     register = open_register("memcached://a:1,b:2?timeout=2")
     assert isinstance(register, ShardedRegister)
     assert [(s.host, s.port, s.timeout) for s in register.servers] == [("a", 1, 2.0), ("b", 2, 2.0)]
 
 
-def test_sqlite(tmp_path: Path) -> None:
-    """A path, absolute or relative; nothing is made before the first call."""
+def test_sqlite_url_creates_no_file(tmp_path: Path) -> None:
     for url, path in ((f"sqlite:///{tmp_path}/a.db", tmp_path / "a.db"), ("sqlite:///a.db", Path("a.db").absolute())):
         register = open_register(url)
         assert isinstance(register, SQLiteRegister)
@@ -47,8 +44,7 @@ def test_sqlite(tmp_path: Path) -> None:
     assert open_register("sqlite:///~/a.db").path == Path.home() / "a.db"  # type: ignore[attr-defined]
 
 
-def test_memory() -> None:
-    """The same URL is the same store, in this process and not in its children."""
+def test_memory_url_is_shared_within_the_process() -> None:
     register = open_register("memory://unit")
     assert isinstance(register, MemoryRegister)
     assert register is open_register("memory://unit")
@@ -67,16 +63,14 @@ def test_memory() -> None:
         "sqlite:///folder/", "memcached://[::1", "memory://?x=1", None, 5,
     ],
 )  # fmt: skip
-def test_bad_url(url: str) -> None:
-    """Anything else is refused with a sentence that names it and shows what would do."""
+def test_invalid_url_error_has_the_url_and_an_example(url: str) -> None:
     with pytest.raises(BadStoreURL) as caught:
         open_register(url)
     assert repr(url) in str(caught.value)
     assert "sqlite:///" in str(caught.value)
 
 
-def test_a_wrapper_may_leave_methods_to_what_it_wraps(tmp_path: Path) -> None:
-    """These are called there, so that a lease is known to be of the store's generation."""
+def test_wrapper_can_delegate_methods_through_getattr(tmp_path: Path) -> None:
     inner = open_register(f"sqlite:///{tmp_path}/leases.db")
 
     class Wrapper:
@@ -94,8 +88,7 @@ def test_a_wrapper_may_leave_methods_to_what_it_wraps(tmp_path: Path) -> None:
     assert record.store == inner.generation(cell.version) != ""
 
 
-def test_an_adapter_of_your_own_may_be_older_than_some_methods() -> None:
-    """One that does not subclass `Register` gets them, with a warning, and holds leases as before."""
+def test_duck_typed_register_gets_default_methods_with_a_warning() -> None:
     cells = open_register("memory://older")
 
     class Store:
@@ -108,9 +101,9 @@ def test_an_adapter_of_your_own_may_be_older_than_some_methods() -> None:
 
     store: Any = Store()
     events: list[str] = []
-    with pytest.warns(DeprecationWarning, match="Store has to subclass election.Register") as told:
+    with pytest.warns(DeprecationWarning, match="Store must subclass election.Register") as warned:
         candidate = Candidate(store, "billing", LeasePolicy(ttl=0.3), on_event=lambda event: events.append(event.kind))
-    assert told[0].filename == __file__
+    assert warned[0].filename == __file__
     with candidate.campaign():
         until(lambda: "renewed" in events)
         record = look(cells, "billing")

@@ -1,4 +1,4 @@
-"""One thread renews every lease that is held through a store, and no lease waits for another's trouble."""
+"""`LeaseRenewer`: batching, polling, and isolation between leases."""
 
 import gc
 import itertools
@@ -20,12 +20,11 @@ from tests.support.waiting import DEADLINE, until
 
 
 def renewer_threads() -> set[threading.Thread]:
-    """The lease renewers that run in this process; those of earlier tests may be about to end."""
+    """Return the running renewer threads, which may include some from earlier tests."""
     return {thread for thread in threading.enumerate() if thread.name == "election-renewer"}
 
 
-def test_renews_when_due() -> None:
-    """A term is renewed at a third of its ttl, and not before."""
+def test_renews_after_a_third_of_the_ttl() -> None:
     world = World()
     term = world.leader()
     first = term.renew_at
@@ -38,21 +37,17 @@ def test_renews_when_due() -> None:
     assert term.remaining() == pytest.approx(9.9)
 
 
-def test_a_process_that_was_stopped_says_so(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By a debugger, say. Its leases may be lost, and nothing else tells why."""
+def test_stalled_process_is_logged(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     caplog.set_level(logging.INFO)
     world = World()
     term = world.leader()
     monkeypatch.setattr(world.clock, "wait", lambda _event, seconds: world.clock.advance(seconds + 12))
     world.renewer._run()
     assert not term.valid
-    assert "this process stood still for 12.0 s" in caplog.text
+    assert "stalled for 12.0 s" in caplog.text
 
 
-def test_a_slow_store_is_not_taken_for_a_process_that_stood_still(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """What is due meanwhile is late, but the machine is not to blame."""
+def test_slow_store_is_not_logged_as_a_stall(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     caplog.set_level(logging.INFO)
     world = World()
     monkeypatch.setattr(world.renewer, "renew_due", iter([world.clock.now() - 5.0, None]).__next__)
@@ -60,8 +55,7 @@ def test_a_slow_store_is_not_taken_for_a_process_that_stood_still(
     assert not caplog.records
 
 
-def test_what_is_due_goes_to_the_store_in_one_write() -> None:
-    """Five hundred leases that are due together take a call for each 192 of them."""
+def test_due_renewals_are_batched() -> None:
     world = World()
     link = world.store.link()
     terms = [world.leader(f"lease {number}", link) for number in range(500)]
@@ -73,8 +67,7 @@ def test_what_is_due_goes_to_the_store_in_one_write() -> None:
 
 
 @pytest.mark.parametrize("fault", Fault)
-def test_an_answer_that_is_lost_among_others(fault: Fault) -> None:
-    """What the store answered before it fell silent counts, what it did not counts as unknown, and all is put right."""
+def test_partly_failed_batch_keeps_confirmed_renewals_and_recovers(fault: Fault) -> None:
     world = World()
     link = world.store.link()
     terms = [world.leader(f"lease {number}", link) for number in range(10)]
@@ -89,8 +82,7 @@ def test_an_answer_that_is_lost_among_others(fault: Fault) -> None:
     assert all(term.valid for term in terms)
 
 
-def test_a_renewal_and_a_proclamation_at_the_same_moment() -> None:
-    """A note that is proclaimed while a renewal is under way is what the record holds, and the lease goes on."""
+def test_proclaim_during_a_renewal_wins() -> None:
     world = World()
     link = world.store.link()
     term = world.leader(link=link)
@@ -99,7 +91,7 @@ def test_a_renewal_and_a_proclamation_at_the_same_moment() -> None:
     term.proclaim({"slot": 2})
     (answer,) = link.swap_many([renewal.swap])
     assert answer is None
-    assert term.end_renewal(renewal, answer)  # there is nothing to put right
+    assert term.end_renewal(renewal, answer)  # no second write is needed
     assert look(link, NAME).note == {"slot": 2}  # type: ignore[union-attr]
     renewal = term.begin_renewal()
     assert renewal
@@ -111,8 +103,7 @@ def test_a_renewal_and_a_proclamation_at_the_same_moment() -> None:
     assert term.valid
 
 
-def test_a_renewal_that_is_answered_after_its_holder_has_resigned() -> None:
-    """A renewal that was under way revives no term, and the lease is open all the same."""
+def test_renewal_response_after_resign_does_not_revive_the_term() -> None:
     world = World()
     link = world.store.link()
     term = world.leader(link=link)
@@ -125,8 +116,7 @@ def test_a_renewal_that_is_answered_after_its_holder_has_resigned() -> None:
     assert look(link, NAME).state is State.OPEN  # type: ignore[union-attr]
 
 
-def test_a_late_answer_among_others() -> None:
-    """A renewal counts from before its batch was sent, and revives nothing if the answers come too late."""
+def test_batched_renewal_counts_from_its_send_time() -> None:
     world = World()
     link = world.store.link()
     term = world.leader(link=link)
@@ -140,8 +130,7 @@ def test_a_late_answer_among_others() -> None:
     assert not term.valid
 
 
-def test_looks_between_renewals() -> None:
-    """A leader looks at its cell every poll, and finds what happened to it long before it renews."""
+def test_leader_polls_between_renewals() -> None:
     world = World()
     link = world.store.link()
     term = world.leader(link=link)
@@ -154,8 +143,7 @@ def test_looks_between_renewals() -> None:
     assert look(link, NAME).state is State.HELD  # type: ignore[union-attr]
 
 
-def test_many_leases_are_not_looked_at_more_often() -> None:
-    """However many leases there are, no more than 500 looks a second are made."""
+def test_poll_rate_is_capped() -> None:
     world = World(ttl=30)
     link = world.store.link()
     for number in range(1000):
@@ -165,8 +153,7 @@ def test_many_leases_are_not_looked_at_more_often() -> None:
     assert 8 * 500 * 0.7 < link.calls - calls < 8 * 500 * 1.1
 
 
-def test_a_silent_store_is_not_looked_at() -> None:
-    """Of a hundred leases one looks at a store that does not answer, and then none until it answers a renewal."""
+def test_polling_is_suspended_during_an_outage() -> None:
     world = World()
     link = world.store.link()
     terms = [world.leader(f"lease {number}", link) for number in range(100)]
@@ -182,8 +169,7 @@ def test_a_silent_store_is_not_looked_at() -> None:
     assert all(term.valid for term in terms)
 
 
-def test_a_store_that_failed_once_is_looked_at_again_before_a_renewal() -> None:
-    """Though leases of ten minutes are renewed every 200 s only: a request to hand over is heard soon."""
+def test_polling_resumes_before_the_next_renewal_of_a_long_lease() -> None:
     world = World(ttl=600)
     link = world.store.link()
     term = world.leader(link=link)
@@ -195,8 +181,7 @@ def test_a_store_that_failed_once_is_looked_at_again_before_a_renewal() -> None:
     assert term.lost.is_set()
 
 
-def test_a_slow_store_is_not_looked_at_when_a_renewal_is_near() -> None:
-    """No look holds up a renewal: with answers that take 0.3 s, a lease of a second is renewed in time."""
+def test_polls_do_not_delay_renewals_on_a_slow_store() -> None:
     world = World(ttl=1)
     link = world.store.link()
     term = world.leader(link=link)
@@ -213,8 +198,7 @@ def test_a_slow_store_is_not_looked_at_when_a_renewal_is_near() -> None:
     assert max(later - earlier for earlier, later in itertools.pairwise(sent)) < 0.5
 
 
-def test_forgets_what_is_over() -> None:
-    """A term that resigned is not renewed, and leaves the lease renewer with nothing to do."""
+def test_resigned_term_is_dropped() -> None:
     world = World()
     term = world.leader()
     term.resign()
@@ -222,8 +206,7 @@ def test_forgets_what_is_over() -> None:
     assert world.renewer.renew_due() is None
 
 
-def test_a_dead_store_costs_one_try() -> None:
-    """Of a hundred leases that are due, one asks the store that does not answer, and all survive if it returns."""
+def test_unreachable_store_costs_one_request_for_all_leases() -> None:
     world = World()
     link = world.store.link()
     terms = [world.leader(f"lease {number}", link) for number in range(100)]
@@ -236,8 +219,7 @@ def test_a_dead_store_costs_one_try() -> None:
     assert all(term.valid for term in terms)
 
 
-def test_a_bad_cell_is_nobody_elses_trouble() -> None:
-    """A cell that is not ours any more ends one lease, and not the others that are held through the store."""
+def test_corrupt_record_ends_only_its_own_lease() -> None:
     world = World()
     link = world.store.link()
     terms = [world.leader(f"lease {number}", link) for number in range(5)]
@@ -246,8 +228,7 @@ def test_a_bad_cell_is_nobody_elses_trouble() -> None:
     assert [term.valid for term in terms] == [False, True, True, True, True]
 
 
-def test_a_bad_note_is_nobody_elses_trouble() -> None:
-    """A note that cannot be made ends one lease, and not the others."""
+def test_failing_note_ends_only_its_own_lease() -> None:
     world = World()
     link = world.store.link()
     bad = world.candidate("bad", link).attempt(plan=lambda _view: lambda now: {"share": 1 / (now < 1001)})
@@ -257,8 +238,7 @@ def test_a_bad_note_is_nobody_elses_trouble() -> None:
     assert [bad.valid, good.valid] == [False, True]
 
 
-def test_trouble_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    """A store that falls silent is reported once, and once more when it is back."""
+def test_outage_and_recovery_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "election")
     world = World()
     link = world.store.link()
@@ -270,8 +250,7 @@ def test_trouble_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     assert [record.levelname for record in caplog.records] == ["WARNING", "INFO"]
 
 
-def test_hundreds_of_leases_in_one_thread(fake_clock: WorkerClock) -> None:
-    """Three hundred leases are renewed by a single thread, which ends when nothing is left."""
+def test_one_thread_renews_hundreds_of_leases_and_then_exits(fake_clock: WorkerClock) -> None:
     register = MemoryRegister()
     before = renewer_threads()
     terms = [Candidate(register, f"lease {number}", LeasePolicy(3)).campaign() for number in range(300)]
@@ -284,8 +263,7 @@ def test_hundreds_of_leases_in_one_thread(fake_clock: WorkerClock) -> None:
     assert not renewer.is_alive()
 
 
-def test_nothing_is_left_behind() -> None:
-    """When nobody leads any more, the lease renewer and the register can go."""
+def test_unused_register_is_garbage_collected() -> None:
     register = MemoryRegister()
     Candidate(register, "lease", LeasePolicy(0.1)).campaign().resign()
     gone = weakref.ref(register)
@@ -297,8 +275,7 @@ def test_nothing_is_left_behind() -> None:
     assert gone() is None
 
 
-def test_start_and_exit_race() -> None:
-    """A lease that is won at the moment in which the thread ends is renewed all the same."""
+def test_lease_won_while_the_thread_exits_is_renewed() -> None:
     register, policy = MemoryRegister(), LeasePolicy(4.0)  # long enough for a busy machine to renew it
     for _ in range(3):
         term = Candidate(register, "lease", policy).campaign()
@@ -307,11 +284,10 @@ def test_start_and_exit_race() -> None:
         assert term.valid
         term.resign()
         renewer = _renewers[id(register)]
-        until(lambda: not renewer._due)  # noqa: B023
+        until(lambda: not renewer._renewals)  # noqa: B023
 
 
-def test_a_thread_that_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A lease renewer whose thread could not be started tries it again for the next lease."""
+def test_failed_thread_start_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World()
     renewer = LeaseRenewer(SystemClock())
     with monkeypatch.context() as patch:
@@ -324,8 +300,7 @@ def test_a_thread_that_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("hints", [True, False])
-def test_a_lock_that_was_released_costs_no_memory(hints: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its lease would have been renewed twenty minutes later. A process may have many such locks in that time."""
+def test_released_locks_do_not_accumulate(hints: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     if not hints:
         monkeypatch.setattr(MemoryRegister, "watch", lambda *_: None)
     store = MemoryRegister()
@@ -338,4 +313,4 @@ def test_a_lock_that_was_released_costs_no_memory(hints: bool, monkeypatch: pyte
         gc.collect()
         assert len(terms) <= 1  # the last one, which is in `term`
         assert held.valid
-        assert len(renewer._due) + len(renewer._looks) + len(renewer._hints) + len(store._watches) < 500
+        assert len(renewer._renewals) + len(renewer._polls) + len(renewer._closing_hints) + len(store._watches) < 500

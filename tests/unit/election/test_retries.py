@@ -1,4 +1,4 @@
-"""Trying again: pauses that grow, are random, and end; a fleet that comes back spread out."""
+"""Backoff, jitter, log throttling and outage tracking."""
 
 import contextlib
 import logging
@@ -24,22 +24,20 @@ FLEET = 100
 @pytest.mark.parametrize(
     ("failures", "least", "most"), [(1, 0.1, 0.2), (2, 0.2, 0.4), (3, 0.4, 0.8), (4, 0.5, 1.0), (10_000_000, 0.5, 1.0)]
 )
-def test_the_limit_doubles_until_it_is_longest(failures: int, least: float, most: float) -> None:
-    """A pause lies between half of its limit and all of it, however long an outage lasts."""
+def test_backoff_doubles_up_to_the_limit(failures: int, least: float, most: float) -> None:
     assert backoff(failures, 0.0, first=0.2, longest=1.0) == pytest.approx(least)
     assert backoff(failures, 0.999999, first=0.2, longest=1.0) == pytest.approx(most, rel=1e-5)
 
 
 @given(st.integers(1, 10**9), st.floats(0, 1, exclude_max=True), st.floats(0.1, 3600))
-def test_no_pause_breaks_the_promise(failures: int, chance: float, ttl: float) -> None:
-    """Somebody leads within a second more than a lease and a poll: a last try of half a second and a pause fit in."""
+def test_backoff_never_exceeds_half_a_second(failures: int, jitter: float, ttl: float) -> None:
+    """The documented recovery time after an outage depends on this bound."""
     policy = LeasePolicy(ttl)
-    pause = backoff(failures, chance, first=policy.poll, longest=policy.longest_pause)
+    pause = backoff(failures, jitter, first=policy.poll, longest=policy.longest_pause)
     assert 0 < pause <= policy.longest_pause <= 0.5
 
 
-def test_a_pause_ends_when_the_event_is_set_or_the_time_is_over() -> None:
-    """One that is told to stop does not wait, and a deadline cuts the last pause short."""
+def test_wait_is_cut_short_by_the_event_or_the_deadline() -> None:
     clock, wake, tried = FakeClock(), threading.Event(), []
 
     def fail() -> None:
@@ -48,7 +46,7 @@ def test_a_pause_ends_when_the_event_is_set_or_the_time_is_over() -> None:
             wake.set()
         raise StoreUnavailable("silent")
 
-    again = retrying(
+    retry = retrying(
         clock,
         first=4.0,
         longest=4.0,
@@ -59,13 +57,13 @@ def test_a_pause_ends_when_the_event_is_set_or_the_time_is_over() -> None:
         rng=lambda: 0.0,
     )
     with pytest.raises(StoreUnavailable, match="silent"):
-        again(fail)
+        retry(fail)
     assert tried == [1000.0, 1002.0, 1003.0, 1003.0]
 
 
-def questions_after_an_outage(seconds: float, chances: Callable[[int], Callable[[], float]]) -> list[float]:
-    """Let a fleet campaign that lost its store at one moment; return when each member asks the store that is back."""
-    asked: list[float] = []
+def reconnect_delays(seconds: float, make_rng: Callable[[int], Callable[[], float]]) -> list[float]:
+    """Return how long after an outage each candidate of a fleet first reaches the store."""
+    delays: list[float] = []
     for number in range(FLEET):
         clock, stop = FakeClock(), threading.Event()
         link, back = FaultyStore(clock).link(), clock.now() + seconds
@@ -75,48 +73,44 @@ def questions_after_an_outage(seconds: float, chances: Callable[[int], Callable[
         ) -> None:
             link.cut = clock.now() < back  # noqa: B023
             if not link.cut:
-                asked.append(clock.now() - back)  # noqa: B023
+                delays.append(clock.now() - back)  # noqa: B023
                 stop.set()
 
         link.before = before
-        candidate = Candidate(link, NAME, clock=clock, chance=chances(number), renew_with=lambda _r, _t: None)
+        candidate = Candidate(link, NAME, clock=clock, rng=make_rng(number), renew_with=lambda _r, _t: None)
         with pytest.raises(NotElected):
             candidate.campaign(stop=stop, plan=lambda _view: None)
-    assert len(asked) == FLEET
-    return asked
+    assert len(delays) == FLEET
+    return delays
 
 
-def most_at_once(asked: list[float]) -> int:
-    """Return how many ask in the same twentieth of the longest pause."""
+def peak_concurrency(delays: list[float]) -> int:
+    """Return the most requests that fall into one twentieth of the longest backoff."""
     longest = LeasePolicy().longest_pause
-    return max(Counter(int(20 * moment / longest) for moment in asked).values())
+    return max(Counter(int(20 * moment / longest) for moment in delays).values())
 
 
 @pytest.mark.parametrize("seconds", [3.0, 20.0])
-def test_a_fleet_comes_back_spread_out_after_an_outage(seconds: float) -> None:
-    """Of a hundred that lost their store at one moment, few ask it at one moment when it is back, and all do soon."""
-    asked = questions_after_an_outage(seconds, lambda number: random.Random(f"{seconds} {number}").random)
-    assert max(asked) <= LeasePolicy().longest_pause
-    assert most_at_once(asked) <= 0.15 * FLEET
+def test_jitter_spreads_out_a_fleet_after_an_outage(seconds: float) -> None:
+    delays = reconnect_delays(seconds, lambda number: random.Random(f"{seconds} {number}").random)
+    assert max(delays) <= LeasePolicy().longest_pause
+    assert peak_concurrency(delays) <= 0.15 * FLEET
 
 
-def test_a_fleet_with_a_fixed_pause_would_come_back_in_step() -> None:
-    """Without jitter all hundred ask at the same moment: the test above would see it."""
-    assert most_at_once(questions_after_an_outage(3.0, lambda _number: lambda: 0.5)) == FLEET
+def test_fleet_without_jitter_retries_in_lockstep() -> None:
+    assert peak_concurrency(reconnect_delays(3.0, lambda _number: lambda: 0.5)) == FLEET
 
 
-def test_a_seed_repeats_its_retries() -> None:
-    """The same random numbers give the same moments."""
-    first, second = (questions_after_an_outage(3.0, lambda number: random.Random(number).random) for _ in range(2))
+def test_retries_are_reproducible_from_a_seed() -> None:
+    first, second = (reconnect_delays(3.0, lambda number: random.Random(number).random) for _ in range(2))
     assert first == second
 
 
-def test_a_silent_store_is_asked_less_and_less(caplog: pytest.LogCaptureFixture) -> None:
-    """The pauses grow to half a second, which is logged once; and the first after an outage is short again."""
+def test_backoff_grows_and_resets_after_recovery(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "election")
     clock = FakeClock()
     link = FaultyStore(clock).link()
-    candidate = Candidate(link, NAME, clock=clock, chance=lambda: 0.999999, renew_with=lambda _r, _t: None)
+    candidate = Candidate(link, NAME, clock=clock, rng=lambda: 0.999999, renew_with=lambda _r, _t: None)
     tried: list[float] = []
     link.before = lambda _method: tried.append(clock.now())
     for _ in range(2):
@@ -129,14 +123,14 @@ def test_a_silent_store_is_asked_less_and_less(caplog: pytest.LogCaptureFixture)
         candidate.attempt(plan=lambda _view: None)
         with pytest.raises(NotElected):
             candidate.campaign(timeout=0, plan=lambda _view: None)
-    said = [record.getMessage() for record in caplog.records]
+    messages = [record.getMessage() for record in caplog.records]
     assert (
-        said == [f"{NAME}: waiting for the store: the link to the store is cut", f"{NAME}: the store answers again"] * 2
+        messages
+        == [f"{NAME}: waiting for the store: the link to the store is cut", f"{NAME}: the store is reachable again"] * 2
     )
 
 
-def test_an_outage_that_lasts_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
-    """With how long it has lasted; as an event it begins once, and as one it ends."""
+def test_long_outage_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "election")
     clock, events = FakeClock(), list[str]()
     link = FaultyStore(clock).link()
@@ -151,21 +145,20 @@ def test_an_outage_that_lasts_is_logged_once_a_minute(caplog: pytest.LogCaptureF
     assert first == f"{NAME}: waiting for the store: the link to the store is cut"
     assert second.startswith(f"{NAME}: waiting for the store for 60 s: ")
     assert third.startswith(f"{NAME}: waiting for the store for 120 s: ") or "for 121 s: " in third
-    assert end == f"{NAME}: the store answers again"
+    assert end == f"{NAME}: the store is reachable again"
     assert [event for event in events if event.startswith("store")] == ["store_silent", "store_answers"]
 
 
-def test_a_trouble_is_logged_when_it_begins_changes_or_has_lasted_a_minute() -> None:
-    """And anew once it was over."""
+def test_throttle_logs_new_problems_and_then_once_a_minute() -> None:
     clock = FakeClock()
-    throttle, begun, lasted = LogThrottle(logging.getLogger("election"), clock), clock.now(), []
+    throttle, started, lasted = LogThrottle(logging.getLogger("election"), clock), clock.now(), []
 
-    def due(trouble: str, after: float) -> bool:
-        clock.advance(begun + after - clock.now())
-        return throttle.due(trouble)
+    def due(problem: str, after: float) -> bool:
+        clock.advance(started + after - clock.now())
+        return throttle.due(problem)
 
-    assert not throttle.over()
-    for trouble, after in (
+    assert not throttle.clear()
+    for problem, after in (
         ("cut", 0.0),
         ("cut", 59),
         ("cut", 61),
@@ -174,53 +167,50 @@ def test_a_trouble_is_logged_when_it_begins_changes_or_has_lasted_a_minute() -> 
         ("full", 121),
         ("full", 181),
     ):
-        lasted.append(throttle.lasted if due(trouble, after) else None)
+        lasted.append(throttle.lasted if due(problem, after) else None)
     assert lasted == [0.0, None, 61.0, None, 0.0, None, 61.0]
-    assert throttle.over()
+    assert throttle.clear()
     assert due("full", 182)
 
 
-def test_a_silence_is_told_when_it_begins_and_ends_and_logged_each_minute(caplog: pytest.LogCaptureFixture) -> None:
-    """Each lease has its own events. The pauses grow, and begin anew with the next silence."""
-    clock, events, trouble = FakeClock(), list[Event](), StoreUnavailable("it is cut")
-    silence = OutageTracker(
+def test_outage_tracker_logs_and_emits_events_per_lease(caplog: pytest.LogCaptureFixture) -> None:
+    clock, events, problem = FakeClock(), list[Event](), StoreUnavailable("it is cut")
+    outage = OutageTracker(
         logging.getLogger("election"), "shop", clock, first=1.0, longest=4.0, rng=lambda: 0.0,
         on_event=events.append, leases=["shop/a", "shop/b"],
     )  # fmt: skip
     caplog.set_level(logging.INFO, "election")
-    silence.ends()
+    outage.record_success()
     pauses = []
     for seconds in (0, 59, 2, 1):
         clock.advance(seconds)
-        pauses.append(silence.goes_on(trouble))
+        pauses.append(outage.record_failure(problem))
     assert pauses == [0.5, 1.0, 2.0, 2.0]
-    silence.ends()
-    silence.ends()
+    outage.record_success()
+    outage.record_success()
     assert caplog.messages == [
         "shop: waiting for the store: it is cut",
         "shop: waiting for the store for 61 s: it is cut",
-        "shop: the store answers again",
+        "shop: the store is reachable again",
     ]
     both = [("store_silent", "it is cut"), ("store_answers", None)]
     assert [(event.kind, event.group, event.reason) for event in events] == [
         (kind, lease, reason) for kind, reason in both for lease in ("shop/a", "shop/b")
     ]
-    assert silence.goes_on(trouble) == 0.5
+    assert outage.record_failure(problem) == 0.5
 
 
-def test_what_no_waiting_mends_is_an_error_before_the_first_answer_alone() -> None:
-    """Later somebody may be about to mend it."""
-    silence = OutageTracker(logging.getLogger("election"), "shop", FakeClock(), first=1.0, longest=4.0)
-    trouble = StoreUnavailable("no such folder", permanent=True)
-    with pytest.raises(StoreUnusable, match="shop: no such folder"):
-        silence.goes_on(trouble)
-    silence.ends()
-    assert silence.goes_on(trouble) > 0
+def test_permanent_error_is_fatal_only_before_the_first_response() -> None:
+    outage = OutageTracker(logging.getLogger("election"), "shop", FakeClock(), first=1.0, longest=4.0)
+    problem = StoreUnavailable("no such directory", permanent=True)
+    with pytest.raises(StoreUnusable, match="shop: no such directory"):
+        outage.record_failure(problem)
+    outage.record_success()
+    assert outage.record_failure(problem) > 0
 
 
 @pytest.mark.parametrize("seen", ["nothing", "a lease", "something else"])
-def test_a_candidate_that_has_seen_the_store_waits_for_it_whatever_the_error(seen: str) -> None:
-    """Also if it has only looked once, and found what is not ours."""
+def test_candidate_that_has_reached_the_store_retries_permanent_errors(seen: str) -> None:
     clock = FakeClock()
     link = FaultyStore(clock).link()
     candidate = Candidate(link, NAME, clock=clock, renew_with=lambda _r, _t: None)
@@ -231,19 +221,18 @@ def test_a_candidate_that_has_seen_the_store_waits_for_it_whatever_the_error(see
             candidate.attempt(plan=lambda _view: None)
 
     def refuse(_method: str) -> None:
-        raise StoreUnavailable("no such folder", permanent=True)
+        raise StoreUnavailable("no such directory", permanent=True)
 
     link.before = refuse
     with pytest.raises(StoreUnusable if seen == "nothing" else NotElected):
         candidate.campaign(timeout=1.0)
 
 
-def test_a_candidate_that_is_told_to_stop_says_nothing_of_a_silence(caplog: pytest.LogCaptureFixture) -> None:
-    """It does not wait for the store any more."""
+def test_stopped_candidate_does_not_log_an_outage(caplog: pytest.LogCaptureFixture) -> None:
     clock, stop = FakeClock(), threading.Event()
     link = FaultyStore(clock).link()
     link.cut, link.before = True, lambda _method: stop.set()
-    begun = clock.now()
-    with pytest.raises(NotElected, match="told to stop"):
+    started = clock.now()
+    with pytest.raises(NotElected, match="stopped"):
         Candidate(link, NAME, clock=clock).campaign(stop=stop)
-    assert (clock.now(), caplog.messages) == (begun, [])
+    assert (clock.now(), caplog.messages) == (started, [])

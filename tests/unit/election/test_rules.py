@@ -1,4 +1,4 @@
-"""What a candidate and a holder do next: each rule, on both sides of each deadline."""
+"""The pure election rules, on both sides of each deadline."""
 
 from dataclasses import replace
 from typing import Any
@@ -38,28 +38,27 @@ FOREIGN_MINE = replace(MINE, store="g1").found_in("g2")
 
 
 def view(record: Record | None, **more: Any) -> View:
-    """What is known after one look, at 100 s."""
+    """Return the view after one read at t = 100 s."""
     return replace(View(**more).see(record, "version", 100.0), attempt=more.get("attempt"))
 
 
 def just_before(moment: float) -> float:
-    """Return a moment a microsecond earlier."""
     return moment - 1e-6
 
 
 STEPS: list[tuple[str, View, float, bool | None, Step]] = [
-    # rule 5: nothing is there
+    # rule 5: empty
     ("empty", view(None), 100, None, PostVacancy(fence=0)),
     ("empty, after a leader", view(None, fence=9_000), 100, None, PostVacancy(fence=9_000)),
     ("empty, though the store remembers", view(None), 100, True, PostVacancy(fence=0)),
-    # rule 3: somebody's
+    # rule 3: held
     ("held", view(HELD), 100, None, Wait(until=110.1)),
-    ("held, the store's word is worth nothing", view(HELD), 100, True, Wait(until=110.1)),
+    ("held, even if the store remembers", view(HELD), 100, True, Wait(until=110.1)),
     ("held, just before its end", view(HELD), just_before(110.1), None, Wait(until=110.1)),
     ("held, at its end", view(HELD), 110.1, None, Take(fence=WALL)),
     ("held, after a higher fence was seen", view(HELD, fence=9_000), 110.1, None, Take(fence=9_001)),
-    ("held, for longer than is our way", view(replace(HELD, ttl_ms=60_000)), 110.1, None, Wait(until=160.6)),
-    ("held, for shorter than is our way", view(replace(HELD, ttl_ms=1_000)), 101.01, None, Take(fence=WALL)),
+    ("held, with a longer ttl", view(replace(HELD, ttl_ms=60_000)), 110.1, None, Wait(until=160.6)),
+    ("held, with a shorter ttl", view(replace(HELD, ttl_ms=1_000)), 101.01, None, Take(fence=WALL)),
     # rule 4: resigned
     ("open", view(OPEN), 100, None, Take(fence=WALL)),
     ("open, of a leader whose clock was ahead", view(replace(OPEN, fence=9_000)), 100, None, Take(fence=9_001)),
@@ -73,44 +72,42 @@ STEPS: list[tuple[str, View, float, bool | None, Step]] = [
     ("vacant, after a long lease", view(VACANT, ttl=60), 110.1, None, Ask(seconds=60.6)),
     ("vacant, after a long lease, refused", view(VACANT, ttl=60), 110.1, False, Wait(until=160.6)),
     ("vacant, with a high fence", view(replace(VACANT, fence=9_000)), 110.1, None, Take(fence=9_001)),
-    # rule 12: brought back
-    *[(f"{state}, brought back", view(FOREIGN[state]), 100, None, Wait(until=110.1)) for state in State],
-    *[(f"{state}, brought back, at the end", view(FOREIGN[state]), 110.1, None, Take(fence=WALL)) for state in State],
-    ("brought back, the store's word is worth nothing", view(FOREIGN[State.OPEN]), 100, True, Wait(until=110.1)),
+    # rule 12: restored
+    *[(f"{state}, restored", view(FOREIGN[state]), 100, None, Wait(until=110.1)) for state in State],
+    *[(f"{state}, restored, at the end", view(FOREIGN[state]), 110.1, None, Take(fence=WALL)) for state in State],
+    ("restored, even if the store remembers", view(FOREIGN[State.OPEN]), 100, True, Wait(until=110.1)),
     (
-        "brought back, of a long lease",
+        "restored, of a long lease",
         view(replace(FOREIGN[State.OPEN], ttl_ms=60_000)),
         110.1,
         None,
         Wait(until=160.6),
     ),
-    ("brought back, after a long lease", view(FOREIGN[State.HELD], ttl=60), 110.1, None, Wait(until=160.6)),
-    ("ours, brought back", view(FOREIGN_MINE, attempt=(3, 95.0)), 100, None, Wait(until=110.1)),
-    # an unanswered takeover
+    ("restored, after a long lease", view(FOREIGN[State.HELD], ttl=60), 110.1, None, Wait(until=160.6)),
+    ("ours, restored", view(FOREIGN_MINE, attempt=(3, 95.0)), 100, None, Wait(until=110.1)),
+    # a takeover with an unknown outcome
     ("ours", view(MINE, attempt=(3, 95.0)), 100, None, Adopt(sent=95.0)),
     ("ours, just before its end", view(MINE, attempt=(3, 95.0)), just_before(104.9), None, Adopt(sent=95.0)),
     ("ours, too late", view(MINE, attempt=(3, 95.0)), 104.9, None, Wait(until=110.1)),
     ("ours, from another write", view(MINE, attempt=(4, 95.0)), 100, None, Wait(until=110.1)),
     ("ours, not attempted", view(MINE), 100, None, Wait(until=110.1)),
-    ("somebody's with the same number", view(HELD, attempt=(3, 95.0)), 100, None, Wait(until=110.1)),
+    ("another holder's, with the same seq", view(HELD, attempt=(3, 95.0)), 100, None, Wait(until=110.1)),
     ("our vacancy", view(replace(MINE, state=State.VACANT), attempt=(3, 95.0)), 100, False, Wait(until=110.1)),
 ]
 
 
 @pytest.mark.parametrize(("seen", "now", "remembers", "step"), [s[1:] for s in STEPS], ids=[s[0] for s in STEPS])
 def test_next_step(seen: View, now: float, remembers: bool | None, step: Step) -> None:
-    """Each of the rules decides as it says."""
     found = next_step(seen, "me", POLICY, now, WALL, remembers)
     if isinstance(step, Wait | Ask):
         assert type(found) is type(step)
-        found, step = (vars_of(found), vars_of(step))  # type: ignore[assignment]
+        found, step = (seconds_of(found), seconds_of(step))  # type: ignore[assignment]
         assert found == pytest.approx(step)
     else:
         assert found == step
 
 
-def vars_of(step: Step) -> float:
-    """The time in a Wait or an Ask."""
+def seconds_of(step: Step) -> float:
     return step.until if isinstance(step, Wait) else step.seconds  # type: ignore[union-attr]
 
 
@@ -127,7 +124,6 @@ def vars_of(step: Step) -> float:
     ],
 )
 def test_own_takeover(seen: View, own: bool) -> None:
-    """A record is our own unconfirmed takeover if we wrote it in the attempt that was not answered."""
     assert is_own_takeover(seen, "me") is own
 
 
@@ -137,31 +133,28 @@ RECONCILED: list[tuple[str, Record | None, float, Rewrite | Lost]] = [
     ("gone, just before the deadline", None, just_before(109.9), Rewrite()),
     ("gone, at the deadline", None, 109.9, Lost("not renewed within 9.9 s")),
     ("vacant", replace(VACANT, fence=99), 105, Rewrite()),
-    ("ours, from a write that was not answered", replace(MINE, seq=9), 105, Rewrite()),
-    ("ours, and asked for", replace(MINE, asked=True), 105, Rewrite(asked=True)),
+    ("ours, from a write that timed out", replace(MINE, seq=9), 105, Rewrite()),
+    ("ours, asked to resign", replace(MINE, asked=True), 105, Rewrite(asked=True)),
     ("ours, too late", MINE, 109.9, Lost("not renewed within 9.9 s")),
     ("ours of another term", replace(MINE, fence=8), 105, Lost("taken over by :0 (fence 8)")),
-    ("somebody's", replace(HELD, fence=8, host="h", pid=1), 105, Lost("taken over by h:1 (fence 8)")),
-    *[(f"{state}, brought back", FOREIGN[state], 105, Rewrite()) for state in State],
-    ("brought back, too late", FOREIGN[State.HELD], 109.9, Lost("not renewed within 9.9 s")),
-    ("resigned by somebody", replace(OPEN, fence=8), 105, Lost("taken over by :0 (fence 8)")),
+    ("another holder's", replace(HELD, fence=8, host="h", pid=1), 105, Lost("taken over by h:1 (fence 8)")),
+    *[(f"{state}, restored", FOREIGN[state], 105, Rewrite()) for state in State],
+    ("restored, too late", FOREIGN[State.HELD], 109.9, Lost("not renewed within 9.9 s")),
+    ("resigned by another holder", replace(OPEN, fence=8), 105, Lost("taken over by :0 (fence 8)")),
 ]
 
 
 @pytest.mark.parametrize(("found", "now", "verdict"), [r[1:] for r in RECONCILED], ids=[r[0] for r in RECONCILED])
 def test_reconcile(found: Record | None, now: float, verdict: Rewrite | Lost) -> None:
-    """A holder puts back what is its own and yields to everything else (rule 6)."""
     assert reconcile(LEASE, found, now) == verdict
 
 
-def test_renewed() -> None:
-    """A renewal counts from when it was sent, if its answer arrives before the old deadline, and for nothing at it."""
+def test_renewal_counts_only_if_confirmed_before_the_deadline() -> None:
     assert renewed(LEASE, "v4", 103.0, just_before(109.9)) == Lease(MINE, "v4", 103.0, POLICY)
     assert renewed(LEASE, "v4", 103.0, 109.9) == Lost("not renewed within 9.9 s")
 
 
-def test_since() -> None:
-    """The wait begins when a write is first received, and anew with each other write, vacancy and emptiness."""
+def test_wait_restarts_with_each_new_write() -> None:
     seen = view(HELD)
     assert seen.see(HELD, "another version", 105).since == 100
     assert seen.see(replace(HELD, asked=True), "v", 105).since == 100
@@ -170,8 +163,7 @@ def test_since() -> None:
     assert seen.see(None, None, 105).see(HELD, "v", 106).since == 106
 
 
-def test_the_wait_begins_anew_in_another_generation() -> None:
-    """A restored backup may bring back the very record that a candidate saw long ago, and others may lead."""
+def test_wait_restarts_in_a_new_generation() -> None:
     seen = View().see(HELD, ("g1", 1), 100.0, "g1")
     assert seen.see(HELD, ("g1", 1), 105, "g1").since == 100
     back = seen.see(HELD, ("g2", 1), 105, "g2")
@@ -188,8 +180,9 @@ HISTORY += [replace(HELD, ttl_ms=90_000, seq=9), replace(HELD, seq=10, asked=Tru
     st.lists(st.floats(0, 30), min_size=20, max_size=20),
     st.sampled_from([None, True, False]),
 )
-def test_any_history(records: list[Record | None], pauses: list[float], remembers: bool | None) -> None:
-    """Whatever was seen, what is taken has a fence above all of it, and was not held too lately."""
+def test_takeover_is_safe_after_any_history(
+    records: list[Record | None], pauses: list[float], remembers: bool | None
+) -> None:
     now, seen, free = 100.0, View(), 0.0
     for record, pause in zip(records, pauses, strict=False):
         now += pause
@@ -205,7 +198,7 @@ def test_any_history(records: list[Record | None], pauses: list[float], remember
 
 
 # The polls of POLICY are 0.25 s.
-PACES: list[tuple[str, View, float, bool, float]] = [
+POLL_DELAYS: list[tuple[str, View, float, bool, float]] = [
     ("held, by polls alone", view(HELD), 100, False, 0.25),
     ("held, by polls alone, just before its end", view(HELD), 110.0, False, 0.25),
     ("held, with hints", view(HELD), 100, True, 2.5),
@@ -220,28 +213,25 @@ PACES: list[tuple[str, View, float, bool, float]] = [
 
 
 @pytest.mark.parametrize(
-    ("seen", "now", "live", "seconds"), [case[1:] for case in PACES], ids=[case[0] for case in PACES]
+    ("seen", "now", "live", "seconds"), [case[1:] for case in POLL_DELAYS], ids=[case[0] for case in POLL_DELAYS]
 )
 def test_next_look(seen: View, now: float, live: bool, seconds: float) -> None:
-    """A standby whose hints are live looks at a leader a tenth as often, and when the lease is free."""
     assert next_look(seen, POLICY, now, live) == pytest.approx(seconds)
 
 
-def test_a_storm_of_hints() -> None:
-    """Whenever they come, hints cause ten looks at once and then ten in a poll; each comes late by a poll at most."""
-    full, looks = 0.0, list[float]()
+def test_hint_storm_is_rate_limited() -> None:
+    full, polls = 0.0, list[float]()
     for hint in range(10_000):
         now = 100 + hint / 10_000
-        if not looks or looks[-1] <= now:  # while a look is planned, no other is
-            look_at, full = after_hint(full, POLICY, now)
-            assert now <= look_at <= now + POLICY.poll
-            looks.append(look_at)
-    assert looks[:10] == [100 + hint / 10_000 for hint in range(10)]
-    assert len(looks) <= 10 + 4 * 10 + 1
+        if not polls or polls[-1] <= now:  # at most one poll is scheduled
+            poll_at, full = after_hint(full, POLICY, now)
+            assert now <= poll_at <= now + POLICY.poll
+            polls.append(poll_at)
+    assert polls[:10] == [100 + hint / 10_000 for hint in range(10)]
+    assert len(polls) <= 10 + 4 * 10 + 1
 
 
-def test_a_hint_after_a_storm() -> None:
-    """A hint that comes a poll after others causes a look at once."""
+def test_rate_limit_recovers_after_a_storm() -> None:
     full = 0.0
     for _ in range(100):
         _, full = after_hint(full, POLICY, 100.0)

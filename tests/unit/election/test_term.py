@@ -1,4 +1,4 @@
-"""A term proves what it can, for as long as it can, and hands over cleanly."""
+"""`LeaseTerm`: validity, renewal and handover."""
 
 import os
 import threading
@@ -17,12 +17,10 @@ from tests.support.fakes import NAME, World
 
 @pytest.fixture
 def world() -> World:
-    """A store that remembers, and a lease of 10 s."""
     return World()
 
 
 def test_valid_until_the_deadline(world: World) -> None:
-    """Leadership is proven for ttl * (1 - drift) from when it was written, and then no more."""
     term = world.leader()
     world.clock.advance(9.899)
     assert term.valid
@@ -35,8 +33,7 @@ def test_valid_until_the_deadline(world: World) -> None:
         term.check()
 
 
-def test_renew(world: World) -> None:
-    """A renewal proves leadership anew, from when it was sent."""
+def test_renewal_extends_the_lease_and_keeps_the_fence(world: World) -> None:
     term, fence = world.leader(), None
     fence = term.fence
     for _ in range(10):
@@ -46,8 +43,7 @@ def test_renew(world: World) -> None:
     assert term.fence == fence
 
 
-def test_slow_answer(world: World) -> None:
-    """The time that an answer takes is not proven."""
+def test_response_time_is_deducted_from_the_lease(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     link.after = lambda _method: world.clock.advance(3)
@@ -55,8 +51,7 @@ def test_slow_answer(world: World) -> None:
     assert term.remaining() == pytest.approx(6.9)
 
 
-def test_late_answer(world: World) -> None:
-    """A renewal whose answer arrives past the old deadline revives nothing, though it has landed."""
+def test_response_after_the_deadline_does_not_revive_the_term(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     link.after = lambda _method: world.clock.advance(9.9)
@@ -65,15 +60,14 @@ def test_late_answer(world: World) -> None:
     assert "not renewed" in term.reason
 
 
-def test_never_valid_again(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A term that was seen to be over stays so, though another thread is just installing a renewal."""
+def test_expired_term_stays_invalid_during_a_concurrent_renewal(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     term, renewed, seen = world.leader(), election.term.renewed, []
 
     def paused(*args: Any) -> Any:
         outcome = renewed(*args)
         world.clock.advance(9.9)
         seen.append(term.valid)
-        world.clock._now -= 5  # the renewal was sent later than it seems: it would be good for a while yet
+        world.clock._now -= 5  # rewind, so that only the latched expiry keeps the term invalid
         return outcome
 
     monkeypatch.setattr(election.term, "renewed", paused)
@@ -83,8 +77,7 @@ def test_never_valid_again(world: World, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.parametrize("fault", [Fault.UNANSWERED, Fault.DROPPED, Fault.DELAYED])
-def test_unanswered_renewal(world: World, fault: Fault) -> None:
-    """A renewal without an answer proves nothing, and the next one puts it right, whatever became of it."""
+def test_timed_out_renewal_does_not_count_and_the_next_one_recovers(world: World, fault: Fault) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     world.clock.advance(5)
@@ -100,8 +93,7 @@ def test_unanswered_renewal(world: World, fault: Fault) -> None:
 
 
 @pytest.mark.parametrize("loss", ["evict", "flush", "restart"])
-def test_lost_record(world: World, loss: str) -> None:
-    """A leader whose record is gone puts it back with its fence (rule 6)."""
+def test_leader_rewrites_a_lost_record(world: World, loss: str) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     getattr(world.store, loss)(*[NAME] * (loss == "evict"))
@@ -113,8 +105,7 @@ def test_lost_record(world: World, loss: str) -> None:
 
 
 @pytest.mark.parametrize("together", [True, False])
-def test_a_record_that_the_store_has_brought_back(world: World, together: bool) -> None:
-    """A leader puts its own over it, with its fence and the present generation, alone or among other renewals."""
+def test_leader_overwrites_a_restored_record(world: World, together: bool) -> None:
     link = world.store.link()
     backups = [{}, dict(world.store.cells)]
     world.leader(link=link).resign()
@@ -141,8 +132,7 @@ def test_a_record_that_the_store_has_brought_back(world: World, together: bool) 
     assert term.remaining() == pytest.approx(9.9)
 
 
-def test_a_resignation_over_what_the_store_has_brought_back(world: World) -> None:
-    """It names the present generation, so that others may lead at once. After the deadline nothing is written."""
+def test_resigning_over_a_restored_record_works_only_before_the_deadline(world: World) -> None:
     term, late = world.leader(), world.leader("late")
     world.store.restore(world.store.cells)
     term.resign()
@@ -154,8 +144,7 @@ def test_a_resignation_over_what_the_store_has_brought_back(world: World) -> Non
     assert world.store.cells == cells
 
 
-def test_lost_record_and_late_return(world: World) -> None:
-    """Only a vacancy is ever created, so that a create which lands late looks like nobody's lease."""
+def test_delayed_rewrite_of_a_lost_record_leaves_a_vacancy(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     world.store.evict(NAME)
@@ -168,8 +157,7 @@ def test_lost_record_and_late_return(world: World) -> None:
     assert record.state is State.VACANT
 
 
-def test_taken_over(world: World) -> None:
-    """A leader that finds somebody else's record is over at once, and touches nothing."""
+def test_term_ends_when_another_holder_is_found(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     elsewhere = World()
@@ -183,8 +171,7 @@ def test_taken_over(world: World) -> None:
     assert link.read(NAME) == cell
 
 
-def test_resign(world: World) -> None:
-    """A leader that resigns leads no longer, and another leads at once, with a larger fence."""
+def test_resign_lets_a_successor_take_over_immediately(world: World) -> None:
     with world.leader() as term:
         assert term.valid
     assert not term.valid
@@ -196,8 +183,7 @@ def test_resign(world: World) -> None:
     assert successor.valid
 
 
-def test_resign_after_an_unanswered_renewal(world: World) -> None:
-    """A renewal that landed without an answer does not keep the others waiting."""
+def test_resign_after_a_timed_out_renewal_opens_the_lease(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     link.fail(Fault.UNANSWERED)
@@ -208,8 +194,7 @@ def test_resign_after_an_unanswered_renewal(world: World) -> None:
 
 
 @pytest.mark.parametrize("loss", ["cut", "evict", "corrupt"])
-def test_resign_without_a_store(world: World, loss: str) -> None:
-    """Resigning never fails for the store's sake, and never makes a free lease out of nothing."""
+def test_resign_tolerates_store_failures_and_never_fills_an_empty_cell(world: World, loss: str) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     if loss == "cut":
@@ -221,8 +206,7 @@ def test_resign_without_a_store(world: World, loss: str) -> None:
     assert (NAME in world.store.cells) is (loss != "evict")
 
 
-def test_resign_without_asking(world: World) -> None:
-    """A store that is known to be silent is not asked. The term ends all the same, and the others wait."""
+def test_silent_resign_does_not_contact_the_store(world: World) -> None:
     link = world.store.link()
     term, calls = world.leader(link=link), link.calls
     assert term.resign(silent=True)
@@ -230,16 +214,14 @@ def test_resign_without_asking(world: World) -> None:
     assert world.candidate().attempt() is None
 
 
-def test_resign_of_a_dead_term(world: World) -> None:
-    """A term that is over hands nothing over: it is not its to give."""
+def test_expired_term_does_not_open_the_lease(world: World) -> None:
     term = world.leader()
     world.clock.advance(10)
     term.resign()
     assert look(world.store.link(), NAME).state is State.HELD  # type: ignore[union-attr]
 
 
-def test_ask_to_stop(world: World) -> None:
-    """A leader that was asked to stop is told so, with the first reason, and goes on being renewed."""
+def test_ask_to_stop_keeps_the_first_reason_and_keeps_renewing(world: World) -> None:
     term = world.leader()
     term.ask_to_stop("shutting down")
     term.ask_to_stop("again")
@@ -254,15 +236,13 @@ def test_ask_to_stop(world: World) -> None:
 
 
 def test_ask_to_stop_without_a_reason(world: World) -> None:
-    """Not to give a reason is no reason to go on."""
     term = world.leader()
     term.ask_to_stop("")
     assert term.lost.wait(0)
     assert term.reason
 
 
-def test_lost_wait(world: World) -> None:
-    """Waiting ends at the timeout, at the deadline, when asked and when resigned, whichever is first."""
+def test_lost_wait_ends_at_the_timeout_or_the_deadline(world: World) -> None:
     term, begin = world.leader(), world.clock.now()
     assert not term.lost.wait(4)
     assert world.clock.now() == begin + 4
@@ -272,9 +252,7 @@ def test_lost_wait(world: World) -> None:
     assert term.lost.wait()
 
 
-def test_lost_wait_is_prolonged_by_renewals(world: World) -> None:
-    """A wait for the end of a term goes on when its deadline is moved meanwhile."""
-
+def test_lost_wait_is_extended_by_renewals(world: World) -> None:
     class Busy(FakeClock):
         def wait(self, event: threading.Event, seconds: float) -> bool:
             if self.now() < 1030:
@@ -288,7 +266,6 @@ def test_lost_wait_is_prolonged_by_renewals(world: World) -> None:
 
 
 def test_lost_wakes_other_threads() -> None:
-    """A thread that waits is woken at once when the term is asked to stop."""
     term = Candidate(MemoryRegister(), "lease", LeasePolicy(3600)).campaign()
     thread = threading.Thread(target=term.lost.wait)
     thread.start()
@@ -298,21 +275,19 @@ def test_lost_wakes_other_threads() -> None:
     term.resign()
 
 
-def test_subscribers_are_told_to_look_again(world: World) -> None:
-    """When the term is asked to stop and when it ends, until they end the subscription, which they may do twice."""
-    term, news, others = world.leader(), list[bool](), list[bool]()
-    unsubscribe = term.lost.subscribe(lambda: news.append(term.lost.is_set()))
+def test_subscribers_are_notified_until_they_unsubscribe(world: World) -> None:
+    term, seen, others = world.leader(), list[bool](), list[bool]()
+    unsubscribe = term.lost.subscribe(lambda: seen.append(term.lost.is_set()))
     term.lost.subscribe(lambda: others.append(term.valid))
     term.ask_to_stop("enough")
-    assert (news, others) == ([True], [True])
+    assert (seen, others) == ([True], [True])
     unsubscribe()
     unsubscribe()
     term.resign()
-    assert (news, others) == ([True], [True, False])
+    assert (seen, others) == ([True], [True, False])
 
 
-def test_proclaim(world: World) -> None:
-    """A note is written at once, and again with each renewal."""
+def test_proclaimed_note_is_written_now_and_at_each_renewal(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     term.proclaim({"slot": 1})
@@ -322,8 +297,7 @@ def test_proclaim(world: World) -> None:
     assert look(link, NAME).note["at"] > 1000  # type: ignore[union-attr]
 
 
-def test_bad_note_changes_nothing(world: World) -> None:
-    """A note that cannot be written is refused, and the earlier one stays."""
+def test_invalid_note_keeps_the_previous_one(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     term.proclaim({"slot": 1})
@@ -333,8 +307,7 @@ def test_bad_note_changes_nothing(world: World) -> None:
     assert look(link, NAME).note == {"slot": 1}  # type: ignore[union-attr]
 
 
-def test_proclaim_too_late(world: World) -> None:
-    """Nothing is written in the name of a term that is over."""
+def test_expired_term_cannot_proclaim(world: World) -> None:
     link = world.store.link()
     term = world.leader(link=link)
     world.clock.advance(10)
@@ -344,8 +317,7 @@ def test_proclaim_too_late(world: World) -> None:
     assert link.read(NAME) == cell
 
 
-def test_a_fork_holds_nothing(world: World) -> None:
-    """A child's copy is over, cannot renew, proclaim or hand over its parent's lease, and is not stuck on its locks."""
+def test_forked_child_cannot_use_the_term(world: World) -> None:
     term = world.leader()
     cells = dict(world.store.cells)
 
@@ -355,17 +327,28 @@ def test_a_fork_holds_nothing(world: World) -> None:
         try:
             term.proclaim({"child": os.getpid()})
         except LeadershipLost as exc:
-            told = "fork" in str(exc)
-        return told and not term.valid and term.remaining() == 0 and term.lost.wait() and world.store.cells == cells
+            blames_fork = "fork" in str(exc)
+        return (
+            blames_fork and not term.valid and term.remaining() == 0 and term.lost.wait() and world.store.cells == cells
+        )
 
-    with term._writing:  # as if another thread of the parent were just renewing
+    with term._writing:  # as if another thread were renewing during the fork
         assert in_fork(child)
     assert term.valid
 
 
 def test_repr(world: World) -> None:
-    """A term tells its story in a log line."""
     term = world.leader()
     assert "9.900 s left" in repr(term)
     term.resign()
     assert repr(term) == f"<Term 'lease' fence={term.fence} resigned>"
+
+
+def test_deprecated_names_still_work(world: World) -> None:
+    term = world.leader()
+    assert term.asking is term.renewal_lock
+    world.clock.advance(5)
+    assert term.renew_aside(world.store.link())
+    assert (term.remaining(), term.left) == (pytest.approx(9.9), False)
+    term.resign()
+    assert (term.left, term.resigned) == (True, True)

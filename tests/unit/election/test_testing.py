@@ -1,4 +1,4 @@
-"""The fakes themselves: a clock that jumps, a verifier that sees."""
+"""`FakeClock` and `Verifier`."""
 
 import threading
 
@@ -8,8 +8,7 @@ from hypothesis import settings
 from election.testing import Claim, FakeClock, Verifier
 
 
-def test_clock() -> None:
-    """It stands still, moves when told, and jumps over a wait unless the event is set."""
+def test_fake_clock_moves_only_when_advanced_or_waited_on() -> None:
     moves: list[float] = []
     clock, event = FakeClock(5, on_advance=moves.append), threading.Event()
     assert (clock.now(), clock.now()) == (5, 5)
@@ -20,14 +19,12 @@ def test_clock() -> None:
     assert moves == [7, 10]
 
 
-def test_clock_wait_is_cut_short_by_the_world() -> None:
-    """What the world does during a jump may set the event."""
+def test_on_advance_can_set_the_awaited_event() -> None:
     event = threading.Event()
     assert FakeClock(on_advance=lambda _now: event.set()).wait(event, 1)
 
 
 def test_skewed_clock() -> None:
-    """A worse clock shows another time and runs at another speed."""
     clock = FakeClock(100)
     fast = clock.skewed(rate=2, offset=7)
     assert fast.now() == 207
@@ -36,7 +33,7 @@ def test_skewed_clock() -> None:
 
 
 @pytest.mark.parametrize(
-    ("claims", "complaint"),
+    ("claims", "error"),
     [
         ([(0, 5, 1, "a"), (5, 9, 2, "b")], ""),
         ([(5, 9, 2, "b"), (0, 5, 1, "a")], ""),
@@ -49,20 +46,20 @@ def test_skewed_clock() -> None:
         ([(0, 5, 1, "a"), (6, 9, 1, "b")], "two leaders with one fence"),
     ],
 )
-def test_verifier(claims: list[tuple[float, float, int, str]], complaint: str) -> None:
-    """It sees every overlap, every fence that shrinks and every fence that two leaders share, in any order."""
+def test_verifier_detects_overlaps_and_bad_fences_in_any_order(
+    claims: list[tuple[float, float, int, str]], error: str
+) -> None:
     verifier = Verifier()
     lines = [str(Claim(*claim)) for claim in claims]
-    if complaint:
-        with pytest.raises(AssertionError, match=complaint):
+    if error:
+        with pytest.raises(AssertionError, match=error):
             verifier.read(lines)
     else:
         verifier.read(lines)
         assert [term.fence for term in verifier.terms] == sorted({claim[2] for claim in claims})
 
 
-def test_verifier_end() -> None:
-    """A term that ended early makes room for the next."""
+def test_verifier_accepts_a_successor_after_an_early_end() -> None:
     verifier = Verifier()
     verifier.claim(Claim(0, 10, 1, "a"))
     verifier.end(1, at=4)
@@ -70,12 +67,10 @@ def test_verifier_end() -> None:
     assert verifier.terms == [Claim(0, 4, 1, "a"), Claim(4, 8, 2, "b")]
 
 
-def test_claim_line() -> None:
-    """A claim survives the log file, whatever its owner is called."""
+def test_claim_round_trips_through_a_log_line() -> None:
     for claim in (Claim(1 / 3, 2.5, 7, "worker 1 of 3"), Claim(0, 1, 2)):
         assert Claim.parse(f"{claim}\n") == claim
 
 
-def test_no_example_fails_because_the_machine_is_busy() -> None:
-    """Hypothesis sets no time limit for an example."""
+def test_hypothesis_has_no_deadline() -> None:
     assert settings().deadline is None

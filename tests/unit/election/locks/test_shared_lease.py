@@ -1,4 +1,4 @@
-"""Several hold one lease together: who joins, who leaves, and what becomes of them when the record is lost."""
+"""Shared leases: joining, leaving and record loss."""
 
 import functools
 
@@ -23,32 +23,27 @@ from tests.support.fakes import NAME, World
 
 @pytest.fixture
 def world() -> World:
-    """A store that remembers, and a lease of 10 s."""
     return World()
 
 
 def sharer(world: World, link: FaultyRegister | None = None) -> SharedCandidate:
-    """One more who wants to share the lease."""
     renew_with = lambda _register, term: world.renewer.add(term)  # noqa: E731
     return SharedCandidate(link or world.store.link(), NAME, world.policy, clock=world.clock, renew_with=renew_with)
 
 
 def share(world: World) -> LeaseTerm:
-    """The term of a new sharer, who must get it at once."""
     term = sharer(world).attempt()
     assert term is not None
     return term
 
 
 def record(world: World) -> Record:
-    """What is in the cell."""
     found = look(world.store.link(), NAME)
     assert found is not None
     return found
 
 
-def test_they_hold_it_together_for_longer_than_a_lease_and_with_one_fence(world: World) -> None:
-    """Nobody else gets it meanwhile, and whoever comes next at once when the last of them has left."""
+def test_sharers_hold_one_fence_until_the_last_one_leaves(world: World) -> None:
     terms = [share(world) for _ in range(3)]
     other = world.candidate()
     for _ in range(3):
@@ -65,21 +60,19 @@ def test_they_hold_it_together_for_longer_than_a_lease_and_with_one_fence(world:
     assert after.fence > terms[0].fence
 
 
-def test_nobody_joins_who_holds_it_alone(world: World) -> None:
-    """Not even if its holder has copied the note of those who shared it before."""
+def test_exclusive_lease_cannot_be_joined_even_with_a_copied_note(world: World) -> None:
     share(world)
     copied = record(world).note
     world.clock.advance(11)
     assert sharers(record(world))
     alone = world.candidate()
-    assert alone.attempt(lambda _view: copied) is None  # the wait begins with the first look
+    assert alone.attempt(lambda _view: copied) is None  # the wait starts at the first poll
     world.clock.advance(11)
     assert alone.attempt(lambda _view: copied)
     assert sharer(world).attempt() is None
 
 
-def test_one_that_died_does_not_open_the_lease_and_does_not_keep_it(world: World) -> None:
-    """It runs out, one lease after the last of the others has left."""
+def test_lease_with_a_dead_sharer_expires_instead_of_opening(world: World) -> None:
     dead = SharedCandidate(
         world.store.link(), NAME, world.policy, clock=world.clock, renew_with=lambda _register, _term: None
     ).attempt()
@@ -94,12 +87,11 @@ def test_one_that_died_does_not_open_the_lease_and_does_not_keep_it(world: World
     assert other.attempt()
 
 
-def test_who_puts_a_lost_record_back_does_not_know_all(world: World) -> None:
-    """So the lease of one that joined just before the loss is not opened by another who leaves just after it."""
+def test_sharer_that_restores_a_lost_record_does_not_open_the_lease(world: World) -> None:
     first = share(world)
     second = share(world)
     world.store.flush()
-    first.renew()  # it has not heard of the second
+    first.renew()  # unaware of the second sharer
     first.resign()
     other = world.candidate()
     assert other.attempt() is None
@@ -113,8 +105,7 @@ def test_who_puts_a_lost_record_back_does_not_know_all(world: World) -> None:
     assert other.attempt()
 
 
-def test_a_request_to_hand_over_reaches_all_and_nobody_joins_then(world: World) -> None:
-    """Whoever of them finds it first passes it on."""
+def test_request_to_resign_reaches_all_sharers_and_blocks_new_ones(world: World) -> None:
     terms = [share(world) for _ in range(3)]
     assert ask_to_resign(world.store.link(), NAME)
     world.live(world.policy.ttl / 2)
@@ -126,8 +117,7 @@ def test_a_request_to_hand_over_reaches_all_and_nobody_joins_then(world: World) 
     assert share(world)
 
 
-def test_orders_of_an_operator_stay_in_the_record(world: World) -> None:
-    """All of them carry these on, whoever has seen them first."""
+def test_all_sharers_preserve_orders(world: World) -> None:
     terms = [share(world) for _ in range(3)]
     write_orders(world.store.link(), NAME, lambda _record: {"stop": True})
     world.live(2 * world.policy.ttl)
@@ -135,8 +125,7 @@ def test_orders_of_an_operator_stay_in_the_record(world: World) -> None:
     assert record(world).orders == {"stop": True}
 
 
-def test_their_looks_cause_no_writes(world: World) -> None:
-    """Although each sees that the cell has changed: a lease is renewed three times in its length by each, no more."""
+def test_polling_by_sharers_causes_no_extra_writes(world: World) -> None:
     for _ in range(4):
         share(world)
     before = next(world.store._versions)
@@ -144,8 +133,7 @@ def test_their_looks_cause_no_writes(world: World) -> None:
     assert next(world.store._versions) - before < 4 * 35
 
 
-def test_one_more_joins_although_the_answer_was_lost(world: World) -> None:
-    """It is not named twice, and leaves as anybody does."""
+def test_timed_out_join_lists_the_sharer_once(world: World) -> None:
     first, link = share(world), world.store.link()
     late = sharer(world, link)
     link.fail(Fault.UNANSWERED)
@@ -159,24 +147,21 @@ def test_one_more_joins_although_the_answer_was_lost(world: World) -> None:
     assert record(world).state is State.OPEN
 
 
-def test_all_of_them_have_the_same_ttl(world: World) -> None:
-    """Who waits for them reads from the record how long their leases last."""
+def test_joining_with_a_different_ttl_is_rejected(world: World) -> None:
     share(world)
     other = World(ttl=5.0)
     candidate = SharedCandidate(world.store.link(), NAME, other.policy, clock=world.clock)
-    with pytest.raises(BadPolicy, match="shared with a ttl of 10 s: use that, not 5"):
+    with pytest.raises(BadPolicy, match=r"ttl of 10 s.* not 5"):
         candidate.attempt()
 
 
-def test_a_note_of_one_sharer_is_refused(world: World) -> None:
-    """It would replace the names of all."""
-    with pytest.raises(BadPolicy, match="no room for a note"):
+def test_sharer_cannot_proclaim_a_note(world: World) -> None:
+    with pytest.raises(BadPolicy, match="note"):
         share(world).proclaim({"mine": 1})
     assert sharers(record(world))
 
 
-def test_more_than_the_record_names_can_share(world: World) -> None:
-    """Then nobody opens the lease, and it runs out after the last of them."""
+def test_lease_with_unlisted_sharers_expires_instead_of_opening(world: World) -> None:
     terms = [share(world) for _ in range(MAX_LISTED_SHARERS + 4)]
     assert UNLISTED_SHARERS in sharers(record(world))
     assert len(sharers(record(world))) == MAX_LISTED_SHARERS + 1
@@ -190,8 +175,7 @@ def test_more_than_the_record_names_can_share(world: World) -> None:
     assert other.attempt()
 
 
-def test_there_is_room_for_the_names_whatever_else_is_in_the_record() -> None:
-    """A record that is as long as its fields allow can be written."""
+def test_full_sharer_list_fits_in_the_largest_record() -> None:
     names = functools.reduce(with_me, (f"{number:012x}" for number in range(MAX_LISTED_SHARERS + 1)), frozenset[str]())
     note = shared_metadata("f" * 32, names, {LAST_SUCCESS_KEY: MAX_NUMBER}, True)
     Record(
