@@ -17,7 +17,7 @@ import sys
 
 from kombu import Connection, Queue
 
-from politics import FenceGuard
+from election import FenceGuard
 from politics.integrations.amqp import ElectedConsumer, LeaseTerm, Message
 
 BROKER = os.environ.get("BROKER", "amqp://")
