@@ -1,7 +1,7 @@
-"""The `politics` command line: thin typer commands that parse, call and print.
+"""The `politics` command line: thin typer commands that parse arguments, call the library and print.
 
-Each command is a function in a module of this package. A module, and with it all that it needs, is imported when its
-command runs. So `politics --help` and every command start quickly.
+Start with `COMMANDS`, which maps each command to its module. A module is imported only when its command runs, so
+start-up stays fast. `common` has the shared options and output helpers, and `usage` formats help and usage errors.
 """
 
 import contextlib
@@ -15,68 +15,54 @@ from typing import Annotated, Any
 
 import typer
 
-from politics.cli.usage import Checkable, Command, Group, NumbersAreArguments, texts_of
+from politics.cli.usage import Checkable, Command, NumbersAreArguments, RootGroup, texts_of
 
 __all__ = ["COMMANDS", "app", "load", "main"]
 
 EXIT_TIMED_OUT = 124
-"""The exit status if work has not returned in time: see `politics.runtime.daemon`."""
-LAST_WORD = 5.0
-"""Seconds that a process with this status has to end by itself."""
+"""The exit code when a job did not return in time (see `politics.runtime.daemon`)."""
+FORCED_EXIT_SECONDS = 5.0
 
 COMMANDS = {
-    "demo": ("demo.demo", "Watch three workers elect a leader, lose it, and go on."),
-    "run": ("run", "Run a worker or a Scheduler until SIGTERM or Ctrl-C."),
-    "work": ("jobs.work", "Do the jobs that your program has put, until SIGTERM or Ctrl-C."),
-    "share": ("share", "Share one object among all who run this command."),
-    "next": ("schedules", "Show the next ticks of a schedule."),
-    "status": ("status", "Show who leads each group, and who stands by."),
-    "dashboard": ("dashboard", "Serve a live page that shows who leads, and what went wrong."),
-    "resign": ("resign", "Ask the leader of GROUP to hand over."),
-    "trigger": ("schedules", "Let the leader of GROUP run the work of its schedule now, once."),
-    "pause": ("schedules", "Let GROUP skip its ticks or slots, until `politics resume`."),
-    "resume": ("schedules", "Let GROUP go on after `politics pause`."),
-    "forget": (
-        "forget",
-        "Retire a removed job, replace an unreadable record, drop a future tick, or remove old locks.",
-    ),
-    "lock": ("lock", "Run COMMAND while holding the lease NAME."),
-    "jobs": ("jobs.operate", "See the queues of jobs, and retry, cancel or hold up what is in them."),
-    "feeds": ("feeds", "See the items of a feed whose work has failed, and have them dealt again."),
-    "doctor": ("doctor", "Check the store, the clocks, the network and the workers."),
-    "services": ("services", "List the services on the network."),
-    "lookup": ("services", "Print the address of a service."),
-    "call": ("services", "Call a method of a service and print its answer."),
-    "borrow": ("services", "Run COMMAND while a service is reserved for it."),
-    "ring": ("ring", "Share a tuple space on the network, or list the services in rings."),
+    "demo": ("demo.demo", "Watch a live failover."),
+    "run": ("run", "Run a worker or Scheduler."),
+    "lock": ("lock", "Run a command under a lock."),
+    "work": ("jobs.work", "Process queued jobs."),
+    "share": ("share", "Share a Python object."),
+    "status": ("status", "Show leaders and standbys."),
+    "dashboard": ("dashboard", "Serve the web dashboard."),
+    "doctor": ("doctor", "Diagnose setup problems."),
+    "next": ("schedules", "Preview a schedule."),
+    "pause": ("schedules", "Pause a group."),
+    "resume": ("schedules", "Resume a paused group."),
+    "trigger": ("schedules", "Run a scheduled job now."),
+    "resign": ("resign", "Ask a leader to step down."),
+    "forget": ("forget", "Clean up stale records."),
+    "jobs": ("jobs.operate", "Manage job queues."),
+    "feeds": ("feeds", "Manage failed feed items."),
+    "services": ("services", "List services."),
+    "lookup": ("services", "Print a service's address."),
+    "call": ("services", "Call a service's method."),
+    "borrow": ("services", "Use a service exclusively."),
+    "ring": ("ring", "Serve a tuple space."),
 }
-"""Each command with the module that defines it, and the first paragraph of its docstring, which `--help` shows."""
+"""Command -> its module and the first line of its docstring. A summary has room for about 26 characters."""
+
+SECTIONS = {
+    "Run": ("demo", "run", "lock", "work", "share"),
+    "Monitor": ("status", "dashboard", "doctor", "next"),
+    "Manage": ("pause", "resume", "trigger", "resign", "forget", "jobs", "feeds"),
+    "Service discovery": ("services", "lookup", "call", "borrow", "ring"),
+}
+"""How `politics --help` groups the commands."""
 
 SETTINGS: dict[str, Any] = {"pretty_exceptions_enable": False, "rich_markup_mode": None}
 
 
-EPILOG = """
-Exit status:
-  0    done
-  1    failed; one line says why
-  2    wrong usage; one line says what is wrong
-  130  ended by Ctrl-C
-Some commands have more: see `politics COMMAND --help`.
+class _LazyCommands(RootGroup):
+    """Lists the commands without importing them, and imports only the one that runs."""
 
-Environment:
-  POLITICS_STORE       the store of the leases, unless --store names one
-  POLITICS_JOBS        the database of `politics jobs`
-  POLITICS_SECRET      the secret that signs announcements of services
-  POLITICS_INTERFACES  the network interfaces to use: eth1, 192.168.56.0/24
-  POLITICS_ADVERTISE   the address at which others reach this machine
-  POLITICS_HEARTBEAT   the interval between a worker's announcements
-
-Start with: politics demo
-"""
-
-
-class _Commands(Group):
-    """Lists the commands without importing them, and imports the one that is used."""
+    sections = SECTIONS
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name, command, rest = super().resolve_command(ctx, args)
@@ -84,17 +70,18 @@ class _Commands(Group):
 
 
 def load(name: str) -> Any:
-    """Import a command and return it, as click knows it."""
+    """Import the command `name` and return it as a click command."""
     function = getattr(importlib.import_module(f"politics.cli.{COMMANDS[name][0]}"), name)
-    if isinstance(function, typer.Typer):  # a command with commands of its own
+    if isinstance(function, typer.Typer):  # it has subcommands
         return typer.main.get_command(function)
-    alone = typer.Typer(add_completion=False, **SETTINGS)
-    kind = {"call": NumbersAreArguments, "status": Checkable}.get(name, Command)
-    alone.command(name, cls=kind, **texts_of(function.__doc__ or COMMANDS[name][1]))(function)  # python -OO
-    return typer.main.get_command(alone)
+    single = typer.Typer(add_completion=False, **SETTINGS)
+    cls = {"call": NumbersAreArguments, "status": Checkable}.get(name, Command)
+    # `python -OO` strips docstrings.
+    single.command(name, cls=cls, **texts_of(function.__doc__ or COMMANDS[name][1]))(function)
+    return typer.main.get_command(single)
 
 
-app = typer.Typer(name="politics", cls=_Commands, epilog=texts_of(EPILOG)["epilog"], no_args_is_help=True, **SETTINGS)
+app = typer.Typer(name="politics", cls=_LazyCommands, no_args_is_help=True, **SETTINGS)
 for _name, (_, _help) in COMMANDS.items():
     app.command(_name, help=_help)(lambda: None)
 
@@ -113,13 +100,13 @@ def _politics(
         bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version and exit.")
     ] = False,
 ) -> None:
-    """Of many identical daemons, let one do the work: leader election and coordination for a cluster."""
+    """Leader election and service discovery. Start with: politics demo"""
 
 
 def main() -> None:
-    """Run the command line: exit 0 done, 1 failed, 2 wrong usage. `politics.__main__` is the console script."""
+    """Run the command line, and exit with 0 on success, 1 on failure or 2 on a usage error."""
     if isinstance(sys.stdout, TextIOWrapper) and sys.stdout.errors == "strict":
-        # As standard error does. A name may have signs that the encoding lacks, above all on Windows.
+        # Like stderr, escape characters that the encoding lacks (common on Windows) instead of crashing.
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
         try:
@@ -127,25 +114,25 @@ def main() -> None:
         finally:
             if isinstance(sys.stdout, TextIOWrapper) and not sys.stdout.closed:
                 with contextlib.suppress(BrokenPipeError):
-                    sys.stdout.flush()  # here, where it can still be said that the disk is full
+                    sys.stdout.flush()  # flush now, while a full disk can still be reported
     except SystemExit as exc:
         if exc.code == EXIT_TIMED_OUT:
-            # When it exits, Python waits for all calls in executors. The work that has not returned may be one of them.
-            timer = threading.Timer(LAST_WORD, os._exit, (EXIT_TIMED_OUT,))
+            # At exit Python joins executor threads, and the hung job may be running in one.
+            timer = threading.Timer(FORCED_EXIT_SECONDS, os._exit, (EXIT_TIMED_OUT,))
             timer.daemon = True
             timer.start()
         raise
     except Exception as exc:
-        # Imported here, so that --help needs none of it.
+        # Imported late to keep --help fast.
         from discovery.errors import BadAddress, BadAnnouncement, BadTime, BadURL, DiscoveryError
         from election import BadPolicy, BadStoreURL, ElectionError
         from politics.cli.common import complain
 
         if isinstance(exc, OSError) and exc.errno in (errno.ENOSPC, errno.EIO, errno.EFBIG):
-            complain(f"the output cannot be written: {exc.strerror}")
+            complain(f"Cannot write the output: {exc.strerror}")
             if isinstance(sys.stdout, TextIOWrapper):
-                with open(os.devnull, "w") as nowhere:  # for what Python still holds, and would write when it exits
-                    os.dup2(nowhere.fileno(), sys.stdout.fileno())
+                with open(os.devnull, "w") as devnull:  # discard what is buffered, or the flush at exit fails again
+                    os.dup2(devnull.fileno(), sys.stdout.fileno())
             sys.exit(1)
         if not isinstance(exc, DiscoveryError | ElectionError):
             raise

@@ -1,4 +1,4 @@
-"""`politics status --check`: the same for a monitoring system, as an exit status and one line."""
+"""`politics status --check`: a Nagios-compatible health check."""
 
 import contextlib
 import io
@@ -20,23 +20,20 @@ from politics.ops.overview.groups import Rows
 from politics.ops.overview.health_check import Status, line, ours, verdict, verdict_on_runs
 from politics.ops.overview.timeline import History
 
-LIMIT = 7.0
-"""Seconds after which there counts as no answer. Nagios kills a plugin after ten, and Python needs some to start."""
+TIMEOUT_SECONDS = 7.0
+"""Nagios kills a plugin after 10 s, and Python needs part of that to start."""
 PATIENCE = 4.0
-"""Seconds for which we look again if something is critical. Meanwhile a handover ends, and a leader with a lease of ten
-seconds renews it, which shows that it lives even if its clock differs from ours."""
-SILENT = 2.0
-"""Seconds after its last answer from which a store counts as silent."""
+"""How long a critical result is rechecked. This lets a handover finish, and lets a leader with a 10 s lease renew it,
+which proves that it is alive even if its clock differs from ours."""
+UNRESPONSIVE_SECONDS = 2.0
+"""A store counts as unresponsive this long after its last response."""
 PAUSE = 0.5
-"""Seconds between two looks."""
-FEWER = "name the groups to check"
-"""What to do if there are too many leases."""
 
 now = SystemClock().now
 
 
 def end(status: Status, text: str) -> NoReturn:
-    """Print the line, and exit."""
+    """Print the plugin's output line and exit with `status`."""
     print(printable(line(status, text)), flush=True)
     raise typer.Exit(status)
 
@@ -47,15 +44,15 @@ def check(
     doubt: str = "",
     ran_within: float | None = None,
 ) -> NoReturn:
-    """Look at the groups, print one line, and exit, little more than `LIMIT` seconds later whatever the store does.
+    """Check the groups, print one line and exit, within about `TIMEOUT_SECONDS` even if the store hangs.
 
-    Nothing is printed on standard error, since Icinga shows that among the output.
+    Nothing is printed to stderr, because Icinga would show it as part of the output.
 
     Args:
-        opened: opens the store, and looks at the groups.
-        groups: those that must have a leader; empty: all that are known are looked at.
-        doubt: what may be the reason if something is wrong.
-        ran_within: check for a successful run in this many seconds instead of a leader.
+        opened: opens the store and yields a reader for the groups.
+        groups: the groups that must have a leader. If empty, all known groups are checked.
+        doubt: a possible cause, appended to any result other than OK.
+        ran_within: require a successful run in this many seconds, instead of a leader.
     """
     answers, looking = queue.SimpleQueue[tuple[Status, str]](), list[Rows]()
 
@@ -70,34 +67,32 @@ def check(
         except (BadStoreURL, BadPolicy) as exc:
             answers.put((Status.UNKNOWN, str(exc)))
         except ElectionError as exc:
-            answers.put((Status.CRITICAL, f"No answer from the store: {exc}"))
-        except BaseException as exc:  # noqa: BLE001 - with a traceback, Python would exit with the status of a warning
+            answers.put((Status.CRITICAL, f"The store is unreachable: {exc}"))
+        except BaseException as exc:  # noqa: BLE001 - a traceback would exit with 1, which means WARNING
             answers.put((Status.UNKNOWN, repr(exc)))
 
     thread = threading.Thread(target=answer, name="politics-check", daemon=True)
     with contextlib.redirect_stderr(io.StringIO()):
         thread.start()
-        until = now() + LIMIT
+        until = now() + TIMEOUT_SECONDS
         try:
-            status, text = answers.get(timeout=LIMIT)
+            status, text = answers.get(timeout=TIMEOUT_SECONDS)
         except queue.Empty:
-            if looking and now() - looking[0].answered < SILENT:
-                status, text = (
-                    Status.UNKNOWN,
-                    f"The store has too many leases to read them within {LIMIT:g} s: {FEWER}.",
-                )
+            if looking and now() - looking[0].answered < UNRESPONSIVE_SECONDS:
+                status = Status.UNKNOWN
+                text = f"The store has too many leases to read in {TIMEOUT_SECONDS:g} s. Name the groups to check."
             else:
-                status, text = Status.CRITICAL, f"No answer from the store within {LIMIT:g} s."
-        thread.join(max(0.0, until - now()))  # it closes the store
+                status, text = Status.CRITICAL, f"The store is unreachable: no response in {TIMEOUT_SECONDS:g} s."
+        thread.join(max(0.0, until - now()))  # let it close the store
         try:
             end(status, f"{text} {doubt}" if doubt and status else text)
         finally:
-            if thread.is_alive():  # the interpreter might wait for what still waits for the store
+            if thread.is_alive():  # a normal exit could block on threads that are waiting for the store
                 os._exit(status)
 
 
 def _watch(rows: Rows, groups: list[str]) -> tuple[Status, str]:
-    """Look until nothing is critical, or `PATIENCE` is over; return the last verdict."""
+    """Poll until nothing is critical or `PATIENCE` has passed, and return the last result."""
     history, until = History(wanted=groups), now() + PATIENCE
     while True:
         found = rows.look() if groups else ours(rows.look())
@@ -113,5 +108,5 @@ def _watch(rows: Rows, groups: list[str]) -> tuple[Status, str]:
             if jobs and not groups:
                 return status, f"{text} If {jobs[0]} was removed, run: politics forget {shlex.quote(jobs[0])}"
             locks = [row["group"] for row in found if "ran" in row and not row["leader"]] if groups else []
-            return status, f"{text} If {locks[0]} is a line of cron, add --ran-within 26h." if locks else text
+            return status, f"{text} If {locks[0]} is a cron job, add --ran-within 26h." if locks else text
         time.sleep(PAUSE)

@@ -1,4 +1,4 @@
-"""What the commands have in common: the options that name a store, how to wait, and how to print."""
+"""Shared by the commands: terminal output, the store options, and interruptible waits."""
 
 import contextlib
 import os
@@ -24,22 +24,22 @@ from politics.settings import default_store, explain_default_store, find_store
 
 
 def printable(text: str) -> str:
-    """Return a text as one line that holds no commands for a terminal. A control sign becomes a �."""
+    """Return `text` as one line that is safe for a terminal. Control characters become �."""
     return "".join(
         char if char.isprintable() else " " if char.isspace() else "\N{REPLACEMENT CHARACTER}" for char in text
     )
 
 
 def styled(*parts: str | tuple[str, str]) -> Text:
-    """Return a line of texts, each of which may have a style: `("danger", "red")`."""
+    """Join strings and `(string, style)` pairs into one sanitized line."""
     pairs = [(part, "") if isinstance(part, str) else part for part in parts]
     return Text.assemble(*((printable(text), style) for text, style in pairs))
 
 
 class _Console(Console):
-    """Prints every text as it is. Names come from strangers: nothing in them counts as markup, an emoji or a command.
+    """A console that prints strings literally, ignoring markup, emoji codes and escape sequences.
 
-    All commands print through this class, either plain texts or what `styled` has made.
+    Names can come from untrusted peers, so every command prints through this class: plain strings or `styled` text.
     """
 
     def __init__(self, **options: Any) -> None:
@@ -47,16 +47,16 @@ class _Console(Console):
 
     @property
     def is_screen(self) -> bool:
-        """Whether people read it on a terminal. rich also takes a file for one if `$FORCE_COLOR` is set."""
+        """Whether the output is a real terminal. `is_terminal` is also true for files if `$FORCE_COLOR` is set."""
         return self.is_terminal and self.file.isatty()
 
     @property
     def is_live(self) -> bool:
-        """Whether what is on the screen can be replaced."""
+        """Whether the screen can be redrawn in place."""
         return self.is_screen and not self.is_dumb_terminal
 
     def on_broken_pipe(self) -> None:
-        """End the command if nobody reads what it prints. That nobody reads its complaints does not end it."""
+        """Exit if stdout is closed. A closed stderr is only silenced."""
         if self.stderr:
             self.quiet = True
         else:
@@ -66,27 +66,26 @@ class _Console(Console):
         return super().render_str(printable(text), **options)
 
 
-# Output that is piped is not cut to the width of a terminal. On a terminal, `wrapped` breaks lines between words.
-# A stream is None if the process was started without it, as some service managers do.
+# Piped output is not wrapped. On a terminal, `wrapped` breaks lines between words.
+# `sys.stdout` is None if the process was started without it, as some service managers do.
 out = _Console(soft_wrap=True, width=None if sys.stdout and sys.stdout.isatty() else 240)
 err = _Console(soft_wrap=True, stderr=True)
 
 ALIGNED = 30
-"""If lines would be too long, cells are aligned only up to this width. A wider one moves the rest of its line."""
+"""If a table is too wide, columns are padded only up to this width."""
 BELOW = 4
-"""How far a cell is indented that has no room in its column, and is written below its line."""
+"""The indent of a cell that does not fit on its row's line."""
 
 WORDS = re.compile(
     r"\s*(?:`[^`]+`|(?<=[:>] )(?:openssl|pip|politics|uv pip|\S+ -m pip) .+?(?=;|,? \(|\.?$)|[^\s`]+|`)++\s*"
 )
-"""A word, or a command that people copy. It takes linear time, since a service may answer with megabytes."""
+"""Matches a word, or a shell command that users may copy. Linear time, because a service can return megabytes."""
 
 
 def wrapped(text: Text, console: _Console, indent: int = 0) -> Text:
-    """Return a text whose lines end between words if `console` is a terminal. All but the first are indented.
+    """Word-wrap `text` if `console` is a terminal, indenting continuation lines.
 
-    No line ends inside a command or a URL. If one is longer than a line, the terminal continues it below, and copies it
-    as a whole.
+    Commands and URLs are never broken. The terminal soft-wraps long ones, so they can still be copied in one piece.
     """
     if not console.is_screen:
         return text
@@ -103,25 +102,25 @@ def wrapped(text: Text, console: _Console, indent: int = 0) -> Text:
 
 
 def lines_of(text: Text) -> list[Text]:
-    """Return the lines that a text takes on the terminal. A live display would cut off what is longer."""
+    """Split `text` into screen lines. A live display would otherwise crop long lines."""
     return [*text.wrap(out, out.width, overflow="fold")]
 
 
 def widths_of(rows: Sequence[Sequence[str]]) -> list[int]:
-    """Return how wide each column is. A Chinese character takes two columns of the terminal."""
+    """Return each column's width in terminal cells, where a CJK character takes two."""
     return [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
 
 
 def fits(rows: Sequence[Sequence[str]]) -> bool:
-    """Return whether each of these rows has room in one line."""
+    """Return whether the table fits the output's width."""
     widths = widths_of(rows)
     return sum(widths) + 2 * (len(widths) - 1) <= out.width
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
-    """Return a text for each row, with the cells of a column below each other. Nothing is cut off.
+    """Format a table as one `Text` per row, without truncating anything.
 
-    On a terminal, a cell that has no room in its line is written below it. Elsewhere each row is one line.
+    On a terminal, a cell that does not fit moves to the next line. In piped output each row is one line.
     """
     rows = [[printable(cell) for cell in row] for row in rows]
     widths = widths_of(rows)
@@ -129,7 +128,7 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
         widths = [min(ALIGNED, width) for width in widths]
         if out.is_screen:
             excess, widest = sum(widths) + 2 * (len(widths) - 1) - out.width, max(widths)
-            if 0 < excess <= widest - ALIGNED // 2:  # then all other columns have room
+            if 0 < excess <= widest - ALIGNED // 2:  # shrinking the widest column is enough
                 widths[widths.index(widest)] -= excess
             return [Text("\n").join(_folded(row, widths)) for row in rows]
     padded = ((cell + " " * (width - cell_len(cell)) for cell, width in zip(row, widths, strict=True)) for row in rows)
@@ -137,7 +136,7 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
 
 
 def _folded(row: Sequence[str], widths: Sequence[int]) -> Iterator[Text]:
-    """Yield the lines of a row. A cell stands in its column, or below the line, or behind another cell there."""
+    """Yield the lines of one row, keeping each cell in its column where possible."""
     line, start = "", 0
     for cell, width in zip(row, widths, strict=True):
         used, end = cell_len(line), start + cell_len(cell)
@@ -157,9 +156,9 @@ StoreOption = Annotated[
     typer.Option(
         "--store",
         metavar="URL",
-        help="The store of the leases: memcached://host:port[,…], quorum+memcached://a,b,c, postgresql://…, mysql://…, "
+        help="The lease store: memcached://host:port[,…], quorum+memcached://a,b,c, postgresql://…, mysql://…, "
         "redis://…, etcd://…, zookeeper://…, sqlite:///path or memory://. "
-        "Default: $POLITICS_STORE, else a file of this user on this machine.",
+        "Default: $POLITICS_STORE, or a per-user SQLite file.",
         show_default=False,
     ),
 ]
@@ -168,7 +167,7 @@ ServersOption = Annotated[
     typer.Option(
         "--servers",
         metavar="HOST:PORT",
-        help="A memcached server, instead of --store. Repeat it, or use commas, for several.",
+        help="Use these memcached servers instead of --store. Repeatable or comma-separated.",
         show_default=False,
     ),
 ]
@@ -176,33 +175,34 @@ ServersOption = Annotated[
 
 @contextlib.contextmanager
 def register_of(store: str | None, servers: list[str] | None) -> Iterator[Register]:
-    """Open the store that the options name, until the block ends. If nothing names one, print a warning.
+    """Open the configured store, or the default SQLite file with a warning.
 
-    The warning comes each time. So if you copy a line of a crontab to several machines, cron mails you that each has a
-    leader of its own. There is no warning if you name a file with `--store sqlite:///…`.
+    The warning is printed on every run, so cron reports a crontab line that would elect one leader per host.
+    An explicit `--store sqlite:///…` silences it.
     """
     if store is None and not servers and not os.environ.get("POLITICS_STORE"):
         store = default_store()
+        reason = explain_default_store()
         complain(
-            f"{explain_default_store()}, so this counts for this user on this machine alone: "
-            "add --servers, or set $POLITICS_STORE"
+            f"{reason[:1].upper()}{reason[1:]}, so this applies only to this user on this host. "
+            "Add --servers or set $POLITICS_STORE"
         )
     with contextlib.closing(find_store(store, as_typed(servers))) as register:
         yield register
 
 
 def as_typed(servers: list[str] | None) -> str | None:
-    """Return the values of `--servers` as one text, since one of them may come from a variable that lists several."""
+    """Join the `--servers` values into one string, since each value may itself be a list."""
     return ",".join(servers) if servers else None
 
 
 def name_of_store(store: str | None, servers: list[str] | None) -> str:
-    """Return the address of the store that the options name, without its password, so that it may be shown."""
+    """Return the configured store's address for display, with the password redacted."""
     return str(redacted(store or as_typed(servers) or default_store()))
 
 
 def same_store(store: str | None, servers: list[str] | None) -> str:
-    """Return the options that name this store, with a blank before them, for a command that people copy."""
+    """Return the options that select this store, with a leading space, for use in a suggested command."""
     typed = f" --store {quote(str(redacted(store)))}" if store else ""
     return f"{typed} --servers {quote(as_typed(servers) or '')}" if servers else typed
 
@@ -211,10 +211,10 @@ _HARMLESS = {0, *(getattr(signal, name, 0) for name in ("SIGCHLD", "SIGWINCH"))}
 
 
 def pause(signals: SignalQueue, seconds: float) -> None:
-    """Wait `seconds`, or until a 0 is put into the queue.
+    """Sleep for `seconds`, or until 0 is put into the queue.
 
     Raises:
-        typer.Exit: a signal arrived that ends this command, with 128 plus its number.
+        typer.Exit: a terminating signal arrived. The exit code is 128 plus its number.
     """
     with contextlib.suppress(queue.Empty):
         number = signals.get(timeout=seconds)
@@ -225,16 +225,15 @@ def pause(signals: SignalQueue, seconds: float) -> None:
 def when_the_store_answers(
     signals: SignalQueue, end: float, longest: float, say: Callable[[str], None]
 ) -> tenacity.Retrying:
-    """Return a tenacity object that calls a function again until the store answers.
+    """Return a tenacity policy that retries while the store is unavailable.
 
-    The pauses grow from a fortieth of `longest`. They have jitter, so that many clients do not come back at one moment.
-    At `end` the function is called for the last time, and its error is raised.
+    The backoff is exponential with jitter, so clients do not all reconnect at the same moment.
 
     Args:
-        signals: a signal ends the waiting at once, as for `pause`.
-        end: when to give up, in seconds on the system's clock.
-        longest: seconds that one wait may take.
-        say: called before each wait, with what is waited for.
+        signals: a signal interrupts the wait, as in `pause`.
+        end: the `SystemClock` time of the last attempt, whose error is raised.
+        longest: the maximum delay between attempts, in seconds.
+        say: called with a message before each delay.
     """
     now = SystemClock().now
     jitter = tenacity.wait_random_exponential(multiplier=longest / 20, min=longest / 40, max=longest)
@@ -247,13 +246,13 @@ def when_the_store_answers(
         stop=lambda _: now() >= end,
         wait=wait,
         sleep=lambda seconds: pause(signals, seconds),
-        before_sleep=lambda state: say(f"waiting for the store: {state.outcome.exception() if state.outcome else ''}"),
+        before_sleep=lambda state: say(f"Waiting for the store: {state.outcome.exception() if state.outcome else ''}"),
         reraise=True,
     )
 
 
 def span(seconds: float) -> str:
-    """Return a length of time in its two largest units: 3 d 4 h, 5 min 20 s, 0.3 s."""
+    """Format a duration in its two largest units: 3 d 4 h, 5 min 20 s, 0.3 s."""
     if seconds < 60:
         return f"{seconds:.0f} s" if seconds >= 10 else f"{seconds:.1f} s"
     units = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
@@ -264,16 +263,16 @@ def span(seconds: float) -> str:
 
 
 def say(text: str, indent: int = 0) -> None:
-    """Print a text on standard output. If it takes several lines on a terminal, all but the first are indented."""
+    """Print `text` to stdout, word-wrapped on a terminal."""
     out.print(wrapped(styled(text), out, indent))
 
 
 def why_not_bound(exc: OSError) -> str:
-    """Return why an address cannot be used. Newer Pythons add which one it is, and that is said already."""
+    """Return why a bind failed, without the address that newer Pythons append."""
     return str(exc.strerror or exc).partition(" (while attempting")[0]
 
 
-def complain(trouble: object) -> None:
-    """Print one line on standard error, if that can be written."""
+def complain(problem: object) -> None:
+    """Print `politics: PROBLEM` to stderr, ignoring write errors."""
     with contextlib.suppress(OSError):
-        err.print(wrapped(styled(("politics:", "red"), f" {trouble}"), err))
+        err.print(wrapped(styled(("politics:", "red"), f" {problem}"), err))

@@ -1,4 +1,4 @@
-"""`politics dashboard`: one live page for operators."""
+"""`politics dashboard`: serve the web dashboard."""
 
 import contextlib
 import os
@@ -21,34 +21,30 @@ from politics.settings import service_manager
 if TYPE_CHECKING:
     from politics.jobs.admin import JobAdmin
 
-PORT = 7648
-"""The port of the page. It is the next one after that of rings."""
-SHORTEST_TOKEN = 16
-"""The fewest characters of a token. Nobody can guess so many by trying."""
+DEFAULT_PORT = 7648  # the ring's port plus one
+MIN_TOKEN_LENGTH = 16
 
 
 def dashboard(
     groups: Annotated[
         list[str] | None,
-        typer.Argument(metavar="GROUP", help="The groups to show. Default: all that the network and the store know."),
+        typer.Argument(metavar="GROUP", help="The groups to show. Default: all known groups."),
     ] = None,
     store: StoreOption = None,
     servers: ServersOption = None,
     database: Annotated[
         str | None,
-        typer.Option(
-            "--jobs", metavar="URL", help="The database of jobs. Default: $POLITICS_JOBS.", show_default=False
-        ),
+        typer.Option("--jobs", metavar="URL", help="The job database. Default: $POLITICS_JOBS.", show_default=False),
     ] = None,
     host: Annotated[
-        str, typer.Option(help="The address to serve on. 0.0.0.0 means every interface.", metavar="ADDRESS")
+        str, typer.Option(help="The address to bind. Use 0.0.0.0 for all interfaces.", metavar="ADDRESS")
     ] = "127.0.0.1",
-    port: Annotated[int, typer.Option(help="The port. 0 takes any free port.", min=0, max=65535)] = PORT,
+    port: Annotated[int, typer.Option(help="The port to bind. 0 picks a free one.", min=0, max=65535)] = DEFAULT_PORT,
     name: Annotated[
         list[str] | None,
         typer.Option(
             metavar="NAME",
-            help="Another name of this machine that browsers may use, as behind a proxy; repeat it for several.",
+            help="Also accept this host name, e.g. behind a reverse proxy. Repeatable.",
             show_default=False,
         ),
     ] = None,
@@ -57,20 +53,19 @@ def dashboard(
         typer.Option(
             metavar="TEXT",
             envvar="POLITICS_TOKEN",
-            help="Allow actions to whoever has it: hand over, run, pause, retry. Without it the page is read only.",
+            help="Enable actions (resign, trigger, pause, retry) for users with this token. Default: read-only.",
             show_default=False,
         ),
     ] = "",
 ) -> None:
-    """Serve a live page that shows who leads, and what went wrong.
+    """Serve the web dashboard.
 
-    It shows each group with its leader, its members, its next tick and the last hour; and services, loans and queues of
-    jobs. It runs until SIGTERM or Ctrl-C. What it tells of the last hour is what it has seen itself, so let it run.
+    The page shows each group's leader, members, next tick and recent incidents, as well as services and job queues.
+    Its one-hour history is kept in memory, so leave it running. Stop it with SIGTERM or Ctrl-C.
 
-    The page is for browsers on this machine, unless you name another address with --host. Then everybody who reaches
-    that address can read it.
+    It listens on localhost by default. With --host, anyone who can reach that address can read it.
 
-    Example: politics dashboard --servers 10.0.0.5:11211
+    Example: politics dashboard --servers localhost:11211
     """
     try:
         from politics.ops.dashboard import sources
@@ -79,14 +74,15 @@ def dashboard(
         from politics.ops.dashboard.parts import PageParts
         from politics.ops.dashboard.server import serving
     except ModuleNotFoundError as exc:
-        raise typer.BadParameter(f"the dashboard needs a library: {install_command('dashboard')} ({exc})") from exc
-    if token and (len(token) < SHORTEST_TOKEN or not token.isascii() or not token.isprintable()):
         raise typer.BadParameter(
-            f"--token must have {SHORTEST_TOKEN} characters or more, in ASCII, for instance what this prints: "
-            "openssl rand -hex 16"
+            f"The dashboard extra is missing ({exc}). Run: {install_command('dashboard')}"
+        ) from exc
+    if token and (len(token) < MIN_TOKEN_LENGTH or not token.isascii() or not token.isprintable()):
+        raise typer.BadParameter(
+            f"--token must have at least {MIN_TOKEN_LENGTH} ASCII characters. Generate one with: openssl rand -hex 16"
         )
-    if not host:  # for the system this would mean every interface
-        raise typer.BadParameter("--host is empty: name an address, or leave the option out")
+    if not host:  # an empty host would bind every interface
+        raise typer.BadParameter("--host is empty. Give an address, or omit the option")
     configure(LogLevel.INFO, as_json=False)
     with contextlib.ExitStack() as stack, SignalQueue(signal.SIGTERM, signal.SIGINT) as signals:
         register, parts = stack.enter_context(existing_register(store, servers)), PageParts()
@@ -99,7 +95,7 @@ def dashboard(
         try:
             found = stack.enter_context(serving(page, host, port))
         except OSError as exc:
-            raise typer.BadParameter(f"--port {port} of --host {host} cannot be used: {why_not_bound(exc)}") from exc
+            raise typer.BadParameter(f"Cannot listen on --host {host} --port {port}: {why_not_bound(exc)}") from exc
         stack.enter_context(sources.looking(*looks))
         shown = {"0.0.0.0": socket.gethostname(), "::": socket.gethostname()}.get(host, host)
         shown = f"[{shown}]" if ":" in shown else shown
@@ -108,7 +104,7 @@ def dashboard(
 
 
 def _wait(signals: SignalQueue) -> None:
-    """Wait for a signal. A service manager is told when we are ready, and that we live: see `politics@.service`."""
+    """Wait for a signal, sending readiness and watchdog notifications to systemd."""
     manager = ServiceManager(*service_manager())
     manager.notify("READY=1")
     while True:
@@ -121,12 +117,12 @@ def _wait(signals: SignalQueue) -> None:
 
 
 def _admin_of(url: str, stack: contextlib.ExitStack) -> "JobAdmin | None":
-    """Open the database of the jobs, if there is one."""
+    """Open the job database, if one is configured."""
     if not url:
         return None
     try:
         from politics.jobs.admin import JobAdmin
         from politics.jobs.database import Database
     except ModuleNotFoundError as exc:
-        raise BadStoreURL(f"--jobs needs a library: {install_command('jobs')} ({exc})") from exc
+        raise BadStoreURL(f"--jobs needs the jobs extra ({exc}). Run: {install_command('jobs')}") from exc
     return JobAdmin(stack.enter_context(contextlib.closing(Database(url, create=False))))

@@ -1,4 +1,4 @@
-"""`politics doctor`: check whether a setup is sound."""
+"""`politics doctor`: diagnose setup problems."""
 
 import contextlib
 import dataclasses
@@ -35,22 +35,22 @@ def doctor(
     store: StoreOption = None,
     servers: ServersOption = None,
     lease_ttl: Annotated[
-        float, typer.Option(help="The lease to check for.", metavar=DURATION, parser=duration())
+        float, typer.Option(help="The lease TTL to check against.", metavar=DURATION, parser=duration())
     ] = 10.0,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON array, an object per finding.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the findings as a JSON array.")] = False,
 ) -> None:
-    """Check the store, the clocks, the network and the workers.
+    """Diagnose setup problems.
 
-    It prints a line for each finding, and what to do about it. It takes about five seconds. It changes no lease, but it
-    makes an SQLite file or a table that does not exist yet, and writes to memcached to try it out.
+    Checks the store, the clocks, the network and the workers, and prints each finding with its fix. It takes about five
+    seconds. It changes no lease, but it creates a missing SQLite file or table, and writes test items to memcached.
 
-    Exit status 1 means that two leaders are possible, or that none is.
+    Exits with 1 if the setup allows two leaders, or none.
 
-    Example: politics doctor --servers 10.0.0.5:11211
+    Example: politics doctor --servers localhost:11211
     """
     ttl = LeasePolicy(ttl=lease_ttl).ttl
     named = bool(store or servers or os.environ.get("POLITICS_STORE"))
-    asking = err.status("asking the store, the network and the workers")
+    asking = err.status("checking the store, the network and the workers")
     with (
         asking,
         register_of(store, servers) as register,
@@ -77,7 +77,7 @@ def doctor(
 
 @contextlib.contextmanager
 def _network(register: Register | None = None) -> Iterator[Callable[[], tuple[list[Peer], str]]]:
-    """Listen inside the block, and look into a store. Yields a function that returns the peers, and why none are."""
+    """Discover peers over mDNS and in `register`. Yields a function that returns the peers and any mDNS error."""
     with contextlib.ExitStack() as stack:
         try:
             heard = stack.enter_context(listening(register))
@@ -90,7 +90,7 @@ def _network(register: Register | None = None) -> Iterator[Callable[[], tuple[li
 
 @contextlib.contextmanager
 def _services() -> Iterator[threading.Event]:
-    """Listen inside the block. Yields an event that is set as soon as a service on another machine is heard."""
+    """Yield an event that is set when a service on another host is discovered."""
     heard, ours = threading.Event(), {"", *(str(each.ip) for each in local_interfaces())}
 
     def hear(_: Change, sighting: Sighting) -> None:
@@ -105,7 +105,7 @@ def _services() -> Iterator[threading.Event]:
 
 
 def show(finding: Finding) -> None:
-    """Print one line. A terminal gets it wrapped between words, with the text below the text."""
+    """Print a finding on one line, or with a hanging indent on a terminal."""
     level = (f"{finding.level:<6}", COLOURS[finding.level])
     text = f"{finding.subject}: {finding.text}" + (f" -> {finding.remedy}" if finding.remedy else "")
     out.print(wrapped(styled(level, f"  {text}"), out, 8))

@@ -1,4 +1,4 @@
-"""`politics feeds`: show the items of a feed whose work has failed, and have them dealt again."""
+"""`politics feeds`: list and retry a feed's failed items."""
 
 import json
 import secrets
@@ -24,7 +24,7 @@ feeds = typer.Typer(name="feeds", cls=Group, add_completion=False, no_args_is_he
 
 @feeds.callback()
 def _feeds() -> None:
-    """See the items of a feed whose work has failed, and have them dealt again."""
+    """Manage failed feed items."""
 
 
 def list_(
@@ -33,12 +33,10 @@ def list_(
     servers: ServersOption = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
-    """List the items of FEED whose work has failed.
+    """List the failed items of FEED.
 
-    An item is `tried` again after a pause. If it fails too often it is set `aside`, and the feed goes on without it.
-    `again` means that it was set aside, and is dealt again.
-
-    `politics status FEED` shows how far the feed is.
+    An item's state is `tried` (waiting for a retry), `aside` (dead-lettered after too many failures) or `again`
+    (dead-lettered, then requeued). Use `politics status FEED` to see the feed's progress.
 
     Example: politics feeds list letters
     """
@@ -51,21 +49,21 @@ def list_(
         return
     header = ("item", "state", "attempts", "worker", "error")
     rows = [(str(each.number), str(each.state), str(each.attempts), each.who or "-", each.error) for each in found]
-    none = "no item has failed" if is_known else f"the store does not know {feed!r}. Are its name and the store right?"
+    none = "no failed items" if is_known else f"no feed {feed!r} in this store: check the name and --store"
     for line in aligned([header, *rows]) if rows else [styled(none)]:
         out.print(line)
 
 
 def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption = None) -> None:
-    """Deal the items of FEED again that are set aside.
+    """Retry the dead-lettered items of FEED.
 
-    Correct your program first, and start it again: the process that feeds reads these items once more. So it must still
-    find them in its source.
+    Fix and restart your application first. The feed's leader reads the items again, so they must still be in its
+    source.
 
     Exit status:
-      0    they are dealt again as soon as a process feeds
-      1    nothing is set aside, or the store does not answer
-      2    wrong usage
+      0    the items will be retried when the feed has a leader
+      1    there are no dead-lettered items, or the store is unreachable
+      2    usage error
 
     Example: politics feeds retry letters
     """
@@ -76,12 +74,12 @@ def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption 
             write_orders(register, feed, lambda record: {**record.orders, RETRY_REQUEST_KEY: number}) if count else None
         )
         if record is None:
-            complain(f"nothing of {feed!r} is set aside in this store")
+            complain(f"Feed {feed!r} has no dead-lettered items in this store")
             raise typer.Exit(1)
         if record.state is State.HELD:
-            ask_to_resign(register, feed)  # the next feeder begins with what is set aside
-    fed = "" if record.state is State.HELD else ", as soon as a program feeds it"
-    out.print(f"{feed}: items that are dealt again{fed}: {count}")
+            ask_to_resign(register, feed)  # a new leader starts with the dead-lettered items
+    when = "" if record.state is State.HELD else " when the feed next runs"
+    out.print(f"{feed}: items to be retried{when}: {count}")
 
 
 for _name, _function in (("list", list_), ("retry", retry)):

@@ -23,8 +23,8 @@ from politics.worker.agenda import VOID, format_instant
 from politics.worker.cron.ticks import EARLIEST_VALID_CLOCK_MS, Tick, read_note, tick_lead_ms
 from politics.worker.slots import read_note as read_slot
 
-LEAST = 86_400
-"""The least of `--unused-for`, in seconds. A fence goes back only if a clock is behind by more than that."""
+MIN_UNUSED_SECONDS = 86_400
+"""The minimum for `--unused-for`. A fencing token could only go backwards if a clock were behind by more than this."""
 
 
 def forget(
@@ -32,61 +32,56 @@ def forget(
         str | None,
         typer.Argument(
             metavar="GROUP",
-            help="The group or job to forget. With --unused-for a pattern: 'payment-*'. Default: all locks.",
+            help="The group or job. With --unused-for, a pattern such as 'payment-*' (default: all locks).",
         ),
     ] = None,
     store: StoreOption = None,
     servers: ServersOption = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask first.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     newer: Annotated[
-        bool, typer.Option("--newer", help="Replace also a record that a newer version of politics has written.")
+        bool, typer.Option("--newer", help="Also replace a record written by a newer version of politics.")
     ] = False,
     unused_for: Annotated[
         float | None,
         typer.Option(
-            parser=duration(LEAST),
-            help="Remove the locks that nobody has used for this long: 1d, 30d.",
+            parser=duration(MIN_UNUSED_SECONDS),
+            help="Remove locks that have been unused for this long, e.g. 30d.",
             metavar=DURATION,
         ),
     ] = None,
 ) -> None:
-    """Retire a removed job, replace an unreadable record, drop a future tick, or remove old locks.
+    """Clean up stale records.
 
-    After you remove a job or worker, `politics forget GROUP` hides it from `politics status`, its --check and the
-    dashboard. It reappears if a worker runs it again.
+    Removed job or worker: hides it from `politics status`, its --check and the dashboard, until a worker runs it again.
+    A group with a live leader is rejected.
 
-    While an unreadable record is in the store nobody is elected. This command replaces it by a vacant one.
+    Unreadable record: replaces it with a vacant one, so that elections can continue. A live leader rewrites its record;
+    otherwise a new one is elected after one lease TTL, and may rerun finished work. A record written by a newer version
+    of politics is kept unless you pass --newer.
 
-    A leader that is still there goes on, and writes its record again. If there is none, another one is elected after a
-    whole lease. It may run work again that the lost record called done.
+    Future tick: if a host with a fast clock ran a tick, the group runs nothing until that time. This discards the tick,
+    without restarting the workers.
 
-    If a machine whose clock was ahead has run a tick, the group runs nothing until then. This command lets it go on
-    with the next tick, while its workers run. A group with a live leader is otherwise left alone.
-
-    A record that a newer version of politics has written is left alone: update this one. If you have gone back to this
-    version for good, say --newer.
-
-    Each lock leaves a record in its store: that of `politics lock NAME`, for example. With --unused-for this command
-    removes the old ones, and leaves what has slots, ticks or other data. You may run it at any time, also from cron:
-    a lock that is in use stays. In memcached old records go by themselves after a month.
+    Old locks: --unused-for deletes the records of unused locks. It is safe to run at any time, including from cron.
+    Memcached expires them by itself after a month.
 
     Exit status:
-      0    the job was retired, the record was replaced, the group goes on, or no old lock is left
-      1    nothing was changed; one line says why
-      2    wrong usage, or --yes is missing and there is no terminal
+      0    the record was cleaned up, or no old locks remain
+      1    nothing was changed
+      2    usage error, or --yes is missing and there is no terminal
 
-    Example: politics forget --unused-for 30d --yes --store postgresql://politics@db/app
+    Example: politics forget --unused-for 30d --yes --store postgresql://localhost/app
     """
     if unused_for is not None:
         with register_of(store, servers) as register:
             _remove_old(register, group or "*", unused_for, yes=yes)
         return
     if group is None:
-        raise typer.BadParameter("name the group, or say --unused-for", param_hint="GROUP")
+        raise typer.BadParameter("Missing argument 'GROUP'. Name a group, or pass --unused-for")
     with register_of(store, servers) as register:
         cell = register.shard(group).read(check_name(group))
         if cell is None:
-            complain(f"there is no record of {group!r}, so there is nothing to forget{meant(register, group)}")
+            complain(f"No record of {group!r} in this store{meant(register, group)}")
             raise typer.Exit(1)
         if is_usable(group, cell.data):
             record = decode(group, cell.data)
@@ -97,20 +92,20 @@ def forget(
             return
         if not newer:
             reject_newer_format(group, cell.data)
-        say(f"the record of {group} cannot be used: {cell.data[:200]!r}")
+        say(f"the record of {group} is unreadable: {cell.data[:200]!r}")
         if not yes:
-            _confirm(f"Replace the record of {group} by a vacant one?", "replace it")
+            _confirm(f"Replace the record of {group} with a vacant one?", "replace it")
         vacant = forget_record(register, group, newer=newer)
     if vacant is None:
-        complain(f"somebody else has replaced the record of {group!r}")
+        complain(f"Another process has already replaced the record of {group!r}")
         raise typer.Exit(1)
-    say("replaced: a leader that is still there writes its record again, others wait a whole lease")
+    say("replaced: a live leader will rewrite its record; other candidates wait for one lease TTL")
     if vacant.fence:
-        say(f"the next fence is larger than that of the old record, {vacant.fence}")
+        say(f"the next fencing token will be larger than the old record's, {vacant.fence}")
     else:
         say(
-            "no fence was found in it: the next one is larger than those that the next leader has seen, and than its "
-            f"wall clock in milliseconds, now about {wall_ms()}",
+            "the old record had no fencing token: the next one will be larger than any that the next leader has seen, "
+            f"and than its wall clock in milliseconds (about {wall_ms()})",
         )
 
 
@@ -118,8 +113,8 @@ def _retire(register: Register, group: str, record: Record, *, yes: bool) -> Non
     """Hide a job or worker from monitoring. Exit with status 1 if it is a lock or has a live leader."""
     is_job = read_note(record.note) or read_slot(record.note, 0.0, math.inf)
     if not is_job or lease_left(record, wall_ms() / 1000):
-        why = f"{record} holds its lease, so stop its workers first" if is_job else "it is not a job or worker"
-        complain(f"the record of {group!r} can be read, and is left as it is: {why}")
+        why = f"{record} holds its lease. Stop its workers first" if is_job else "it is not a job or worker"
+        complain(f"Cannot forget {group!r}: {why}")
         raise typer.Exit(1)
     if not yes:
         _confirm(f"Stop monitoring {group}?", "stop monitoring it")
@@ -128,9 +123,9 @@ def _retire(register: Register, group: str, record: Record, *, yes: bool) -> Non
 
 
 def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) -> None:
-    """Remove the locks that nobody has used for so long, and whose names fit the pattern."""
+    """Remove the locks that match `pattern` and have been unused for `seconds`."""
     if with_default_methods(register).remove([]) is None:
-        say("nothing to do: this store drops a record by itself, a month after it was last written")
+        say("nothing to do: this store expires a record one month after its last write")
         return
     names = [name for name in register.names() or () if fnmatchcase(name, pattern)]
     old = [each for each in find_removable(register, names) if is_unused(each.record, seconds, wall_ms())]
@@ -139,29 +134,29 @@ def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) 
         say(f"{locks} of {len(names):,} leases unused for that long, such as {old[0].name!r}")
         _confirm("Remove them?", "remove them")
     if max((each.free_at for each in old), default=0.0) > SystemClock().now():
-        say("waiting for a lease, since holders that fell silent may still lead")
+        say("waiting for one lease TTL, because an unresponsive holder may still be running")
     if old:
         say(f"removed: {remove(register, old) or 0:,} of {len(names):,} leases")
-    elif not yes:  # cron would mail it each time
-        say("no lock is that old")
+    elif not yes:  # stay quiet under cron, which mails any output
+        say("no unused locks are that old")
 
 
 def _forget_tick(register: Register, group: str, tick: Tick, where: str, *, yes: bool) -> None:
-    """Order that a group forgets its last tick, which is ahead of our clock. `where` are the options for its store."""
+    """Make a group discard its last tick, which is in the future. `where` holds the store options, for the hint."""
     if wall_ms() < EARLIEST_VALID_CLOCK_MS:
-        complain("this machine's clock has not been set since it was started, so it cannot tell which tick is wrong")
+        complain("This host's clock has not been set since boot, so it cannot tell which tick is wrong. Set the clock")
         raise typer.Exit(1)
     left = span(tick_lead_ms(tick, wall_ms()) / 1000)
-    say(f"the last tick of {group} is {format_instant(tick.passed)}, {left} ahead of this machine's clock")
+    say(f"the last tick of {group} is {format_instant(tick.passed)}, {left} ahead of this host's clock")
     if not yes:
-        _confirm(f"Is this machine's clock right, and {group} to go on with its next tick?", "let it go on from now")
+        _confirm(f"Is this host's clock correct? Discard the last tick of {group}?", "discard the tick")
     give_orders(register, group, {VOID: tick.passed}, scheduled=True)
-    say(f"{group} forgets that tick, and goes on with the next one: see `politics status {quote(group)}{where}`")
+    say(f"{group} will discard that tick and continue with the next one: see `politics status {quote(group)}{where}`")
 
 
-def _confirm(question: str, otherwise: str) -> None:
+def _confirm(question: str, action: str) -> None:
     if not sys.stdin.isatty():
-        complain(f"say --yes to {otherwise}")
+        complain(f"Cannot ask for confirmation without a terminal. Pass --yes to {action}")
         raise typer.Exit(2)
     try:
         answer = input(f"{question} [y/N]: ")

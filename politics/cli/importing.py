@@ -1,4 +1,4 @@
-"""Imports the application that a command names: `path/to/file.py` or `package.module`."""
+"""Imports the user's application from `path/to/file.py` or `package.module`."""
 
 import contextlib
 import importlib
@@ -19,10 +19,10 @@ log = logging.getLogger("politics")
 
 
 def import_place(place: str) -> ModuleType:
-    """Import `path/to/file.py` or `package.module`, and set up the Django that the environment names.
+    """Import `path/to/file.py` or `package.module`, and set up Django if `$DJANGO_SETTINGS_MODULE` is set.
 
     Raises:
-        typer.BadParameter: there is no such thing; the message names it.
+        typer.BadParameter: the file or module does not exist.
     """
     try:
         module = _import(place)
@@ -45,14 +45,14 @@ def import_place(place: str) -> ModuleType:
 
 
 def _set_up_django() -> None:
-    """Set up Django, since the work may import its models only when it runs."""
+    """Set up Django now, because a job may import its models only when it runs."""
     if not os.environ.get("DJANGO_SETTINGS_MODULE"):
         return
     try:
-        if not importlib.import_module("django.apps").apps.ready:  # otherwise the program has done it
+        if not importlib.import_module("django.apps").apps.ready:  # the application may have done it
             importlib.import_module("django").setup()
-    except Exception as exc:  # noqa: BLE001 - a variable that is left over does no harm to work without Django
-        log.warning("Django is not set up: %s: %s", type(exc).__name__, exc)
+    except Exception as exc:  # noqa: BLE001 - a leftover variable must not break an application without Django
+        log.warning("cannot set up Django: %s: %s", type(exc).__name__, exc)
 
 
 def _import(place: str) -> ModuleType:
@@ -62,10 +62,10 @@ def _import(place: str) -> ModuleType:
 def _import_file(path: Path) -> ModuleType:
     """Import a file once, whether other modules call it `jobs` or `app.jobs`."""
     if not path.is_file():
-        raise typer.BadParameter(f"there is no file {path}")
+        raise typer.BadParameter(f"No such file: {path}")
     path = Path(os.path.abspath(path))
     package = _import_package(path)
-    # As if the file had been started itself, so that it can import the modules beside it.
+    # As with `python file.py`, let the file import its siblings.
     sys.path.insert(0, str(path.parent))
     if loaded := _loaded_from(path):  # by an earlier target, or by its package's __init__.py
         sys.modules.setdefault(path.stem, loaded[0])
@@ -144,7 +144,7 @@ def _loaded_from(path: Path) -> list[ModuleType]:
 
 
 def _import_of_package(path: Path) -> ModuleType:
-    """Import a file that says `from . import other`: as a module of the package that its folder is."""
+    """Import a file as part of its directory's package, so that `from . import other` works."""
     root, name = path.parent, path.stem
     while name == path.stem or (root / "__init__.py").is_file():
         root, name = root.parent, f"{root.name}.{name}"
@@ -154,11 +154,11 @@ def _import_of_package(path: Path) -> ModuleType:
 
 def _import_module(name: str) -> ModuleType:
     if name.partition(".")[0] in sys.stdlib_module_names:
-        raise typer.BadParameter(f"{name} is a module of Python's standard library; rename yours")
+        raise typer.BadParameter(f"{name} is a module of Python's standard library. Rename yours")
     sys.path.insert(0, str(Path.cwd()))
     try:
         return importlib.import_module(name)
     except ModuleNotFoundError as exc:
         if exc.name is None or not f"{name}.".startswith(f"{exc.name}."):
             raise
-        raise typer.BadParameter(f"there is no module {name} here or among the installed ones") from exc
+        raise typer.BadParameter(f"No module {name} in the current directory or the installed packages") from exc

@@ -1,4 +1,4 @@
-"""Run a command as long as a lease, or a loan, is held: what `politics lock` and `politics borrow` have in common."""
+"""Runs a command for as long as a lease or loan is held. Shared by `politics lock` and `politics borrow`."""
 
 import contextlib
 import math
@@ -19,22 +19,21 @@ from politics.ops.command.process_group import RunningCommand, why_it_cannot_run
 from politics.runtime.systemd import ServiceManager
 from politics.settings import service_manager
 
-# Exit statuses: 124 is that of timeout(1), and 126 and 127 are those of env(1) and shells.
+# 124 follows timeout(1); 126 and 127 follow env(1) and the shells.
 LEASE_LOST, NOT_EXECUTABLE, NOT_FOUND = 124, 126, 127
 PASSED_ON = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH")
 GRACE = 10.0
-"""Seconds from SIGTERM to SIGKILL when the time limit of a command is over. What an ended command has left running has
-as long to finish."""
+"""The delay from SIGTERM to SIGKILL at the time limit, and how long leftover background processes may run."""
 
 
 class LostFlag(Protocol):
-    """The `lost` of a term or a loan."""
+    """The `lost` attribute of a term or loan."""
 
     def is_set(self) -> bool: ...
 
 
 class Held(Protocol):
-    """What a command runs under: the term of a lease, or a loan."""
+    """A lease term or a loan."""
 
     @property
     def name(self) -> str: ...
@@ -46,24 +45,24 @@ class Held(Protocol):
 
 
 def need_a_guard(instead: str) -> None:
-    """End with status 126 where nothing can make sure that a command ends with its lease."""
+    """Exit with 126, suggesting `instead`, if this platform cannot stop a command when its lease expires."""
     if not hasattr(os, "killpg"):
-        complain(f"Windows has no process groups, so the command could outlive its lease: {instead}")
+        complain(f"Windows has no process groups, so the command could outlive its lease. Instead, {instead}")
         raise typer.Exit(NOT_EXECUTABLE)
-    if getattr(sys, "frozen", False):  # PyInstaller and its like: `sys.executable` is this program, and no Python
-        complain(f"a frozen program has no Python that could watch the command: {instead}")
+    if getattr(sys, "frozen", False):  # e.g. PyInstaller, where `sys.executable` is not a Python interpreter
+        complain(f"A frozen program has no Python interpreter to run the watchdog. Instead, {instead}")
         raise typer.Exit(NOT_EXECUTABLE)
 
 
 def collected() -> Sequence[int]:
-    """Return the signals to handle: all but those that this process was told to ignore, for example by nohup(1)."""
+    """Return the signals to handle, excluding those that the parent set to be ignored, as nohup(1) does."""
     passed_on = [signal.Signals[name] for name in PASSED_ON]
     return [*(n for n in passed_on if signal.getsignal(n) is not signal.SIG_IGN), signal.SIGCHLD]
 
 
 @contextlib.contextmanager
 def telling_a_service_manager() -> Iterator[None]:
-    """Tell systemd that we are ready, also while another one has the lease, and that we live, until the block ends."""
+    """Report readiness to systemd, even on standby, and send watchdog pings until the block exits."""
     manager, over = ServiceManager(*service_manager()), threading.Event()
 
     def live() -> None:
@@ -88,27 +87,27 @@ def run_while(
     time_limit: float | None = None,
     ended: Callable[[int], None] = lambda _: None,
 ) -> int:
-    """Run a command as long as something is held, and return the exit status of `politics lock`.
+    """Run a command while `held` is valid, and return the exit code for `politics lock`.
 
     Args:
-        held: what must be held.
-        ttl: seconds that it lasts without a renewal.
+        held: the lease term or loan.
+        ttl: how many seconds it lasts without a renewal.
         command: the command and its arguments.
-        variables: added to its environment.
-        signals: signals to pass on to the command.
-        time_limit: seconds that the command may take; None: as long as it likes.
-        ended: called with the exit status of a command that was not stopped, before what it left running has ended.
+        variables: extra environment variables.
+        signals: the signals to forward to the command.
+        time_limit: the maximum run time in seconds, or None.
+        ended: called with the exit code if the command exits by itself, before its background processes finish.
     """
     now = SystemClock().now()
     end = float("inf") if time_limit is None else now + time_limit
     try:
         job = RunningCommand(command, os.environ | variables, min(end + GRACE, now + held.remaining() - ttl / 6))
     except TimeoutError:
-        complain(f"{held.name}: not renewed in time: the command was not started")
+        complain(f"{held.name}: not renewed in time, so the command was not started")
         return LEASE_LOST
     except OSError as exc:
-        complain(f"cannot run {command[0] or 'the command'}: {why_it_cannot_run(command[0], exc)}")
-        # Nothing has run, so `--hold` does not count: another machine may have the command.
+        complain(f"Cannot run {command[0] or 'the command'}: {why_it_cannot_run(command[0], exc)}")
+        # Raise to bypass `--hold`: nothing ran here, and another host may have the command.
         raise typer.Exit(NOT_FOUND if isinstance(exc, FileNotFoundError) else NOT_EXECUTABLE) from exc
     try:
         status = _supervise(job, held, ttl, signals, end)
@@ -122,11 +121,11 @@ def run_while(
 
 
 def _supervise(job: RunningCommand, held: Held, ttl: float, signals: SignalQueue, end: float) -> int | None:
-    """Watch a command until it ends, and stop it at `end`, on the system's clock, or when nothing is held any more.
+    """Wait for the command, stopping it at `end` (a `SystemClock` time) or when `held` is lost.
 
-    Return its exit status; None if it was stopped.
+    Returns its exit code, or None if it had to be stopped.
     """
-    # The command is killed while a sixth of the lease is left. With a tenth, a loaded machine was too late.
+    # Kill while a sixth of the lease remains. A tenth was too late on a loaded host.
     clock, asked, until = SystemClock(), False, float("inf")
     while (status := job.poll()) is None:
         late = clock.now() >= end
@@ -134,34 +133,33 @@ def _supervise(job: RunningCommand, held: Held, ttl: float, signals: SignalQueue
         job.until(until)
         if not asked and (late or held.lost.is_set() or held.remaining() < ttl / 3):
             asked = True
-            why = "its time limit is over" if late else held.reason
-            why = why or f"not renewed, {held.remaining():.1f} s are left"
+            why = "time limit exceeded" if late else held.reason
+            why = why or f"not renewed, {held.remaining():.1f} s left"
             job.send(signal.SIGTERM)
             job.send(signal.SIGCONT)
-            complain(f"{held.name}: {why}: the command is asked to stop")
+            complain(f"{held.name}: stopping the command: {why}")
         with contextlib.suppress(queue.Empty):
             _pass_on(signals.get(timeout=min(ttl / 20, max(0.05, end - clock.now()))), job)
-    # It may have been the watchdog that ended it.
+    # The watchdog may have killed it.
     late = clock.now() >= until
     if late and not asked:
-        complain(f"{held.name}: not renewed in time: the command was killed")
+        complain(f"{held.name}: not renewed in time, so the command was killed")
     return None if asked or late else status
 
 
 def _pass_on(number: int, job: RunningCommand) -> None:
-    """Send the command what is meant for it. A 0 is a late hint of the store, which we got while we waited."""
+    """Forward a signal. A 0 is not a signal but a late change notification from waiting for the lock."""
     if number and number != signal.SIGCHLD:
         job.send(number)
 
 
 def _await_rest(job: RunningCommand, held: Held, ttl: float, signals: SignalQueue) -> None:
-    """Wait a while for what an ended command has left running, such as the `tee` of bash's `exec > >(tee log)`."""
+    """Give the command's background processes time to finish, such as the `tee` in `exec > >(tee log)`."""
     clock = SystemClock()
     end, pause = clock.now() + GRACE, 0.005
     while job.has_left_something():
         if clock.now() >= end or held.lost.is_set() or held.remaining() < ttl / 3:
-            left = "what the command has left running in the background is ended"
-            complain(f"{held.name}: {left}: start what has to go on with setsid, or as a service")
+            complain(f"{held.name}: killing processes left in the background. Use setsid for those that must survive")
             return
         job.until(clock.now() + held.remaining() - ttl / 6)
         pause = min(2 * pause, ttl / 20, 0.2)

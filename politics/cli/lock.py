@@ -1,4 +1,4 @@
-"""`politics lock`: run a command while a lease is held."""
+"""`politics lock`: run a command under a distributed lock."""
 
 import contextlib
 import sys
@@ -30,68 +30,67 @@ from politics.cli.durations import DURATION, duration
 from politics.cli.leased_command import collected, need_a_guard, run_while, telling_a_service_manager
 from politics.ops.command.leases import LONGEST, ON_TIME, SLACK, after_success, carried_on, held_since, ran_within
 
-# Exit statuses: 69 and 75 are from sysexits.h, and 77 says in test suites that a test was skipped.
+# 69 and 75 come from sysexits.h; 77 is the conventional code for a skipped test.
 STORE_UNAVAILABLE, NOT_ACQUIRED, SKIPPED = 69, 75, 77
 
 BLIP = 5.0
-"""Seconds for which the store may be silent even with `--wait 0`. It may be restarted, or have many writers, just when
-all crons start."""
+"""How long to wait for the store even with `--wait 0`. It may be restarting or busy just as every cron job starts."""
 
 
 class NotFree(Exception):
-    """The store answers, and the lock is not free."""
+    """The store is reachable, but the lock is held."""
 
 
 class Skipped(Exception):
-    """The command is not run, since a successful run began within `--once-per`."""
+    """A successful run already started within the `--once-per` period."""
 
 
 seconds = duration(0.001, LONGEST)
-"""Parses a duration that a lock's record has to outlive."""
+"""Parses a duration, which must be shorter than the lifetime of a lock's record."""
 
 WaitOption = Annotated[
     float | None,
     typer.Option(
-        help="How long to wait for a holder that is alive. 0 tries once.",
+        help="How long to wait for a live holder. 0 tries once.",
         metavar=DURATION,
         parser=duration(),
-        show_default="as long as it takes",
+        show_default="forever",
     ),
 ]
 StoreTimeoutOption = Annotated[
     float | None,
     typer.Option(
         parser=seconds,
-        help="Give up if the store has not answered for this long.",
+        help="Give up if the store is unreachable for this long.",
         metavar=DURATION,
-        show_default="as long as --wait, and five seconds at least; without that, the time of --once-per",
+        show_default="--wait, at least 5s; else --once-per; else forever",
     ),
 ]
 HoldOption = Annotated[
     float | None,
     typer.Option(
         parser=seconds,
-        help="Keep the lease for this long from the start, also when COMMAND has ended earlier.",
+        help="Hold the lock for at least this long, even if COMMAND exits sooner.",
         metavar=DURATION,
-        show_default="no longer than COMMAND runs",
+        show_default=False,
     ),
 ]
 TimeLimitOption = Annotated[
     float | None,
     typer.Option(
         parser=seconds,
-        help="Stop COMMAND if it takes longer.",
+        help="Stop COMMAND if it runs longer than this.",
         metavar=DURATION,
-        show_default="as long as it takes",
+        show_default="no limit",
     ),
 ]
 OncePerOption = Annotated[
     float | None,
     typer.Option(
         parser=seconds,
-        help="Do not run COMMAND if a run that ended well began within this time, less a tenth.",
+        help="Skip COMMAND if it already succeeded in this period, e.g. 1d.",
         metavar=DURATION,
-        show_default="run it each time",
+        show_default=False,
     ),
 ]
 PermitsOption = Annotated[
@@ -99,36 +98,34 @@ PermitsOption = Annotated[
     typer.Option(
         "-n",
         "--permits",
-        help="Let this many run at once. The same for all.",
+        help="Allow this many concurrent holders. Must match on all hosts.",
         metavar="PERMITS",
         min=1,
         max=MAX_PERMITS,
-        show_default="one",
+        show_default="1",
     ),
 ]
 
 
 SharedOption = Annotated[
     bool,
-    typer.Option("-s", "--shared", help="Share the lease with all others who say --shared, as readers do."),
+    typer.Option("-s", "--shared", help="Take a shared (read) lock."),
 ]
 
 QuietOption = Annotated[
     bool,
-    typer.Option("--quiet", help="Do not say that another one has the lease, or that COMMAND has run already."),
+    typer.Option("--quiet", help="Print nothing if the lock is held or COMMAND is skipped."),
 ]
 
 
 def lock(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the lease.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the lock.")],
     command: Annotated[list[str], typer.Argument(metavar="-- COMMAND", help="The command to run.")],
     store: StoreOption = None,
     servers: ServersOption = None,
     ttl: Annotated[
         float,
-        typer.Option(
-            help="A silent holder is replaced after this time. The same for all.", metavar=DURATION, parser=duration()
-        ),
+        typer.Option(help="The lease TTL. Must match on all hosts.", metavar=DURATION, parser=duration()),
     ] = 10.0,
     wait: WaitOption = None,
     store_timeout: StoreTimeoutOption = None,
@@ -139,46 +136,39 @@ def lock(
     shared: SharedOption = False,
     quiet: QuietOption = False,
 ) -> None:
-    """Run COMMAND while holding the lease NAME.
+    """Run a command under a lock.
 
-    On all machines together, one COMMAND runs at a time. It finds the fence of the lease in $POLITICS_FENCE, and its
-    name in $POLITICS_LOCK.
+    Only one COMMAND holds the lock NAME at a time, across all hosts that use the store. COMMAND gets the fencing token
+    in $POLITICS_FENCE and the lock's name in $POLITICS_LOCK. With --shared, readers run concurrently, as in flock(1).
 
-    With --shared any number of COMMANDs run at the same time, but none beside one that was started without it, as with
-    flock(1).
+    For a cron job on several hosts, set --once-per to the job's period; with only --wait 0, a short job runs once per
+    host. Add --quiet to avoid mail from the hosts that skip it. Without --once-per, --wait or --store-timeout, runs
+    pile up while the store is down.
 
-    For a job that cron starts on several machines use --once-per, with the period of the job: 90s, 15m, 12h, 1d. With
-    --wait 0 alone, a short job runs once on each machine, one after the other. All must name the same store. With
-    --quiet, cron has nothing to mail from the machines that do not run the job. Under cron use --once-per, --wait
-    or --store-timeout in any case: without them, each run waits for a store that is down until it is back.
+    COMMAND never outlives the lease. If renewal fails, its process group gets SIGTERM when a third of the lease remains
+    and SIGKILL when a sixth remains. Background processes get ten seconds to finish after COMMAND exits.
 
-    COMMAND never outlives the lease. If the lease cannot be renewed, COMMAND and all that it started get SIGTERM while
-    a third of the lease is left, and SIGKILL while a sixth is left. When COMMAND ends, what it left running has ten
-    seconds to finish, and is then ended too.
-
-    A COMMAND that hangs keeps the lease for ever, unless there is a --time-limit: 90s, 15m, 12h, 1d. When that is over,
-    COMMAND gets SIGTERM, and ten seconds later SIGKILL. Then another one may run.
+    A hung COMMAND holds the lock forever unless you set --time-limit, which sends SIGTERM, then SIGKILL after ten
+    seconds.
 
     Exit status:
-      COMMAND's own, or 128 + n if signal n ended it
+      COMMAND's own, or 128 + n if signal n killed it
       1    the record in the store is not a lease
-      2    wrong usage
-      69   COMMAND was not run: the store did not answer
-      75   COMMAND was not run: another process held the lease
-      77   COMMAND was not run: because of --once-per
-      124  COMMAND was stopped: it took too long, or the lease was lost or asked for
-      126  COMMAND cannot be run
+      2    usage error
+      69   not run: the store is unreachable
+      75   not run: another process holds the lock
+      77   not run: skipped by --once-per
+      124  stopped: time limit, lost lease or `politics resign`
+      126  COMMAND is not executable
       127  COMMAND was not found
 
-    Example: politics lock report --once-per 1d --servers 10.0.0.5:11211 -- make-report
+    Example: politics lock report --once-per 1d --servers localhost:11211 -- make-report
     """
     need_a_guard(f"use `with Lock({name!r}):` in a Python program")
-    if wait is not None and not 0 <= wait < float("inf"):
-        raise typer.BadParameter(f"must be a number of seconds, not {wait!r}", param_hint="--wait")
     if once_per is not None and permits is not None:
-        raise typer.BadParameter("cannot be combined with --permits", param_hint="--once-per")
+        raise typer.BadParameter("--once-per cannot be combined with --permits")
     if shared and (once_per is not None or permits is not None):
-        raise typer.BadParameter("cannot be combined with --once-per or --permits", param_hint="--shared")
+        raise typer.BadParameter("--shared cannot be combined with --once-per or --permits")
 
     before: dict[str, Any] = {}
     started = SystemClock().now()
@@ -186,7 +176,7 @@ def lock(
     def plan(view: View) -> dict[str, Any]:
         nonlocal before
         if age := ran_within(view.record, once_per, wall_ms(), SystemClock().now() - started, utc_offset):
-            raise Skipped(f"{name} is not run: a run that began {age} has ended well")
+            raise Skipped(f"Skipping {name}: a run that started {age} succeeded")
         before = carried_on(view.record)
         return before
 
@@ -199,13 +189,13 @@ def lock(
             wanted = Lock(name, store=register, ttl=ttl)
 
         def reason(exc: Exception) -> str:
-            """Return what to say of a run that is left out; "" if it is nothing."""
+            """Explain why the command was not run, or return "" to stay quiet."""
             if isinstance(exc, NotElected) and (once_per or hold):
                 with contextlib.suppress(StoreUnavailable):
                     record, waited = look(register, name), SystemClock().now() - started
                     held = held_since(record, wall_ms(), waited, once_per, hold, utc_offset)
                     if held:
-                        return f"{exc} for {span(held)}, so this run is left out: a --time-limit ends one that hangs"
+                        return f"{exc} for {span(held)}, so this run is skipped. Use --time-limit to stop hung runs"
             return "" if quiet and not isinstance(exc, ParentLockDeadlock) else str(exc)
 
         patience = store_timeout or (once_per if wait is None else None)
@@ -229,15 +219,15 @@ def lock(
                 if status == 0 and once_per:
                     runs = after_success(before, once_per, began_ms, began - started)
                     record_success(term, runs)
-                    if ON_TIME not in runs and sys.stderr.isatty():  # somebody tries a new line of a crontab
+                    if ON_TIME not in runs and sys.stderr.isatty():  # probably a manual test of a new crontab line
                         counts = span(once_per * (1 - SLACK))
-                        complain(f"{name}: this run counts, so there is no other one for {counts}")
+                        complain(f"{name}: this run counts, so further runs are skipped for {counts}")
                 elif status == 0 and hold and not shared and permits is None:
                     record_success(term, {**before, LAST_HOLD_KEY: began_ms})
 
             status = run_while(term, ttl, command, variables, signals, time_limit, record)
             keep(term, began + (hold or 0.0), signals)
-            raise typer.Exit(status)  # the status also says that the lease was lost
+            raise typer.Exit(status)  # a lost lease is reported by the exit code, not by LeadershipLost
 
 
 def utc_offset(unix_time: float) -> float:
@@ -246,7 +236,7 @@ def utc_offset(unix_time: float) -> float:
 
 
 def _acquire(wait_for: Callable[[], LeaseTerm], reason: Callable[[Exception], str]) -> LeaseTerm:
-    """Wait for the lock. If it is not acquired, print the `reason`, and end the command with the status for that."""
+    """Acquire the lock, or print the `reason` and exit with the matching code."""
     try:
         return wait_for()
     except (Skipped, NotElected) as exc:
@@ -259,15 +249,14 @@ def _acquire(wait_for: Callable[[], LeaseTerm], reason: Callable[[Exception], st
 
 
 class SignalWaiting(WaitStrategy):
-    """Waits for a lock until a signal arrives, and prints once what it waits for.
+    """A wait strategy that signals can interrupt, and that reports what it is waiting for.
 
     Args:
-        signals: signals that end the wait, with `typer.Exit`.
-        once: print nothing, since the lock is tried only once.
-        quiet: do not print that it waits for the lock. It still prints that it waits for the store, because without the
-            store nothing is ever run.
-        patience: give up when the store has not answered for so many seconds; None: never.
-        store_only: wait for the store, and not for a holder.
+        signals: a signal ends the wait with `typer.Exit`.
+        once: print nothing, because the lock is tried only once.
+        quiet: do not report waiting for the lock. Store outages are still reported, since no host can run the command.
+        patience: give up after the store has been unreachable for this many seconds, or never if None.
+        store_only: wait for the store, but not for a holder.
     """
 
     def __init__(
@@ -277,25 +266,25 @@ class SignalWaiting(WaitStrategy):
         self._store_only = store_only
         self._patience, self._silent_since = patience, 0.0
         self._signals, self._once, self._quiet, self._woken = signals, once, quiet, False
-        self._silent: bool | None = None  # whether it printed last that it waits for the store
+        self._silent: bool | None = None  # None before the first attempt
 
     def wake(self) -> None:
-        """End a pause. Many hints put one entry into the queue, since a signal has to wait for those before it."""
+        """Interrupt `pause`. Wake-ups are coalesced, so that a signal does not queue behind them."""
         if not self._woken:
             self._woken = True
             self._signals.put(0)
 
     def pause(self, seconds: float) -> None:
-        """Wait until a signal arrives, `wake` is called, or the time is over."""
+        """Sleep until a signal arrives, `wake` is called or `seconds` have passed."""
         pause(self._signals, seconds)
         self._woken = False
 
     def tell(self, name: str, trouble: StoreUnavailable | None) -> None:
-        """Print what it waits for, if that has changed. A store that does not answer may have a new error each time.
+        """Report a switch between waiting for the lock and waiting for the store, but not every new store error.
 
         Raises:
-            StoreUnavailable: `trouble`, which has lasted for longer than `patience`.
-            NotFree: the store answers, and with `store_only` that is all to wait for.
+            StoreUnavailable: the outage has lasted longer than `patience`.
+            NotFree: `store_only` is set and the store is reachable.
         """
         if self._store_only and not trouble:
             raise NotFree
@@ -305,23 +294,23 @@ class SignalWaiting(WaitStrategy):
         if trouble and self._patience and self._clock.now() - self._silent_since >= self._patience:
             raise trouble
         if silent is not self._silent and not self._once and (silent or not self._quiet):
-            what = f"the store: {trouble}" if silent else f"{name}: it is held, or new in this store"
-            complain(f"waiting for {what}")
+            what = f"the store: {trouble}" if silent else f"{name}: it is held, or is new in this store"
+            complain(f"Waiting for {what}")
         self._silent = silent
 
 
 def record_success(term: LeaseTerm, runs: Mapping[str, int]) -> None:
-    """Write into the record when successful runs began. Later holders carry that on."""
+    """Store the start times of successful runs in the lock's record, where later holders preserve them."""
     try:
         term.proclaim(runs)
     except LeadershipLost as exc:
-        complain(f"it is not recorded that the command ended well, so it may run again: {exc}")
+        complain(f"The command succeeded but this could not be recorded, so it may run again: {exc}")
     except StoreUnavailable:
-        pass  # the next renewal writes it, or the hand-over
+        pass  # the next renewal or the release writes it
 
 
 def keep(term: LeaseTerm, until: float, signals: SignalQueue) -> None:
-    """Hold the lease until a moment on the system's clock, or until it is lost or asked for, or a signal arrives."""
+    """Hold the lease until `until` (a `SystemClock` time), unless it is lost or a signal arrives first."""
     clock = SystemClock()
     with contextlib.suppress(typer.Exit):
         while not term.lost.is_set() and (left := until - clock.now()) > 0:

@@ -1,4 +1,4 @@
-"""The log of `politics run`: lines for people, or one JSON object per line. It goes on whatever the program does."""
+"""Logging for long-running commands: text or JSON lines, on streams that survive a closed pipe or a full disk."""
 
 import datetime
 import enum
@@ -21,7 +21,7 @@ _OF_EVERY_RECORD = vars(logging.makeLogRecord({})).keys() | {"message", "asctime
 
 
 class LogLevel(enum.StrEnum):
-    """How much is logged."""
+    """The values of `--log-level`."""
 
     DEBUG = "debug"
     INFO = "info"
@@ -30,10 +30,10 @@ class LogLevel(enum.StrEnum):
 
 
 class JSONFormatter(logging.Formatter):
-    """Formats a record as one line of JSON: its time, level, logger, pid and message, and the fields of its event."""
+    """Formats a record as one JSON line: time, level, logger, pid, message and any extra fields."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the line. A traceback is in `error`. A value that JSON does not have is written as its `repr`."""
+        """Return the line. A traceback goes in `error`, and values that JSON cannot encode are written as `repr`."""
         time = datetime.datetime.fromtimestamp(record.created, datetime.UTC).isoformat(timespec="milliseconds")
         line: dict[str, object] = {
             "time": time.replace("+00:00", "Z"),
@@ -53,39 +53,35 @@ class JSONFormatter(logging.Formatter):
 
 
 class LineFormatter(logging.Formatter):
-    """Formats a record as a line for people, with a traceback below it.
+    """Formats a record as a line of text, with any traceback below it.
 
-    Texts of errors come from anywhere. So nothing in them commands a terminal, and none of their lines looks like the
-    beginning of a record.
+    Error messages are untrusted, so control characters are escaped and no continuation line can pose as a new record.
     """
 
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)s %(process)d %(message)s")
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the line, and the lines of a traceback."""
+        """Return the record, marking continuation lines that look like the start of a record."""
         return _BEGINNING.sub("| ", super().format(record))
 
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 (logging calls it so)
-        """Return the line. Messages of ours are one line each, and those of the program are as it wants them."""
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - overrides logging.Formatter
+        """Escape this library's messages to one line, and leave the application's unchanged."""
         line = super().formatMessage(record)
         return _escaped(line, keep="") if record.name.partition(".")[0] in LOGGER_PREFIXES else line
 
     def formatException(self, *exc_info: Any) -> str:  # noqa: N802
-        """Return the traceback, with the lines that it has."""
+        """Escape the traceback, keeping its line breaks."""
         return _escaped(super().formatException(*exc_info), keep="\n\t")
 
 
 class JournalHandler(logging.StreamHandler[Any]):
-    """Writes for systemd's journal, which takes the level of a line from its beginning: see `sd-daemon(3)`.
-
-    Without that, `journalctl --priority err` shows no error.
-    """
+    """Prefixes each line with its syslog priority, so that `journalctl --priority err` works. See `sd-daemon(3)`."""
 
     LEVELS = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6), (0, 7))
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the record, with its level before each line."""
+        """Return the record with the priority before each line."""
         number = next(number for least, number in self.LEVELS if record.levelno >= least)
         return "\n".join(f"<{number}>{line}" for line in super().format(record).split("\n"))
 
@@ -94,17 +90,17 @@ def is_journal(stream: Any) -> bool:
     """Return whether systemd has connected this stream to its journal."""
     try:
         found = os.fstat(stream.fileno())
-    except (OSError, ValueError, AttributeError):  # it is that of a test, or closed, or None
+    except (OSError, ValueError, AttributeError):  # replaced, closed or None
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
 
 
 _BEGINNING = re.compile(r"(?<=\n)(?=\s*\d{4}-\d\d-\d\d )")
-"""Where a line begins as a record does, after the first."""
+"""Matches before a continuation line that starts with a date."""
 
 
 def _escaped(text: str, keep: str) -> str:
-    """Return a text whose control signs are written as Python writes them, but for those in `keep`."""
+    """Escape control characters as Python does, except those in `keep`."""
     if text.isprintable():
         return text
     return "".join(
@@ -113,19 +109,19 @@ def _escaped(text: str, keep: str) -> str:
 
 
 AT_ONCE = 512
-"""Bytes that a pipe takes without waiting if it takes any, on every system."""
+"""The POSIX minimum for PIPE_BUF: a writable pipe accepts this much without blocking."""
 PATIENCE = 1.0
-"""Seconds for which the first write waits for the reader of a pipe that is full."""
+"""How long a write waits on a full pipe. After the first failure, writes no longer wait."""
 
 
 class LastingFile(io.FileIO):
-    """Standard output or standard error of a process that goes on when nobody reads it any more.
+    """A stdout or stderr that drops output instead of failing or blocking.
 
-    The reader of a pipe may end or stand still, a terminal may close, a disk may be full. What cannot be written is
-    dropped. Otherwise each `print` of the work would fail or hang, and so the work.
+    A pipe's reader may exit or stall, a terminal may close and a disk may fill up. None of these should make a job's
+    `print` raise or hang.
 
     Args:
-        number: the descriptor.
+        number: the file descriptor.
         say: called with the first error.
     """
 
@@ -134,12 +130,12 @@ class LastingFile(io.FileIO):
         self._say, self._said = say, False
 
     def write(self, data: "ReadableBuffer", /) -> int:
-        """Write some of the data, or drop it; return how many bytes that were."""
+        """Write or drop part of `data`, and return the number of bytes consumed."""
         data = memoryview(data).cast("B")[:AT_ONCE]
         try:
-            # Windows can ask this of sockets only.
+            # On Windows, select() only works on sockets.
             if sys.platform != "win32" and not select.select([], [self], [], 0.0 if self._said else PATIENCE)[1]:
-                raise OSError("it is full, and nobody reads it")
+                raise OSError("the pipe is full and is not being read")
             return super().write(data) or 0
         except OSError as exc:
             said, self._said = self._said, True
@@ -149,31 +145,31 @@ class LastingFile(io.FileIO):
 
 
 class AtOnce(io.BufferedWriter):
-    """Writes at once what it gets, as `python -u` and `$PYTHONUNBUFFERED` want it."""
+    """Flushes after every write, for `python -u` and `$PYTHONUNBUFFERED`."""
 
     def write(self, data: "ReadableBuffer", /) -> int:
-        """Write all of the data."""
+        """Write and flush all of `data`."""
         written = super().write(data)
         self.flush()
         return written
 
 
 def _let_last(stream: Any, say: Callable[[OSError], object] = lambda _: None) -> Any:
-    """Return a stream like standard output or standard error that writes each line at once, and drops what fails."""
+    """Wrap stdout or stderr in a line-buffered stream that drops what it cannot write."""
     if stream not in (sys.__stdout__, sys.__stderr__) or not isinstance(stream, io.TextIOWrapper):
-        return stream  # it is that of a test, say, or None
+        return stream  # redirected, or None
     stream.flush()
     return io.TextIOWrapper(
         (AtOnce if stream.write_through else io.BufferedWriter)(LastingFile(stream.fileno(), say)),
         encoding=stream.encoding,
         errors=stream.errors,
-        line_buffering=True,  # a service's journal has what the work prints at once, and not after 8 KB
+        line_buffering=True,  # otherwise a job's output reaches the journal only after 8 KB
         write_through=stream.write_through,
     )
 
 
 def _plain(value: object) -> object:
-    """Return a value that JSON has, or else its `repr`: a dictionary with other keys than texts, say, or nan."""
+    """Return `value` if JSON can encode it, and otherwise its `repr` (e.g. for NaN or a dict with tuple keys)."""
     try:
         json.dumps(value, default=repr, allow_nan=False)
     except (TypeError, ValueError, RecursionError):
@@ -182,19 +178,19 @@ def _plain(value: object) -> object:
 
 
 def configure(level: LogLevel, *, as_json: bool) -> None:
-    """Log to standard error, from `level` on."""
+    """Log to stderr at `level` and above."""
     sys.stderr = _let_last(sys.stderr)
     handler = JournalHandler() if is_journal(sys.stderr) else logging.StreamHandler()
     handler.setFormatter(JSONFormatter() if as_json else LineFormatter())
     number = logging.getLevelNamesMapping()[level.name]
     logging.basicConfig(level=number, handlers=[handler])
-    if handler in logging.getLogger().handlers:  # or else somebody has configured logging, such as pytest
-        for name in LOGGER_PREFIXES:  # the program may set another level for all loggers
+    if handler in logging.getLogger().handlers:  # false if logging was already configured, e.g. by pytest
+        for name in LOGGER_PREFIXES:  # the application may change the root logger's level
             logging.getLogger(name).setLevel(number)
 
     def say(error: OSError) -> None:
-        # Not by way of a logger: the program may log to standard output, which is just being written.
-        text = f"standard output cannot be written, so what the program prints is lost: {error}"
+        # Bypass the loggers: the application may log to stdout, which is in the middle of a write.
+        text = f"cannot write to standard output, so the application's output is lost: {error}"
         fields = {"name": "politics", "levelname": "WARNING", "levelno": logging.WARNING, "msg": text}
         handler.handle(logging.makeLogRecord(fields))
 
@@ -202,7 +198,7 @@ def configure(level: LogLevel, *, as_json: bool) -> None:
 
 
 def hear_again() -> None:
-    """Undo `logging.disable` for our loggers, after a program was imported that has called it for all."""
+    """Undo an application's `logging.disable` for this library's loggers only."""
     if disabled := logging.root.manager.disable:
         logging.disable(logging.NOTSET)
         logging.root.setLevel(max(logging.root.level, disabled + 1))

@@ -14,7 +14,7 @@ class _Missing(MemoryRegister):
     """Reads as an empty store and rejects writes."""
 
     def swap(self, name: str, data: bytes, expected: int | None) -> NoReturn:
-        raise StoreUnavailable("the store's file does not exist: start a worker first", permanent=True)
+        raise StoreUnavailable("The store's file does not exist. Start a worker first", permanent=True)
 
 
 class _OnceCreated:
@@ -52,5 +52,5 @@ def existing_register(store: str | None, servers: list[str] | None) -> Iterator[
     """Like `register_of`, but report a missing SQLite file instead of creating it."""
     with register_of(store, servers) as register:
         if isinstance(register, SQLiteRegister) and is_missing(register):
-            complain(f"{register.path} does not exist: check the path, or start a worker")
+            complain(f"{register.path} does not exist. Check the path, or start a worker")
         yield without_creating(register)

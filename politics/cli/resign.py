@@ -1,4 +1,4 @@
-"""`politics resign`: ask the leader to hand over."""
+"""`politics resign`: ask a leader to step down."""
 
 import signal
 from typing import Annotated
@@ -21,31 +21,27 @@ from politics.cli.common import (
 from politics.cli.durations import DURATION, duration
 from politics.ops.overview.control import meant
 
-LOOK = 0.1
-"""Seconds between two looks at the record."""
-LONGEST = 2.0
-"""The most seconds between two looks while the store does not answer."""
+POLL_SECONDS = 0.1
+MAX_RETRY_SECONDS = 2.0
 
 
 def resign(
-    group: Annotated[str, typer.Argument(metavar="GROUP", help="The group whose leader is asked.")],
+    group: Annotated[str, typer.Argument(metavar="GROUP", help="The name of the group.")],
     store: StoreOption = None,
     servers: ServersOption = None,
     timeout: Annotated[
         float, typer.Option(help="How long to wait for the handover.", metavar=DURATION, parser=duration())
     ] = 30.0,
 ) -> None:
-    """Ask the leader of GROUP to hand over.
+    """Ask a leader to step down.
 
-    The leader finds the request when it next looks at its lease, within a quarter of a second. It then asks its work
-    to stop, and resigns. Any member may be elected next, the same one included.
+    The leader of GROUP sees the request within a quarter of a second, asks its job to stop, and releases the lease. Any
+    member can be elected next, including the same one.
 
-    The request takes nothing away. A leader that ignores it goes on leading; then this command ends with status 1.
+    The lease is never taken by force. If the leader ignores the request, the command exits with 1.
 
-    Example: politics resign mailer --servers 10.0.0.5:11211
+    Example: politics resign mailer --servers localhost:11211
     """
-    if not 0 <= timeout < float("inf"):
-        raise typer.BadParameter(f"must be a number of seconds, not {timeout!r}", param_hint="--timeout")
     now, told = SystemClock().now, list[str]()
 
     def complain_once(news: str) -> None:
@@ -56,15 +52,15 @@ def resign(
     with register_of(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
         asked = ask_to_resign(register, group)
         if asked is None:
-            complain(f"nobody leads {group!r}{'' if look(register, group) else meant(register, group)}")
+            complain(f"Group {group!r} has no leader{'' if look(register, group) else meant(register, group)}")
             raise typer.Exit(1)
         say(f"asked {asked} to hand over {group} …")
         end = now() + timeout
         while now() < end:
-            record = when_the_store_answers(signals, end, LONGEST, complain_once)(look, register, group)
+            record = when_the_store_answers(signals, end, MAX_RETRY_SECONDS, complain_once)(look, register, group)
             if record is None or record.state is not State.HELD or record.fence != asked.fence:
                 say(f"{asked} has handed over")
                 return
-            pause(signals, LOOK)
-        complain(f"{asked} has not handed over within {timeout:g} s; it leads as long as it renews its lease")
+            pause(signals, POLL_SECONDS)
+        complain(f"{asked} has not handed over within {timeout:g} s. It remains leader while it renews its lease")
         raise typer.Exit(1)

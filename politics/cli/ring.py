@@ -1,4 +1,4 @@
-"""`politics ring`: share a tuple space, and list the services in rings."""
+"""`politics ring`: serve a tuple space, or list the services in rings."""
 
 import json
 import signal
@@ -22,49 +22,48 @@ from politics.cli.leased_command import telling_a_service_manager
 
 
 def pem(text: str) -> Any:
-    """Return an option that names a PEM file."""
+    """Return an option for a PEM file."""
     return typer.Option(help=text, metavar="FILE", exists=True, dir_okay=False, show_default=False)
 
 
 def ring(
-    port: Annotated[int, typer.Option(help="The port of the ring. 0 takes any free port.")] = PORT,
+    port: Annotated[int, typer.Option(help="The ring's port. 0 picks a free one.")] = PORT,
     host: Annotated[
         list[str] | None,
         typer.Option(
             metavar="HOST[:PORT]",
-            help="The interface to serve on; default: all. With --list, a host to ask; repeat it for several.",
+            help="The address to bind (default: all). With --list, a host to query; repeatable.",
             show_default=False,
         ),
     ] = None,
-    verbose: Annotated[bool, typer.Option("--verbose", help="Print services as they come and go.")] = False,
-    listing: Annotated[bool, typer.Option("--list", help="List the services in the rings, and stop.")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="With --list: print one JSON object, by host.")] = False,
+    verbose: Annotated[bool, typer.Option("--verbose", help="Print services as they are added and removed.")] = False,
+    listing: Annotated[bool, typer.Option("--list", help="List the services in all rings and exit.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="With --list, print a JSON object keyed by host.")] = False,
     access: Annotated[
         str,
-        typer.Option(metavar="RULES", help='Who may connect: "deny all allow 10.0.0.0/8".', show_default="everybody"),
+        typer.Option(
+            metavar="RULES", help='Access rules, e.g. "deny all allow 192.0.2.0/24".', show_default="allow all"
+        ),
     ] = "",
-    certificate: Annotated[Path | None, pem("Speak TLS, with this certificate; needs --key.")] = None,
-    key: Annotated[Path | None, pem("The key of that certificate.")] = None,
+    certificate: Annotated[Path | None, pem("Enable TLS with this certificate. Requires --key.")] = None,
+    key: Annotated[Path | None, pem("The certificate's private key.")] = None,
     authority: Annotated[
-        Path | None, pem("Admit only clients with a certificate of this authority. With --list, the one to trust.")
+        Path | None, pem("Require client certificates signed by this CA. With --list, the CA to trust.")
     ] = None,
 ) -> None:
-    """Share a tuple space on the network, or list the services in rings.
+    """Serve a tuple space.
 
-    Programs on this network find the ring by multicast. It runs until SIGTERM or Ctrl-C.
+    Clients on the same network find the ring by multicast. Stop it with SIGTERM or Ctrl-C. Use --certificate and --key
+    for TLS, and add --authority for mutual TLS.
 
-    With --certificate and --key it speaks TLS. With --authority too, it admits only clients with a certificate of that
-    authority.
+    With --list, prints the services in all rings, grouped by host, whether a Registration or a Registry added them.
 
-    With --list it prints the services in all rings, by the host on which each service runs: those of a Registration,
-    and those of a Registry that uses the ring.
-
-    Example: politics ring --host 10.0.0.5 --access "deny all allow 10.0.0.0/8"
+    Example: politics ring --host 192.0.2.5 --access "deny all allow 192.0.2.0/24"
     """
     if not 0 <= port <= 65535:
-        raise typer.BadParameter(f"{port} is not a port", param_hint="--port")
+        raise typer.BadParameter(f"--port {port} is not a port. Use 0 to 65535")
     if as_json and not listing:
-        raise typer.BadParameter("prints what --list finds, so it needs --list", param_hint="--json")
+        raise typer.BadParameter("--json requires --list")
     tls = TLS(certificate, key, authority) if certificate or authority else None
     try:
         if listing:
@@ -72,7 +71,7 @@ def ring(
                 show(listed(RingFinger(host or [BROADCAST, "localhost"], port, client=client)), as_json)
         else:
             if len(host or []) > 1:
-                raise typer.BadParameter("a ring serves on one interface, or on all of them", param_hint="--host")
+                raise typer.BadParameter("A ring binds one interface or all of them. Pass --host at most once")
             serve(RingServer(port=port, host=host[0] if host else "", access=Access(access), tls=tls), verbose)
     except (BadAccessRule, ValueError) as exc:
         raise typer.BadParameter(str(exc)) from exc
@@ -80,7 +79,7 @@ def ring(
         complain(exc)
         raise typer.Exit(1) from exc
     except OSError as exc:
-        complain(f"port {port} of {host[0] if host else 'this machine'} cannot be used: {why_not_bound(exc)}")
+        complain(f"Cannot listen on port {port} of {host[0] if host else 'this host'}: {why_not_bound(exc)}")
         raise typer.Exit(1) from exc
 
 
@@ -96,17 +95,17 @@ def serve(server: RingServer, verbose: bool) -> None:
 
 
 def report(events: EventStream) -> None:
-    """Print one line for each service that comes or goes."""
+    """Print a line for each service that is added or removed."""
     words = {"write": "registered", "take": "taken", "delete": "expired"}
     for event in events:
         if event.missed:
-            out.print(f"({event.missed} more came and went)")
+            out.print(f"({event.missed} changes were dropped)")
         if event.kind in words:
             out.print(f"{words[event.kind]} {'  '.join(describe(event.tuple).values())}")
 
 
 def listed(finger: RingFinger) -> dict[str, list[dict[str, str]]]:
-    """Return the services in all rings by the host on which each lives: those of registrations, and of registries."""
+    """Return the services in all rings, grouped by the host that provides them."""
     by_host: dict[str, list[dict[str, str]]] = {}
     for ring in list(finger.rings()) or [finger.lookup_ring_any(2)]:
         for service in services_in(ring):

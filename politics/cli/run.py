@@ -1,4 +1,4 @@
-"""`politics run`: run workers, as a service manager or a container does."""
+"""`politics run`: run workers in the foreground."""
 
 import contextlib
 import inspect
@@ -34,15 +34,14 @@ Targets = Annotated[
     list[str],
     typer.Argument(
         metavar="TARGET",
-        help="A TokenWorker or ShardWorker: path/to/file.py:Class or package.module:Class; or a Scheduler: "
-        "path/to/file.py:jobs. "
-        "Several run in one process.",
+        help="A worker class (mailer.py:Mailer or package.module:Class) or a Scheduler (shop.py:jobs). "
+        "Several targets share one process.",
     ),
 ]
 LogLevelOption = Annotated[
     LogLevel,
     typer.Option(
-        help="Log from this level on.",
+        help="The minimum level to log.",
         metavar="debug|info|warning|error",
         case_sensitive=False,
         show_default="info",
@@ -51,7 +50,7 @@ LogLevelOption = Annotated[
 MetricsPortOption = Annotated[
     int | None,
     typer.Option(
-        help="Serve /metrics for Prometheus, /healthz and /leader on this port. 0 takes any free port.",
+        help="Serve /metrics (Prometheus), /healthz and /leader on this port. 0 picks a free one.",
         metavar="PORT",
         min=0,
         max=65535,
@@ -61,7 +60,7 @@ MetricsPortOption = Annotated[
 MetricsHostOption = Annotated[
     str,
     typer.Option(
-        help="Serve them on this address. 0.0.0.0 means every interface.",
+        help="The address to bind for metrics. Use 0.0.0.0 for all interfaces.",
         metavar="ADDRESS",
         show_default="127.0.0.1",
     ),
@@ -69,7 +68,7 @@ MetricsHostOption = Annotated[
 
 
 def _takes_settings(command: F) -> F:
-    """Replace `**settings` of a command by the options in `CLI_OPTIONS`, which come after those of the store."""
+    """Replace a command's `**settings` with the options in `CLI_OPTIONS`, placed after the store options."""
     *own, _settings = inspect.signature(command).parameters.values()
     types = get_type_hints(WorkerOptions)
     types |= {name: float | None for name, (value, _) in CLI_OPTIONS.items() if value in _DURATIONS}
@@ -82,12 +81,12 @@ def _takes_settings(command: F) -> F:
 
 
 def _instead(value: str, text: str) -> Any:
-    """Return an option that replaces a setting of the worker's class. A shell completes a value like `one|other`."""
+    """Return an option that overrides a class setting. A metavar such as `one|other` gets shell completion."""
     if value in _DURATIONS:
-        return typer.Option(help=text, metavar=DURATION, parser=duration(), show_default="the class's")
+        return typer.Option(help=text, metavar=DURATION, parser=duration(), show_default="from the class")
     values = value.split("|") if "|" in value else []
     complete = (lambda: values) if values else None
-    return typer.Option(help=text, metavar=value or None, show_default="the class's", autocompletion=complete)
+    return typer.Option(help=text, metavar=value or None, show_default="from the class", autocompletion=complete)
 
 
 @_takes_settings
@@ -101,27 +100,26 @@ def run(
     metrics_host: MetricsHostOption = "127.0.0.1",
     **settings: Any,
 ) -> None:
-    """Run a worker or a Scheduler until SIGTERM or Ctrl-C.
+    """Run a worker or Scheduler.
 
-    Start the same command on as many machines as you like. Of a TokenWorker one works, and the others stand by. Of a
-    StaticQueueWorker or a ShardWorker all work, each on a part of its own.
+    Start the same command on any number of hosts. With a TokenWorker, one process leads and the others stand by. With a
+    StaticQueueWorker or ShardWorker, they divide the work. Logs go to stderr.
 
-    The log goes to standard error. It says who is elected, with fence and slot, and why leadership ended.
-
-    The first signal asks the work to stop, waits for it, and hands the lease over. A second signal ends the wait.
+    SIGTERM or Ctrl-C starts a graceful shutdown: the worker asks the job to stop, waits for it and releases the lease.
+    A second signal skips the wait.
 
     Exit status:
-      0    a signal ended the worker, and its work has returned
-      1    an error ended the worker; one line says which
-      2    wrong usage
-      124  the work did not return in time, and ended in the middle
-      n    the work called sys.exit(n)
+      0    graceful shutdown
+      1    the worker failed
+      2    usage error
+      124  the job did not return in time and was cut off
+      n    the job called sys.exit(n)
 
-    Example: politics run mailer.py:Mailer --servers 10.0.0.5:11211
+    Example: politics run mailer.py:Mailer --servers localhost:11211
     """
     configure(log_level, as_json=log_json)
     if settings.get("group") is not None and len(targets) > 1:
-        raise typer.BadParameter("--group is for one worker; with several, name the group in each class")
+        raise typer.BadParameter("--group cannot be used with several targets. Set `group` in each class")
     given = {"store": store, "servers": as_typed(servers), **settings}
     options = {name: value for name, value in given.items() if value is not None}
     workers = _make_all(targets, options)
@@ -130,16 +128,16 @@ def run(
             case [GroupWorker() | ShardWorker() as worker] if calls_super(type(worker), "process"):
                 worker.process()
             case [GroupWorker() as worker]:
-                GroupWorker.process(worker)  # the class may have something else of this name
+                GroupWorker.process(worker)  # the subclass may have an unrelated `process` method
             case _:
                 process_all(workers)
 
 
 def _make_all(targets: list[str], options: dict[str, Any]) -> list[Runnable]:
-    """Return a worker or scheduler for each target, with the options.
+    """Create a worker or scheduler for each target.
 
     Raises:
-        typer.BadParameter: a target or an option is wrong, or two of them campaign for one lease.
+        typer.BadParameter: a target or option is invalid, or two workers use the same lease.
     """
     workers, leases = list[Runnable](), set[str]()
     for target in targets:
@@ -147,7 +145,7 @@ def _make_all(targets: list[str], options: dict[str, Any]) -> list[Runnable]:
             workers.append(_make(load(target), target, options))
         for name in leases_of(workers[-1]):
             if name in leases:
-                raise typer.BadParameter(f"two of the workers are of the group {name!r}; only one could ever lead")
+                raise typer.BadParameter(f"Two workers use the group {name!r}, so only one could lead. Rename one")
             leases.add(name)
     return workers
 
@@ -160,17 +158,17 @@ def leases_of(worker: Runnable) -> list[str]:
 
 
 def _make(found: type[GroupWorker[Any] | ShardWorker] | Scheduler, target: str, options: dict[str, Any]) -> Runnable:
-    """Return a worker of the class, or the scheduler, with the options.
+    """Instantiate a worker class, or configure a scheduler, with `options`.
 
     Raises:
-        typer.BadParameter: this kind of worker does not have such an option.
+        typer.BadParameter: the target does not support one of the options.
     """
     if isinstance(found, type) and issubclass(found, GroupWorker):
         return found(**options)
     known = inspect.signature(ShardWorker if isinstance(found, type) else found.configure).parameters
     for name in options.keys() - known:
-        what = "ShardWorker" if isinstance(found, type) else "Scheduler: write it into the program"
-        raise typer.BadParameter(f"--{name.replace('_', '-')} is for a TokenWorker, and {target} is a {what}")
+        what = "ShardWorker" if isinstance(found, type) else "Scheduler. Set it in the code"
+        raise typer.BadParameter(f"--{name.replace('_', '-')} is for a TokenWorker, but {target} is a {what}")
     if isinstance(found, type):
         return found(**options)
     found.configure(**options)
@@ -179,7 +177,7 @@ def _make(found: type[GroupWorker[Any] | ShardWorker] | Scheduler, target: str, 
 
 @contextlib.contextmanager
 def _serve(workers: list[Runnable], host: str, port: int) -> Iterator[None]:
-    """Serve metrics of the workers inside the block."""
+    """Serve the workers' metrics until the block exits."""
     try:
         from politics.metrics import MetricFamilies, Metrics, serve
     except ModuleNotFoundError as exc:
@@ -194,14 +192,14 @@ def _serve(workers: list[Runnable], host: str, port: int) -> Iterator[None]:
                 serve(list(by_lease.values()), host, port, lambda: all(w.running for w in workers))
             )
         except OSError as exc:
-            where = f"--metrics-port {port} of --metrics-host {host}"
-            raise typer.BadParameter(f"{where} cannot be used: {exc.strerror}") from exc
+            where = f"--metrics-host {host} --metrics-port {port}"
+            raise typer.BadParameter(f"Cannot listen on {where}: {exc.strerror}") from exc
         log.info("%s: metrics on port %d of %s", ", ".join(worker.group for worker in workers), found, host)
         yield
 
 
 def _add(see: OnEvent, worker: Runnable) -> None:
-    """Call `see` with each event of a worker, before its own `on_event`."""
+    """Call `see` for each of the worker's events, before its own `on_event`."""
     own = worker.on_event
 
     def on_event(event: Event) -> None:
@@ -213,7 +211,7 @@ def _add(see: OnEvent, worker: Runnable) -> None:
 
 @contextlib.contextmanager
 def saying_whose_error(target: str, what: str = "cannot be loaded") -> Iterator[None]:
-    """If the program's code raises, print a traceback of that code alone and one line, and end the command."""
+    """If user code raises, print its traceback without this library's frames, then a summary, and exit with 1."""
     try:
         yield
     except (ElectionError, typer.BadParameter):
@@ -225,24 +223,24 @@ def saying_whose_error(target: str, what: str = "cannot be loaded") -> Iterator[
 
 
 def load(target: str) -> type[GroupWorker[Any] | ShardWorker] | Scheduler:
-    """Import and return what `target` names: a class of workers, or a scheduler.
+    """Import and return the worker class or scheduler that `target` names.
 
     Raises:
-        typer.BadParameter: there is no such thing, or it is neither; the message names it.
+        typer.BadParameter: the target does not exist, or is neither of these.
     """
     place, _, name = target.rpartition(":")
-    if not place or not name.isidentifier():  # C:\jobs.py has no class
+    if not place or not name.isidentifier():  # C:\jobs.py has a colon but no class name
         raise typer.BadParameter(
-            f"{target!r} is not path/to/file.py:Class or package.module:Class. Name the class of the worker, as in "
-            "mailer.py:Mailer, or the variable that is a Scheduler, as in shop.py:jobs"
+            f"Invalid target {target!r}. Use path/to/file.py:NAME or package.module:NAME, where NAME is a worker class "
+            "(mailer.py:Mailer) or a Scheduler (shop.py:jobs)"
         )
     module = import_place(place)
     found = getattr(module, name, None)
     if _is_runnable(found):
         return cast(type[GroupWorker[Any] | ShardWorker] | Scheduler, found)
     there = [other for other, value in vars(module).items() if _is_runnable(value)]
-    what = "does not exist" if found is None else "is no subclass of TokenWorker or another worker, and no Scheduler"
-    raise typer.BadParameter(f"{name} in {place} {what}; workers there: {', '.join(sorted(there)) or 'none'}")
+    what = "does not exist" if found is None else "is not a worker class (such as a TokenWorker) or a Scheduler"
+    raise typer.BadParameter(f"{name} in {place} {what}. Available: {', '.join(sorted(there)) or 'none'}")
 
 
 def _is_runnable(found: object) -> bool:

@@ -28,18 +28,18 @@ from politics.ops.overview.services import describe_service
 from politics.settings import interfaces
 
 LISTEN = 1.0
-"""Seconds in which every service on the network is heard."""
+"""Long enough for every service on the network to respond."""
 
 RingOption = Annotated[
     str | None,
-    typer.Option("--ring", metavar="HOST:PORT", help="Ask this ring instead of multicast.", show_default=False),
+    typer.Option("--ring", metavar="HOST:PORT", help="Query this ring instead of mDNS.", show_default=False),
 ]
 StoreOption = Annotated[
     str | None,
     typer.Option(
         "--store",
         metavar="URL",
-        help="Look in this store, where services are announced with Registry(store=...), instead of multicast.",
+        help="Query this store instead of mDNS, for services that use Registry(store=...).",
         show_default=False,
     ),
 ]
@@ -48,7 +48,7 @@ SecretOption = Annotated[
     typer.Option(
         "--secret",
         envvar="POLITICS_SECRET",
-        help="Ignore announcements that are not signed with it.",
+        help="Ignore announcements that are not signed with this secret.",
         show_default=False,
     ),
 ]
@@ -57,20 +57,20 @@ InterfaceOption = Annotated[
     typer.Option(
         "--interface",
         metavar="ADDRESS",
-        help="An interface to use, by name, network or address. Repeat it for several. Default: $POLITICS_INTERFACES.",
+        help="Use this interface (name, network or address). Repeatable. Default: $POLITICS_INTERFACES, or all.",
         show_default=False,
     ),
 ]
 TimeoutOption = Annotated[
-    float, typer.Option("--timeout", metavar=DURATION, help="How long to look for the service.", parser=duration())
+    float, typer.Option("--timeout", metavar=DURATION, help="How long to search for the service.", parser=duration())
 ]
-UrlArgument = Annotated[str, typer.Argument(metavar="URL", help="distributed://app/Service, or only its name.")]
+UrlArgument = Annotated[str, typer.Argument(metavar="URL", help="distributed://app/Service, or just the name.")]
 
 
 def services(
     watch: Annotated[bool, typer.Option("--watch", help="Print changes until Ctrl-C.")] = False,
     as_json: Annotated[
-        bool, typer.Option("--json", help="Print one JSON array; with --watch one object per line.")
+        bool, typer.Option("--json", help="Print a JSON array, or with --watch one object per line.")
     ] = False,
     store: StoreOption = None,
     servers: ServersOption = None,
@@ -82,15 +82,15 @@ def services(
         typer.Option("--type", metavar="TYPE", help="List standard DNS-SD services instead, e.g. _http._tcp."),
     ] = None,
 ) -> None:
-    """List the services on the network.
+    """List services.
 
-    For each service: its URL, its address, its description, and whether it is on loan.
+    Shows each service's URL, address and description, and whether it is on loan.
 
     With --type it lists any mDNS service of that type, with its addresses, port and TXT record. These are not signed.
     """
     if service_type is not None:
         if watch or store or servers or ring:
-            raise typer.BadParameter("cannot be used with --watch, --store, --servers or --ring", param_hint="--type")
+            raise typer.BadParameter("--type cannot be combined with --watch, --store, --servers or --ring")
         list_type(service_type, interface or interfaces(), as_json=as_json)
         return
     with opened(store, servers, ring, secret, interface) as registry:
@@ -113,8 +113,8 @@ def services(
             out.print("no services")
             if not (store or servers or ring):
                 complain(
-                    "asked by multicast alone: --store finds those of Registry(store=...), "
-                    "and `politics doctor` says whether multicast reaches other machines"
+                    "Only mDNS was searched. Add --store for services that use Registry(store=...), "
+                    "or check multicast with `politics doctor`"
                 )
 
 
@@ -127,9 +127,9 @@ def lookup(
     secret: SecretOption = "",
     interface: InterfaceOption = None,
 ) -> None:
-    """Print the address of a service.
+    """Print a service's address.
 
-    Exit status 1 means that it was not found, or that it is on loan.
+    Exits with 1 if the service is not found or is on loan.
     """
     with opened(store, servers, ring, secret, interface) as registry:
         found = find(registry, url, timeout)
@@ -141,7 +141,7 @@ def call(
     method: Annotated[str, typer.Argument(metavar="METHOD", help="A public method of the service.")],
     arguments: Annotated[
         list[str] | None,
-        typer.Argument(metavar="ARG", help="An argument: JSON, or a text that does not begin as JSON."),
+        typer.Argument(metavar="ARG", help="A JSON value or a plain string."),
     ] = None,
     timeout: TimeoutOption = LISTEN,
     within: Annotated[
@@ -149,9 +149,9 @@ def call(
         typer.Option(
             "--within",
             metavar=DURATION,
-            help="How long the call may take.",
+            help="The time limit for the call.",
             parser=duration(0.001),
-            show_default="as long as its provider is there",
+            show_default="none while the provider is alive",
         ),
     ] = None,
     store: StoreOption = None,
@@ -160,9 +160,9 @@ def call(
     secret: SecretOption = "",
     interface: InterfaceOption = None,
 ) -> None:
-    """Call a method of a service and print its answer.
+    """Call a service's method.
 
-    The answer is printed as JSON where that is possible; of a generator, each value on a line.
+    Prints the result as JSON where possible. A generator prints one line per value.
 
     Example: politics call distributed://shop/Stock count '"apples"' 3
     """
@@ -170,14 +170,14 @@ def call(
     with opened(store, servers, ring, secret, interface, within) as registry:
         found = find(registry, url, timeout)
         if not isinstance(found, Proxy):
-            complain(f"{url} is {found}, which is an address and not an object that can be called")
+            complain(f"Cannot call {url}: it is a plain address ({found}), not a remote object")
             raise typer.Exit(1)
         try:
-            # `getattr` would also find attributes of the proxy itself, such as `__class__`.
+            # `getattr` would also find the proxy's own attributes, such as `__class__`.
             answer = type(found).__getattr__(found, method)(*values)
             for each in answer if isinstance(answer, RemoteStream) else [answer]:
                 out.print(shown(each))
-        except Exception as exc:  # whatever the method raises
+        except Exception as exc:  # the remote method can raise anything
             complain(f"{type(exc).__name__}: {exc}")
             raise typer.Exit(1) from exc
 
@@ -194,7 +194,7 @@ def borrow(
             help="How long to wait for the loan. 0 tries once.",
             metavar=DURATION,
             parser=duration(),
-            show_default="as long as it takes",
+            show_default="forever",
         ),
     ] = None,
     store: StoreOption = None,
@@ -203,20 +203,20 @@ def borrow(
     secret: SecretOption = "",
     interface: InterfaceOption = None,
 ) -> None:
-    """Run COMMAND while a service is reserved for it.
+    """Use a service exclusively.
 
-    COMMAND finds the address of the service in $POLITICS_SERVICE. Nobody else can call the service meanwhile.
+    Borrows the service and runs COMMAND with its address in $POLITICS_SERVICE. No other client can call the service
+    until COMMAND exits.
 
-    COMMAND never outlives the loan. If the loan is lost, COMMAND and all that it started get SIGTERM, and SIGKILL
-    before the loan ends.
+    COMMAND never outlives the loan. If the loan is lost, its process group gets SIGTERM, then SIGKILL.
 
     Exit status:
-      COMMAND's own, or 128 + n if signal n ended it
-      1    there is no such service
-      2    wrong usage
-      75   COMMAND was not run: the service is on loan
-      124  COMMAND was stopped: the loan was lost
-      126  COMMAND cannot be run
+      COMMAND's own, or 128 + n if signal n killed it
+      1    the service was not found
+      2    usage error
+      75   not run: the service is on loan
+      124  stopped: the loan was lost
+      126  COMMAND is not executable
       127  COMMAND was not found
 
     Example: politics borrow distributed://lab/Printer --wait 60 -- ./print_all
@@ -242,15 +242,15 @@ def opened(
     interface: list[str] | None,
     timeout: float | None = None,
 ) -> Iterator[Registry]:
-    """Open a registry until the block ends. If a store or a ring is named, it has to answer.
+    """Open a registry, first checking that the given store or ring is reachable.
 
     Raises:
-        RingNotFound: the ring does not answer within two seconds.
-        StoreUnavailable: the store does not answer.
+        RingNotFound: the ring did not respond within two seconds.
+        StoreUnavailable: the store is unreachable.
     """
     if ring is not None:
         if store or servers:
-            raise typer.BadParameter("services are in a store or in a ring: name one of them", param_hint="--ring")
+            raise typer.BadParameter("--ring cannot be combined with --store or --servers")
         with Client() as client:
             RingFinger([ring], client=client).lookup_ring_any(2.0)
     with contextlib.ExitStack() as stack:
@@ -264,11 +264,11 @@ def opened(
 
 
 def report(watch: Watch, as_json: bool, signals: SignalQueue) -> None:
-    """Print each change of a service. When nobody reads the output any more, put a 0 into the queue."""
+    """Print each change. If stdout is closed, put 0 into `signals` to end the command."""
     with contextlib.suppress(BrokenPipeError):
         for change in watch:
             if change.missed:
-                complain(f"({change.missed} changes before the next one were dropped)")
+                complain(f"{change.missed} changes were dropped")
             row = {"change": change.kind, **describe_service(change.service, change.on_loan)}
             if as_json:
                 out.print(json.dumps(row))
@@ -283,32 +283,28 @@ def find(registry: Registry, url: str, timeout: float) -> Any:
 
 
 def parsed(text: str) -> Any:
-    """Return an argument as JSON, or as text if it does not begin with a bracket or a quotation mark.
+    """Parse an argument as JSON, falling back to a plain string.
 
     Raises:
-        typer.BadParameter: it begins like that, and is not valid JSON.
+        typer.BadParameter: it starts with a bracket or a quote but is not valid JSON.
     """
-    text = text.removeprefix("\N{ZERO WIDTH NO-BREAK SPACE}")  # the byte-order mark of a file, as in "$(cat file)"
+    text = text.removeprefix("\N{ZERO WIDTH NO-BREAK SPACE}")  # a byte-order mark, e.g. from "$(cat file)"
     try:
         return json.loads(text, parse_constant=_no_number)
     except ValueError as exc:
         if text.lstrip().startswith(("{", "[", '"')):
-            hint = """put a text into quotation marks, as in '"[a]"'"""
-            raise typer.BadParameter(f"{text[:60]!r} is no JSON: {exc}: {hint}") from None
+            hint = """To pass a string, quote it: '"[a]"'"""
+            raise typer.BadParameter(f"Invalid JSON {text[:60]!r}: {exc}. {hint}") from None
         return text
 
 
 def _no_number(word: str) -> None:
-    """Refuse `NaN` and `Infinity`, which Python reads although JSON has no such numbers: they may be names."""
-    raise ValueError(f"it has no {word}")
+    """Reject `NaN` and `Infinity`, which Python accepts but JSON does not. They may be meant as strings."""
+    raise ValueError(f"{word} is not allowed")
 
 
 def shown(answer: Any) -> str:
-    """Return an answer as JSON: a dataclass as an object with its fields, dates, numbers and ids as text, and any other
-    value that JSON lacks as its `repr`.
-
-    Letters are shown as they are, if the output can have them. What a terminal would not show is escaped.
-    """
+    """Format a call's result as JSON, escaping only what the output cannot encode or display."""
 
     def encoded(value: Any) -> str:
         plain = out.encoding.startswith("utf")
@@ -316,13 +312,13 @@ def shown(answer: Any) -> str:
 
     try:
         text = encoded(answer)
-    except TypeError:  # keys that are no text
+    except TypeError:  # keys that JSON cannot encode
         text = encoded(repr(answer))
     return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in text)
 
 
 def as_json(value: Any) -> Any:
-    """Return something that JSON has, for a value that it lacks."""
+    """Convert a value that JSON cannot encode: dataclasses to objects, dates and IDs to strings, the rest to `repr`."""
     if isinstance(value, Unknown):
         return value.fields
     if isinstance(value, date | time):
@@ -331,5 +327,5 @@ def as_json(value: Any) -> Any:
 
 
 def cells(row: dict[str, Any]) -> list[str]:
-    """Return the texts that people see of a service. The description comes last, since it may be long."""
+    """Return a service's cells. The description comes last because it may be long."""
     return [row["url"], row["address"], *filter(None, ["on loan" if row["on_loan"] else "", row["description"]])]

@@ -1,4 +1,4 @@
-"""`politics share`: the server and the client of one object, in one file or in two."""
+"""`politics share`: elect one process to serve an object, and run a client in every process."""
 
 import contextlib
 import signal
@@ -23,42 +23,38 @@ def share(
     file: Annotated[str, typer.Argument(metavar="FILE", help="A Python file with server(), client(object) or both.")],
     name: Annotated[
         str | None,
-        typer.Option(help="What is shared. The same for all.", metavar="NAME", show_default="the file's name"),
+        typer.Option(
+            help="The object's name. Must match on all hosts.", metavar="NAME", show_default="the file's name"
+        ),
     ] = None,
     store: StoreOption = None,
     servers: ServersOption = None,
     ttl: Annotated[
         float,
-        typer.Option(
-            help="A silent server is replaced after this time. The same for all.", metavar=DURATION, parser=duration()
-        ),
+        typer.Option(help="The lease TTL. Must match on all hosts.", metavar=DURATION, parser=duration()),
     ] = 10.0,
     log_level: LogLevelOption = LogLevel.INFO,
 ) -> None:
-    """Share one object among all who run this command.
+    """Share a Python object.
 
-    FILE has two functions, or one of them:
+    FILE defines one or both of two functions. server() returns the object, and runs in the elected process.
+    client(object) uses the object through a proxy, and runs in every process, which exits when it returns.
 
-    server() returns the object. It is called in the process that is elected to serve it.
+    If the serving process dies, calls wait while another is elected and calls server() again. The object's state is
+    lost unless server() reloads it. The serving process keeps running until all clients have returned.
 
-    client(object) uses the object, wherever it is. It is called in every process, and ends it by returning.
-
-    Start the same command as often as you like, on as many machines as you like. If the process that serves dies,
-    another one is elected, and calls server() anew: what the object knew is lost, unless server() reads it from a file,
-    say. Calls wait meanwhile. The process that serves goes on until all clients have returned.
-
-    With server and client in two files, give both the same --name. Without client() a process serves until SIGTERM or
-    Ctrl-C.
+    If the two functions are in different files, give both the same --name. Without client(), the process serves until
+    SIGTERM or Ctrl-C.
 
     Exit status:
-      0    client() has returned; or a signal ended a process without one
-      1    client() has failed, or the store or FILE cannot be used
-      2    wrong usage
-      130  Ctrl-C ended client()
-      143  SIGTERM ended client()
+      0    client() returned, or a signal stopped a server-only process
+      1    client() failed, or the store or FILE is unusable
+      2    usage error
+      130  Ctrl-C interrupted client()
+      143  SIGTERM interrupted client()
       n    client() called sys.exit(n)
 
-    Example: politics share tasks.py --servers 10.0.0.5:11211
+    Example: politics share tasks.py --servers localhost:11211
     """
     configure(log_level, as_json=False)
     with saying_whose_error(file):
@@ -66,9 +62,7 @@ def share(
     found = {name: getattr(module, name, None) for name in ("server", "client")}
     server, client = (function if callable(function) else None for function in found.values())
     if not server and not client:
-        raise typer.BadParameter(
-            f"{file} has no function server() that returns an object to share, and no client(object) that uses it"
-        )
+        raise typer.BadParameter(f"{file} has nothing to run. Define server(), client(object) or both")
     check_plain_callables(file, [("server", server), ("client", client)])
     name = name or (Path(file).stem if file.endswith(".py") else file.rpartition(".")[2])
     options: dict[str, Any] = {"store": store, "servers": as_typed(servers), "lease_ttl": ttl}
@@ -76,16 +70,16 @@ def share(
     if not client:
         shared.process()
         return
-    with _ended_by_sigterm(), telling_a_service_manager(), saying_whose_error(file, "has failed"), shared as proxy:
+    with _ended_by_sigterm(), telling_a_service_manager(), saying_whose_error(file, "failed"), shared as proxy:
         client(proxy)
 
 
 @contextlib.contextmanager
 def _ended_by_sigterm() -> Iterator[None]:
-    """Let SIGTERM raise an exception inside the block, as Ctrl-C does, so that `finally` blocks run.
+    """Make SIGTERM raise inside the block, as Ctrl-C does, so that `finally` blocks run.
 
-    The client is interrupted instead of being asked to stop, because nobody knows between which of its calls it may
-    stop. If its next call failed instead, that might be the one that reports a task as done.
+    The client is interrupted rather than asked to stop, because we cannot know where it is safe for it to stop.
+    Failing its next call instead could lose the call that reports a task as done.
     """
     before = signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
     try:

@@ -1,4 +1,4 @@
-"""`politics status`: who leads each group, and who stands by."""
+"""`politics status`: show each group's leader and standbys."""
 
 import contextlib
 import json
@@ -44,17 +44,17 @@ NOTHING_FOUND = "Nothing matching was found over mDNS. If your network has no mu
 def status(
     groups: Annotated[
         list[str] | None,
-        typer.Argument(metavar="GROUP", help="The groups to show. Default: all that the network and the store know."),
+        typer.Argument(metavar="GROUP", help="The groups to show. Default: all known groups."),
     ] = None,
     store: StoreOption = None,
     servers: ServersOption = None,
-    watch: Annotated[bool, typer.Option("--watch", help="Look again every second, until Ctrl-C.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", help="Refresh every second until Ctrl-C.")] = False,
     wide: Annotated[
-        bool, typer.Option("--wide", help="Show fences, when the lease was renewed, and the store of each member too.")
+        bool, typer.Option("--wide", help="Also show fencing tokens, renewal times and each member's store.")
     ] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON array per look.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print a JSON array (one per refresh).")] = False,
     checks: Annotated[
-        bool, typer.Option("--check", help="Print one line, and exit as a plugin of Nagios, Icinga or Checkmk.")
+        bool, typer.Option("--check", help="Run as a health check for Nagios, Icinga or Checkmk.")
     ] = False,
     ran_within: Annotated[
         float | None,
@@ -65,33 +65,28 @@ def status(
         ),
     ] = None,
 ) -> None:
-    """Show who leads each group, and who stands by.
+    """Show leaders and standbys.
 
-    Without a store it shows every group found over mDNS, and the groups in this user's default SQLite file. Rows marked
-    mDNS come from announcements alone: the command never connects to an announced store.
+    For each group, shows the leader, the remaining lease, the current iteration or tick, shard owners, and the members
+    discovered within one second. SPLIT means that members of a group use different stores.
 
-    The store says who leads: host and process, how much of the lease is left, the slot and its state.
+    Without a store, shows every group found over mDNS or in the default SQLite file. Rows marked mDNS come from
+    announcements alone; the command never connects to an announced store.
 
-    Of a group whose work is divided into shards it says who has which.
+    With more than 100 groups, unused leases such as old locks are hidden unless you name them or use --json.
 
-    Without a GROUP, if there are more than 100, it leaves out the free leases that nobody uses, such as old locks, and
-    says how many they are. --json has them all.
+    --check requires each named GROUP to have a leader. With --ran-within it requires a successful run instead, by a
+    worker, a job, `politics lock --once-per` or `politics lock --hold`.
 
-    The network says who else is there. The command listens for a second at most. It shows each member below its group,
-    and whether it leads; SPLIT means that two members of a group use different stores.
-
-    With --check, a GROUP that is named must have a leader. With --ran-within 26h it needs a successful run
-    instead: of a worker, a job, `politics lock --once-per` or `politics lock --hold`.
-
-    The times compare the wall clock of this machine with that of the leader. The election itself compares no clocks.
+    Displayed times compare this host's wall clock with the leader's. Elections never do.
 
     Exit status:
-      0  the store answered; with --check: OK
-      1  nobody answered; with --check: WARNING
-      2  wrong usage; with --check: CRITICAL
-      3  with --check: UNKNOWN, or wrong usage
+      0  the store or a worker responded; with --check, OK
+      1  nothing responded; with --check, WARNING
+      2  usage error; with --check, CRITICAL
+      3  with --check, UNKNOWN or a usage error
 
-    Example: politics status mailer --watch --servers 10.0.0.5:11211
+    Example: politics status mailer --watch --servers localhost:11211
     """
     groups = groups or []
     # An empty $POLITICS_STORE is probably a mistake, so it still gets the warning about the default store.
@@ -100,25 +95,25 @@ def status(
     @contextlib.contextmanager
     def opened() -> Iterator[Rows]:
         with _store(store, servers, configured=configured) as (register, where), network(register) as heard:
-            # With --json all rows are printed: a program cannot read the hint that says how many are left out.
+            # JSON includes every row, because a script cannot read the hint about hidden ones.
             yield Rows(register, where, groups, heard, math.inf if as_json else FEW)
 
     if checks:
         if watch or wide or as_json:
-            end(Status.UNKNOWN, "--check goes without --watch, --wide and --json")
+            end(Status.UNKNOWN, "--check cannot be combined with --watch, --wide or --json")
         if ran_within and not groups:
-            end(Status.UNKNOWN, "--ran-within needs the names of the groups")
+            end(Status.UNKNOWN, "--ran-within requires at least one GROUP")
         named = store or servers or os.environ.get("POLITICS_STORE")
         check(opened, groups, "" if named else f"({explain_default_store()}: add --store)", ran_within)
     if ran_within:
-        raise typer.BadParameter("goes with --check", param_hint="--ran-within")
+        raise typer.BadParameter("--ran-within requires --check")
     with opened() as rows:
         history, live = History(), watch and not as_json and out.is_live
 
         def show(patience: float = 0.0) -> Text | str:
             found, until = rows.look(), time.monotonic() + patience
             while time.monotonic() < until and any(row["state"] == "silent" for row in found):
-                history.see(found, rows.now)  # our clocks may differ: a leader that lives renews its lease meanwhile
+                history.see(found, rows.now)  # it may only be clock skew: wait for a renewal
                 time.sleep(PAUSE)
                 found = rows.look()
             found = [rows.with_suggestion(row if configured else from_announcements(row)) for row in found]
@@ -135,8 +130,8 @@ def status(
         if not watch:
             out.print(first)
             raise typer.Exit(rows.status)
-        # Every second, also where the store sends hints: the time that is left of each lease is shown.
-        # Ctrl-C interrupts a look at once. SIGTERM is handled between two looks, so that the cursor comes back.
+        # Poll even if the store sends change notifications, because the remaining lease time keeps changing.
+        # Ctrl-C interrupts a poll. SIGTERM is handled between polls, so that the cursor is restored.
         with SignalQueue(signal.SIGTERM) as signals:
             if not live:
                 out.print(first)
@@ -166,12 +161,12 @@ def _store(store: str | None, servers: list[str] | None, *, configured: bool) ->
 
 @contextlib.contextmanager
 def network(register: Register) -> Iterator[Callable[[], list[Peer]]]:
-    """Listen inside the block. Yields a function that returns the peers. If they cannot be heard, print why."""
+    """Yield a function that returns the discovered peers. If discovery is unavailable, report why."""
     with contextlib.ExitStack() as stack:
         try:
             heard = stack.enter_context(listening(register))
         except MulticastUnavailable as exc:
-            complain(f"members are not heard: {exc}")
+            complain(f"Cannot discover members: {exc}")
             heard = list
         yield heard
 

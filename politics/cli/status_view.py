@@ -1,4 +1,4 @@
-"""What `politics status` shows to people: the groups with their leaders and members, and what is wrong."""
+"""Renders `politics status` for a terminal: groups, leaders, members and problems."""
 
 import re
 import shlex
@@ -13,7 +13,7 @@ from politics.ops.overview.incidents import Trouble
 from politics.ops.overview.summaries import remarks, work_of
 
 REMARKED = ("unreadable", "shards", "split", "elsewhere", "paused")
-"""The kinds of trouble that `remarks` tells in its own words."""
+"""The kinds of problem that `remarks` already describes."""
 
 STATE_COLOURS = {
     **dict.fromkeys(("led", "sharded", "running"), "green"),
@@ -25,38 +25,32 @@ Row = dict[str, Any]
 
 
 def picture(rows: list[Row], hint: str = "", troubles: Sequence[Trouble] = (), *, wide: bool = False) -> Text:
-    """Return a line for each group, what is wrong and its members below it, the store, and the hint.
-
-    Nothing is cut off, however narrow the terminal is.
-    """
+    """Render one line per group, with its problems and members below it. Nothing is truncated."""
     table = _table(rows, wide)
     below = out.is_screen and not fits(table)
-    if below:  # the leaders have no room beside their groups: they are the first ones of the members
+    if below:  # drop the leader column; the leader is listed first among the members
         table = [row[:-1] for row in table]
     lines = _with_title(table)
     for row, line in zip(rows, lines[1:], strict=True):
         wrong = [each.text for each in troubles if each.about == row["group"] and each.kind not in REMARKED]
         alone = below and row["leader"] and not any(member["leads"] for member in row["members"])
-        reason = {"trouble": ""} if row["state"] == "unreachable" else {}  # it is the same for all, and comes last
+        reason = {"trouble": ""} if row["state"] == "unreachable" else {}  # shown once, in the footer
         told = [*wrong, *([f"{leader(row)} leads"] if alone else ()), *remarks(row | reason, wide)]
         _colour_state(line, row, troubled=bool(wrong))
         line.append_text(_below([*told, *_announced_store(row)]))
     lines = lines if rows else [styled(("no groups", "bold"))]
     about = dict.fromkeys(each.about for each in troubles if each.about)
     if about and out.is_screen and sum(len(lines_of(line)) for line in lines) >= out.size.height:
-        lines.append(wrapped(styled(f"in trouble: {', '.join(about)}"), out))  # it may have scrolled away
+        lines.append(wrapped(styled(f"needs attention: {', '.join(about)}"), out))  # the details may have scrolled away
     return Text("\n").join([*lines, *_last(rows, hint)])
 
 
 def fitting(rows: list[Row], hint: str, troubles: Sequence[Trouble], *, wide: bool = False) -> Text:
-    """Return the picture. If the terminal has fewer lines, return what matters most, and say how many groups are left.
-
-    These are the leaders and what is wrong, of the groups in trouble first.
-    """
-    room = out.size.height - 1  # one is for the cursor
+    """Render the status to fit the screen. If it is too long, show only leaders and problems, worst first."""
+    room = out.size.height - 1  # leave a line for the cursor
     if len(whole := lines_of(picture(rows, hint, troubles, wide=wide))) <= room:
         return Text("\n").join(whole)
-    wrong: dict[str, list[str]] = {}  # the worst first, as `troubles` are
+    wrong: dict[str, list[str]] = {}  # worst first, like `troubles`
     for each in troubles:
         wrong.setdefault(each.about, []).append(each.text)
     rows = sorted(rows, key=lambda row: [*wrong, row["group"]].index(row["group"]))
@@ -71,7 +65,7 @@ def fitting(rows: list[Row], hint: str, troubles: Sequence[Trouble], *, wide: bo
         if len(lines) + len(more) + 2 + len(last) > room:
             break
         lines, left = [*lines, *more], left - 1
-    rest = [wrapped(Text(f"{left} more: make the terminal larger, or name the groups to watch"), out)] if left else []
+    rest = [wrapped(Text(f"{left} more: enlarge the terminal, or name the groups to watch"), out)] if left else []
     return Text("\n").join([*lines, *rest, *last])
 
 
@@ -117,12 +111,12 @@ def _with_title(table: Sequence[Sequence[str]]) -> list[Text]:
 
 
 def _below(told: Sequence[str]) -> Text:
-    """Return lines that stand below that of their group."""
+    """Return the indented detail lines of a group."""
     return Text().join(Text("\n").append_text(wrapped(styled(f"  {text}"), out, BELOW)) for text in told)
 
 
 def _last(rows: list[Row], hint: str) -> list[Text]:
-    """Return the last lines: the stores, why one does not answer, and the hint."""
+    """Return the footer: the stores, any connection errors, and the hint."""
     places = dict.fromkeys(row["store"] for row in rows if row["store"] and not is_announced(row))
     stores = [f"store: {shlex.quote(place)}" for place in places]
     if any(map(is_announced, rows)):
@@ -132,7 +126,7 @@ def _last(rows: list[Row], hint: str) -> list[Text]:
 
 
 def cells(row: Row, wide: bool) -> tuple[str, ...]:
-    """Return the cells of a group's own line. The leader comes last, since it may be long."""
+    """Return a group's cells. The leader comes last because it may be long."""
     slot = [str(each) for each in (row.get("slot"), work_of(row)) if each]
     if "tick" in row:
         slot = ["tick", slot[-1]] if row["tick"] else []
@@ -150,5 +144,5 @@ def cells(row: Row, wide: bool) -> tuple[str, ...]:
 
 
 def leader(row: Row) -> str:
-    """Return who leads a group, or has led it last."""
+    """Return the current or last leader as `host:pid`."""
     return "{host}:{pid}".format_map(row["leader"]) if row["leader"] else "-"

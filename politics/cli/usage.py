@@ -1,33 +1,33 @@
-"""The text of --help, plain and 80 columns wide, and a hint if the command line lacks `--`."""
+"""Formats --help as plain text of at most 80 columns, and adds hints to usage errors."""
 
 import inspect
+import itertools
 import re
 import shlex
 import shutil
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, ClassVar
 
 from typer.core import TyperCommand, TyperGroup
 
 DASHES = "-- "
-"""The beginning of an argument's metavar. It means that the argument takes all words after `--`."""
-LAST = ("Exit status:", "Environment:", "Example: ", "Start with: ")
-"""Beginnings of paragraphs. These paragraphs follow the options, as in a man page."""
-NEGATIVE = r"-((0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?|Infinity)"
-"""A number in JSON that looks like an option."""
-
-
+"""A metavar with this prefix takes all the words after `--`."""
+EPILOG_PREFIXES = ("Exit status:", "Example: ")
+"""Docstring paragraphs that follow the options, as in a man page."""
+NEGATIVE_NUMBER = r"-((0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?|Infinity)"
 WHOLE = "\N{NON-BREAKING HYPHEN}"
-"""Stands for a hyphen at which no line may end, since it may be that of an option."""
+"""Replaces hyphens while text is wrapped, so that no line breaks inside an option's name."""
+MAX_COLUMNS = 80
 
 
 class Wrapped:
-    """The help of a command, for terminals of any width."""
+    """Mixin that wraps help to the terminal's width."""
 
     help: str | None
     epilog: str | None
 
     def get_help(self, ctx: Any) -> str:
-        ctx.terminal_width = max(min(shutil.get_terminal_size().columns, 80) - 2, 20)
+        ctx.terminal_width = max(min(shutil.get_terminal_size().columns, MAX_COLUMNS) - 2, 20)
         text: str = super().get_help(ctx)  # type: ignore[misc]
         return text.replace(WHOLE, "-")
 
@@ -44,7 +44,7 @@ class Wrapped:
 
 
 class Command(Wrapped, TyperCommand):
-    """A command whose help names arguments and options as they are typed."""
+    """A command whose help shows arguments and options as they are typed."""
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         return ["[OPTIONS]", *(usage(param) for param in self.get_params(ctx) if is_argument(param))]
@@ -58,14 +58,14 @@ class Command(Wrapped, TyperCommand):
             try:
                 return super().parse_args(ctx, args)
             except Exception as exc:
-                if "unexpected extra argument" in str(exc):  # as of `politics next 0 3 * * *`
-                    exc.message += ". Put quotes around an argument with blanks or a *."  # type: ignore[attr-defined]
+                if "unexpected extra argument" in str(exc):  # e.g. `politics next 0 3 * * *`
+                    exc.message += ". Quote an argument that contains spaces or *."  # type: ignore[attr-defined]
                 raise
         dashes = "--" in args
         end = args.index("--") if dashes else len(args)
         before, words = args[:end], args[end + 1 :]
         try:
-            # NAME is missing if it would be taken from COMMAND.
+            # Report NAME as missing instead of taking it from COMMAND.
             if words and is_command(words) and not self._has(ctx, before, arguments[0]):
                 args = before
             return super().parse_args(ctx, [*args])
@@ -73,36 +73,36 @@ class Command(Wrapped, TyperCommand):
             if hasattr(exc, "option_name") and not dashes:
                 exc.message = f"{exc.message.rstrip('.')}. If this is an option of COMMAND, write -- before COMMAND."  # type: ignore[attr-defined]
             elif getattr(exc, "param", None) in arguments and not exc.message:  # type: ignore[attr-defined]
-                one = before if len(before) == 1 else []  # the last of several may belong to an option
+                one = before if len(before) == 1 else []  # the last of several words may be an option's value
                 name, command = arguments[0].metavar, shlex.join(words or one) or "COMMAND"
-                if "://" in command and not words:  # the URL of a service, which no command begins with
+                if "://" in command and not words:  # a service URL, not a command
                     name, command = command, "COMMAND"
                 exc.message = f"Write both, with -- between them: {ctx.command_path} {name} -- {command}"  # type: ignore[attr-defined]
             raise
 
     def _has(self, ctx: Any, words: list[str], argument: Any) -> bool:
-        """Return whether these words have a value for an argument. Raises the same as `parse_args`."""
+        """Return whether `words` supply a value for `argument`. Raises the same errors as `parse_args`."""
         values, _, _ = self.make_parser(ctx).parse_args([*words])
         return isinstance(values[argument.name], str)
 
 
 def is_command(words: list[str]) -> bool:
-    """Return whether these words after -- are a whole command, and not a name with a command after it.
+    """Return whether the words after `--` are just a command, rather than NAME followed by a command.
 
-    A name belongs before --, and has always been accepted after it, too.
+    NAME belongs before `--`, but is also accepted after it for compatibility.
     """
     return len(words) < 2 or shutil.which(words[0]) is not None or shutil.which(words[1]) is None
 
 
 class Checkable(Command):
-    """A command with `--check`. With that, wrong usage is UNKNOWN (3) for Nagios, to which the usual 2 is CRITICAL."""
+    """A command whose usage errors exit with 3 (UNKNOWN) under `--check`, because Nagios reads 2 as CRITICAL."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         checks = "--check" in args
         try:
             return super().parse_args(ctx, args)
         except Exception as exc:
-            if not checks or not hasattr(exc, "format_message"):  # --help ends with an exception, too
+            if not checks or not hasattr(exc, "format_message"):  # --help also raises
                 raise
             from politics.cli.check import end
             from politics.ops.overview.health_check import Status
@@ -111,15 +111,15 @@ class Checkable(Command):
 
 
 class NumbersAreArguments(Command):
-    """A command that takes `-3` for an argument, and not for an option."""
+    """A command that treats `-3` as an argument rather than an option."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Put a blank before each negative number, so that its sign does not make it an option. JSON ignores blanks."""
-        return super().parse_args(ctx, [f" {word}" if re.fullmatch(NEGATIVE, word) else word for word in args])
+        # A leading space hides the sign from click, and JSON ignores it.
+        return super().parse_args(ctx, [f" {word}" if re.fullmatch(NEGATIVE_NUMBER, word) else word for word in args])
 
 
 class Group(Wrapped, TyperGroup):
-    """A group of commands that are listed with their whole first sentences."""
+    """A command group whose help lists each subcommand's summary without truncating it."""
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         write_options(self.get_params(ctx), formatter)
@@ -127,8 +127,77 @@ class Group(Wrapped, TyperGroup):
         write_list("Commands", commands, formatter)
 
 
+class RootGroup(Group):
+    """The top-level command: its help fits one screen, and usage errors look like all other errors."""
+
+    sections: ClassVar[Mapping[str, Sequence[str]]]
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        lists = {
+            title: [(name, (self.commands[name].help or "").removesuffix(".")) for name in names]
+            for title, names in self.sections.items()
+        }
+        lines = _two_columns(lists)
+        if max(map(len, lines)) <= formatter.width + 2:
+            formatter.write_paragraph()
+            formatter.write("".join(f"{line}\n" for line in lines))
+        else:
+            for title, rows in lists.items():
+                write_list(title, rows, formatter)
+        options = ", ".join(label(param) for param in self.get_params(ctx))
+        formatter.write_paragraph()
+        formatter.write_text(f"Options: {options}".replace("-", WHOLE))
+        formatter.write_text("Run `politics COMMAND --help` for options and exit codes.".replace("-", WHOLE))
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except Exception as exc:
+            _restyle_usage_error(exc, ctx)
+            raise
+
+    def invoke(self, ctx: Any) -> Any:
+        try:
+            return super().invoke(ctx)
+        except Exception as exc:
+            _restyle_usage_error(exc, ctx)
+            raise
+
+
+def _restyle_usage_error(exc: Any, ctx: Any) -> None:
+    """Make click print a usage error as `politics: MESSAGE`, followed by a pointer to --help."""
+    # Duck-typed, because some typer versions bundle their own copy of click.
+    if not hasattr(exc, "format_message") or type(exc).__name__ == "NoArgsIsHelpError":
+        return
+
+    def show(*_: object) -> None:
+        from politics.cli.common import complain, err
+
+        complain(exc.format_message().removeprefix("Invalid value: ").removesuffix("."))
+        err.print(f"Run `{(getattr(exc, 'ctx', None) or ctx).command_path} --help` for usage.")
+
+    exc.show = show
+
+
+def _two_columns(lists: Mapping[str, list[tuple[str, str]]]) -> list[str]:
+    """Lay out titled lists of (name, summary) side by side, two at a time."""
+    names = [[name for rows in [*lists.values()][side::2] for name, _ in rows] for side in (0, 1)]
+    blocks = [
+        [f"{title}:", *(f"  {name:{max(map(len, names[index % 2]))}}  {summary}" for name, summary in rows)]
+        for index, (title, rows) in enumerate(lists.items())
+    ]
+    width = max(len(line) for block in blocks[::2] for line in block)
+    lines: list[str] = []
+    for pair in itertools.zip_longest(blocks[::2], blocks[1::2], fillvalue=list[str]()):
+        lines += [
+            "",
+            *(f"{left:{width}}   {right}".rstrip() for left, right in itertools.zip_longest(*pair, fillvalue="")),
+        ]
+    return lines[1:]
+
+
 def write_options(params: list[Any], formatter: Any) -> None:
-    """Write two lists: the arguments, and the options."""
+    """Write the Arguments and Options sections."""
     for title, wanted in (("Arguments", True), ("Options", False)):
         rows = [(label(param), explanation(param)) for param in params if is_argument(param) is wanted]
         if rows:
@@ -139,25 +208,25 @@ def write_options(params: list[Any], formatter: Any) -> None:
 
 
 def write_list(title: str, rows: list[tuple[str, str]], formatter: Any) -> None:
-    """Write names with what they mean, beside them, or below them if the terminal is narrow."""
+    """Write a section of names and descriptions. On a narrow terminal, descriptions go below their names."""
     with formatter.section(title):
         whole = [(name.replace("-", WHOLE), text.replace("-", WHOLE)) for name, text in rows]
         formatter.write_dl(whole, col_max=30 if formatter.width > 60 else 10)
 
 
 def is_argument(param: Any) -> bool:
-    """Return whether it is an argument and not an option."""
+    """Return whether `param` is a positional argument."""
     return bool(param.param_type_name == "argument")
 
 
 def usage(argument: Any) -> str:
-    """Return an argument as the line "Usage" has it: `NAME`, `-- COMMAND...` or `[GROUP...]`."""
+    """Format an argument for the usage line: `NAME`, `-- COMMAND...` or `[GROUP...]`."""
     text = f"{argument.metavar}{'...' if argument.nargs == -1 else ''}"
     return text if argument.required else f"[{text}]"
 
 
 def label(param: Any) -> str:
-    """Return the name of an argument, or an option as it is typed."""
+    """Return an argument's name, or an option as it is typed."""
     if is_argument(param):
         return str(param.metavar).removeprefix(DASHES)
     names = ", ".join([*sorted(param.opts, key=len), *param.secondary_opts])
@@ -165,7 +234,7 @@ def label(param: Any) -> str:
 
 
 def explanation(param: Any) -> str:
-    """Return the help of a parameter, with its default and the variable that may hold its value."""
+    """Return a parameter's help, with its default and its environment variable."""
     told, default = getattr(param, "show_default", False), getattr(param.default, "value", param.default)
     if isinstance(told, str):
         default = told
@@ -178,9 +247,9 @@ def explanation(param: Any) -> str:
 
 
 def texts_of(docstring: str) -> dict[str, Any]:
-    """Return a docstring as the `help` of a command, and as its `epilog`: the paragraphs that begin as `LAST` says.
+    """Split a docstring into typer's `help` and `epilog`.
 
-    Each paragraph is one line, to be wrapped to the terminal. An example, and a list that is indented, are not wrapped.
+    Paragraphs are wrapped to the terminal, except for examples and indented lists.
     """
     texts: dict[str, list[str]] = {"help": [], "epilog": []}
     for paragraph in inspect.cleandoc(docstring).split("\n\n"):
@@ -188,5 +257,5 @@ def texts_of(docstring: str) -> dict[str, Any]:
             text = "\b\n" + " ".join(paragraph.split()).replace(": ", ":\n  ", 1)
         else:
             text = f"\b\n{paragraph}" if "\n  " in paragraph else " ".join(paragraph.split())
-        texts["epilog" if paragraph.startswith(LAST) else "help"].append(text)
+        texts["epilog" if paragraph.startswith(EPILOG_PREFIXES) else "help"].append(text)
     return {name: "\n\n".join(found) for name, found in texts.items()}

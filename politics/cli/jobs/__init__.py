@@ -1,4 +1,4 @@
-"""The commands for jobs: `politics jobs …` for operators, and the worker."""
+"""The job queue commands: `politics work` (in `work`) and `politics jobs` (in `operate`)."""
 
 import importlib
 
@@ -15,4 +15,4 @@ def require_extra() -> None:
     try:
         importlib.import_module("politics.jobs")
     except ModuleNotFoundError as exc:
-        raise BadStoreURL(f"the commands for jobs need a library: {install_command('jobs')} ({exc})") from exc
+        raise BadStoreURL(f"This command needs the jobs extra ({exc}). Run: {install_command('jobs')}") from exc

@@ -1,4 +1,4 @@
-"""`politics jobs`: show the queues in a database, and retry, cancel, delete or hold up their jobs."""
+"""`politics jobs`: inspect job queues, and retry, cancel, purge or pause their jobs."""
 
 from __future__ import annotations
 
@@ -34,35 +34,35 @@ DatabaseOption = Annotated[
     typer.Option(
         "--database",
         metavar="URL",
-        help="The database of the jobs: sqlite:////path/jobs.db, postgresql://user@host/name or mysql://… "
+        help="The job database: sqlite:////path/jobs.db, postgresql://user@host/name or mysql://… "
         "Default: $POLITICS_JOBS.",
         show_default=False,
     ),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
-JobArguments = Annotated[list[int], typer.Argument(metavar="JOB", help="The numbers of the jobs.")]
+JobArguments = Annotated[list[int], typer.Argument(metavar="JOB", help="The job IDs.")]
 QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The name of the queue.")]
 QueueOption = Annotated[
-    str | None, typer.Option("--queue", metavar="QUEUE", help="Only of this queue.", show_default=False)
+    str | None, typer.Option("--queue", metavar="QUEUE", help="Only list this queue.", show_default=False)
 ]
 StateOption = Annotated[
     list[str] | None,
     typer.Option(
         "--state",
         metavar="STATE",
-        help="later, waiting, running, done or dead. Repeat it for several.",
+        help="later, waiting, running, done or dead. Repeatable.",
         autocompletion=lambda: ["later", "waiting", "running", "done", "dead"],
     ),
 ]
 
 LONGEST = 60
-"""Characters of a job's data in a table. `politics jobs show` has them all."""
+"""Tables truncate a job's data to this length. `politics jobs show` prints all of it."""
 
 jobs = typer.Typer(name="jobs", cls=Group, add_completion=False, no_args_is_help=True, **SETTINGS)
 
 
 def command(function: Callable[..., None]) -> Callable[..., None]:
-    """Add a function as a command of `politics jobs`, with its docstring as its help."""
+    """Register a function as a subcommand, using its docstring as the help."""
     name = function.__name__.rstrip("_")
     jobs.command(name, cls=Command, **texts_of(function.__doc__ or ""))(function)
     return function
@@ -70,36 +70,35 @@ def command(function: Callable[..., None]) -> Callable[..., None]:
 
 @jobs.callback()
 def _jobs() -> None:
-    """See the queues of jobs, and retry, cancel or hold up what is in them."""
+    """Manage job queues."""
 
 
 @contextlib.contextmanager
 def admin_of(url: str | None) -> Iterator[JobAdmin]:
-    """Open the database that the option or the environment names, until the block ends."""
+    """Open the job database given by `--database` or `$POLITICS_JOBS`."""
     require_extra()
     url = url or os.environ.get("POLITICS_JOBS", "")
     if not url:
-        raise BadPolicy("say where the jobs are: --database sqlite:////path/jobs.db, or set $POLITICS_JOBS")
+        raise BadPolicy("No job database is configured. Pass --database sqlite:////path/jobs.db or set $POLITICS_JOBS")
     with contextlib.closing(Database(url, create=False)) as database:
         yield JobAdmin(database)
 
 
 def name_others(admin: JobAdmin, queue: str) -> None:
-    """Say which queues there are if this one has no jobs: its name may be misspelt."""
+    """Warn if `queue` has no jobs, since its name may be misspelt."""
     if queue not in (there := [each.queue for each in admin.stats()]):
-        complain(f"the queue {queue!r} has no jobs; others: {', '.join(there) or 'none'}")
+        complain(f"Queue {queue!r} has no jobs. Other queues: {', '.join(there) or 'none'}")
 
 
 @command
 def stats(
     database: DatabaseOption = None,
-    watch: Annotated[bool, typer.Option("--watch", help="Look again every second, until Ctrl-C.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", help="Refresh every second until Ctrl-C.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Show how many jobs each queue has, by state, and how long the oldest one has waited.
+    """Show job counts by queue and state, and the oldest job's wait.
 
-    `done` counts the jobs that are still kept: by default, those of the last hour. With --watch you also see how many
-    ended in the last second.
+    `done` counts only retained jobs, by default those of the last hour. --watch also shows jobs finished per second.
 
     Example: politics jobs stats --watch
     """
@@ -129,7 +128,7 @@ def stats(
 
 
 def table(found: list[QueueStats], before: dict[str, int]) -> Any:
-    """Return a line for each queue. With `before`, how many had ended a second ago, a column shows the difference."""
+    """Render one line per queue. If `before` has the previous finished counts, add a throughput column."""
     header = ("queue", "waiting", "later", "running", "done", "dead", "oldest", *(["ended/s"] if before else []))
     rows = [
         (
@@ -150,10 +149,12 @@ def list_(
     database: DatabaseOption = None,
     queue: QueueOption = None,
     state: StateOption = None,
-    number: Annotated[int, typer.Option("-n", "--number", help="How many at most.", metavar="NUMBER", min=1)] = 50,
+    number: Annotated[int, typer.Option("-n", "--number", help="The maximum to list.", metavar="NUMBER", min=1)] = 50,
     as_json: JsonOption = False,
 ) -> None:
-    """List jobs, the oldest first: what waits, runs and has failed, unless you name states.
+    """List jobs, oldest first.
+
+    Finished jobs are omitted unless you pass --state done.
 
     Example: politics jobs list --state dead
     """
@@ -182,26 +183,26 @@ def list_(
 
 
 def readable(data: Any) -> str:
-    """Return data as JSON for people: with 東京, and no numbers in its place."""
+    """Format data as JSON without escaping non-ASCII characters."""
     return json.dumps(data, ensure_ascii=False)
 
 
 def short(text: str, most: int = LONGEST) -> str:
-    """Return the beginning of a text for a table."""
+    """Truncate `text` for a table cell."""
     return text if len(text) <= most else f"{text[:most]}… ({len(text)} characters)"
 
 
 def states_of(words: list[str] | None) -> list[JobState]:
-    """Return the states that the option names."""
+    """Parse the `--state` values."""
     require_extra()
     names = [name for word in words or () for name in word.split(",")]
     if wrong := [name for name in names if name.upper() not in JobState.__members__]:
-        raise typer.BadParameter(f"{wrong[0]!r} is no state: write {', '.join(map(str, JobState))}")
+        raise typer.BadParameter(f"Unknown state {wrong[0]!r}. Use {', '.join(map(str, JobState))}")
     return [JobState[name.upper()] for name in names]
 
 
 def moment(seconds: float | None) -> str:
-    """Return a time of the database in UTC."""
+    """Format a Unix time as ISO 8601 in UTC."""
     return "-" if seconds is None else datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")[:-6] + "Z"
 
 
@@ -216,15 +217,15 @@ def described(job: JobDetails) -> dict[str, Any]:
 
 @command
 def show(
-    job: Annotated[int, typer.Argument(metavar="JOB", help="The number of the job.")],
+    job: Annotated[int, typer.Argument(metavar="JOB", help="The job ID.")],
     database: DatabaseOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show all that is known of a job: its data, its times, and the last error with its traceback."""
+    """Show a job's data, timestamps and last traceback."""
     with admin_of(database) as admin:
         found = admin.show(job)
     if found is None:
-        complain(f"there is no job {job}; a job that is done is deleted after some time")
+        complain(f"No job {job}. Finished jobs are deleted after their retention period")
         raise typer.Exit(1)
     row = described(found)
     if as_json:
@@ -242,48 +243,49 @@ def show(
 
 
 def each_of(numbers: list[int], act: Callable[[int], bool], done: str, refused: str) -> None:
-    """Call `act` with the number of each job, and print `done` or `refused`. End with status 1 if it refused one."""
+    """Call `act` for each job ID and print `done` or `refused`. Exit with 1 if any call returns False."""
     failed = False
     for number in numbers:
         if act(number):
             out.print(f"job {number} {done}")
         else:
             failed = True
-            complain(f"job {number} {refused}")
+            complain(f"Job {number} {refused}")
     if failed:
         raise typer.Exit(1)
 
 
 @command
 def retry(
-    job: Annotated[list[int] | None, typer.Argument(metavar="JOB", help="The numbers of the jobs.")] = None,
+    job: Annotated[list[int] | None, typer.Argument(metavar="JOB", help="The job IDs.")] = None,
     dead: Annotated[
-        str | None, typer.Option("--dead", metavar="QUEUE", help="All dead letters of this queue.", show_default=False)
+        str | None,
+        typer.Option("--dead", metavar="QUEUE", help="Retry all dead letters in this queue.", show_default=False),
     ] = None,
     database: DatabaseOption = None,
 ) -> None:
-    """Run jobs again that have failed too often, or now instead of later.
+    """Retry dead-lettered jobs, or run delayed jobs now.
 
-    To retry those of one error, take the numbers from the list:
+    To retry the jobs that failed with one error:
       politics jobs list --state dead -n 9999 | grep Timeout | cut -d' ' -f1 | xargs politics jobs retry
 
     Example: politics jobs retry --dead letters
     """
     if bool(job) == bool(dead):
-        raise typer.BadParameter("name jobs, or --dead and a queue")
+        raise typer.BadParameter("Pass either job IDs or --dead QUEUE")
     with admin_of(database) as admin:
         if dead:
             name_others(admin, dead)
-            out.print(f"{dead}: dead letters that wait now: {counted(admin.retry_dead(dead))}")
-        refused = "cannot be tried again: it is not there, waits already, runs, is done, or another one has its key"
-        each_of(job or [], admin.retry, "waits now", refused)
+            out.print(f"{dead}: dead letters requeued: {counted(admin.retry_dead(dead))}")
+        refused = "cannot be retried: it is missing, waiting, running or done, or another job has its key"
+        each_of(job or [], admin.retry, "requeued", refused)
 
 
 def counted(changes: Iterator[int]) -> int:
-    """Return the sum of what is yielded, and show it on a terminal while it grows."""
+    """Sum the batch sizes, showing a running total on a terminal."""
     total = 0
     columns = SpinnerColumn(), TextColumn("{task.description}")
-    # Elsewhere it would print an empty line, which cron mails.
+    # Without a terminal, Progress would print an empty line, which cron mails.
     with Progress(*columns, console=err, transient=True, disable=not err.is_live) as progress:
         task = progress.add_task("0 jobs", total=None)
         for number in changes:
@@ -294,12 +296,12 @@ def counted(changes: Iterator[int]) -> int:
 
 @command
 def cancel(job: JobArguments, database: DatabaseOption = None) -> None:
-    """Let jobs not be done. They become dead letters.
+    """Cancel jobs and move them to the dead-letter queue.
 
-    A job that runs is not interrupted; its worker is told within a third of its hold that it is not its own any more.
+    A running job is not interrupted. Its worker finds out within a third of the job's lease.
     """
     with admin_of(database) as admin:
-        each_of(job, admin.cancel, "is canceled", "is not there, or has ended")
+        each_of(job, admin.cancel, "canceled", "does not exist or has already finished")
 
 
 @command
@@ -308,7 +310,7 @@ def purge(
     state: StateOption = None,
     database: DatabaseOption = None,
 ) -> None:
-    """Delete the dead letters of a queue, or its jobs in other states.
+    """Delete a queue's dead letters, or its jobs in other states.
 
     Example: politics jobs purge letters --state waiting,later
     """
@@ -321,17 +323,17 @@ def purge(
 
 @command
 def pause(queue: QueueArgument, database: DatabaseOption = None) -> None:
-    """Let nobody begin jobs of a queue, until `politics jobs resume`. What runs goes on."""
+    """Stop starting a queue's jobs. Running jobs continue."""
     with admin_of(database) as admin:
         name_others(admin, queue)
         admin.pause(queue, True)
-    out.print(f"{queue} is paused: jobs can be put, and wait")
+    out.print(f"{queue} is paused: new jobs are accepted but not started")
 
 
 @command
 def resume(queue: QueueArgument, database: DatabaseOption = None) -> None:
-    """Let the jobs of a queue be done again."""
+    """Resume a paused queue."""
     with admin_of(database) as admin:
         name_others(admin, queue)
         admin.pause(queue, False)
-    out.print(f"{queue} goes on")
+    out.print(f"{queue} is resumed")

@@ -1,4 +1,4 @@
-"""`politics work`: do the jobs of a program, in threads of this process or in processes of their own."""
+"""`politics work`: process an application's queued jobs, in threads or in child processes."""
 
 from __future__ import annotations
 
@@ -41,29 +41,29 @@ CHILD = (
     "import json, sys; options = json.loads(sys.argv.pop()); sys.path = options.pop('path');"
     "from politics.cli.jobs.work import work_alone; work_alone(**options)"
 )
-"""The program of a process that does one job at a time."""
+"""The script that each `--processes` child runs."""
 
 
 def work(
     target: Annotated[
         str,
-        typer.Argument(metavar="TARGET", help="The Jobs of your program: package.module:jobs or path/to/file.py:jobs."),
+        typer.Argument(metavar="TARGET", help="Your Jobs object: package.module:jobs or path/to/file.py:jobs."),
     ],
     queues: Annotated[
         str | None,
         typer.Option(
-            help="Work on these queues only. The jobs of an earlier one come first.",
+            help="Process only these queues, in priority order.",
             metavar="NAME[,NAME]",
-            show_default="those of all tasks",
+            show_default="all tasks' queues",
         ),
     ] = None,
     concurrency: Annotated[
-        int | None, typer.Option(help="Do so many jobs at the same time.", metavar="N", min=1, show_default="10")
+        int | None, typer.Option(help="Run up to N jobs concurrently.", metavar="N", min=1, show_default="10")
     ] = None,
     processes: Annotated[
         int | None,
         typer.Option(
-            help="Do each job in a process of its own, of which there are so many. One that dies is replaced.",
+            help="Run jobs in N child processes, one job each. Crashed ones are replaced.",
             metavar="N",
             min=1,
             show_default="none",
@@ -80,27 +80,28 @@ def work(
     metrics_port: MetricsPortOption = None,
     metrics_host: MetricsHostOption = "127.0.0.1",
 ) -> None:
-    """Do the jobs that your program has put, until SIGTERM or Ctrl-C.
+    """Process queued jobs.
 
-    Start the same command on as many machines as you like. Each job is given to one of them.
+    Start the same command on any number of hosts. Each job goes to one of them.
 
-    The first signal lets the jobs that run end. A second signal does not: other workers do them again.
+    SIGTERM or Ctrl-C starts a graceful shutdown, which lets running jobs finish. A second signal abandons them, and
+    other workers rerun them.
 
     Exit status:
-      0    a signal ended the worker, and all jobs had ended
-      1    an error ended the worker; one line says which
-      2    wrong usage
-      124  a job did not end in time; another worker begins it again
+      0    graceful shutdown
+      1    the worker failed
+      2    usage error
+      124  a job did not finish in time; another worker reruns it
 
     Example: politics work app.jobs:jobs --queues mail,video
     """
     require_extra()
     if processes and concurrency:
-        raise typer.BadParameter("--processes do one job each: leave out --concurrency")
+        raise typer.BadParameter("--processes cannot be combined with --concurrency: each process runs one job")
     if processes and not hasattr(os, "killpg"):
-        raise typer.BadParameter("--processes needs Linux or macOS: on Windows start this command several times")
+        raise typer.BadParameter("--processes needs Linux or macOS. On Windows, start this command several times")
     configure(log_level, as_json=log_json)
-    path = list(sys.path)  # before the program of the user adds to it
+    path = list(sys.path)  # before the application changes it
     names = [name for name in queues.split(",") if name] if queues else None
     jobs = load(target)
     try:
@@ -126,8 +127,8 @@ def work(
 
 
 def _doing(jobs: Jobs, process: int) -> str:
-    """Return which job a process was doing when it died. Another process does it when its hold has run out."""
-    with contextlib.suppress(ElectionError):  # the database is silent: then nobody works anyway
+    """Describe the job that a dead child was running. Another process reruns it when its lease expires."""
+    with contextlib.suppress(ElectionError):  # this only adds detail to a log line
         for job in JobAdmin(jobs.database).held_by(process):
             data = to_display_json(job.data)
             return f" in job {job.id} ({data.get('task') if isinstance(data, dict) else job.queue})"
@@ -135,17 +136,17 @@ def _doing(jobs: Jobs, process: int) -> str:
 
 
 def _keep(jobs: Jobs, queues: Sequence[str], children: WorkerProcesses) -> None:
-    """Renew the holds of the processes, too. A call in C, such as `sum(range(10**10))`, may keep them from doing so."""
+    """Renew the children's job leases, because a child cannot while C code holds its GIL."""
     while True:
         time.sleep(jobs.lease / 3)
-        with contextlib.suppress(ElectionError):  # they say it themselves, if the database is silent
+        with contextlib.suppress(ElectionError):  # the children report outages themselves
             JobAdmin(jobs.database).renew(children.numbers, queues)
 
 
 def _children(
     count: int, grace: float, told: int | None, doing: Callable[[int], str], **options: object
 ) -> WorkerProcesses:
-    """Return so many processes that call `work_alone`, whose other arguments are the options; `path` is `sys.path`."""
+    """Return a pool of `count` processes that call `work_alone` with `options`. `options["path"]` is `sys.path`."""
     arguments = json.dumps({"grace": grace, "told": told, **options})
     return WorkerProcesses([sys.executable, "-P", "-c", CHILD, arguments], count, grace, [told] if told else [], doing)
 
@@ -154,33 +155,33 @@ def load(target: str) -> Jobs:
     """Import and return the `Jobs` that `target` names.
 
     Raises:
-        typer.BadParameter: there is no such thing; the message names it.
+        typer.BadParameter: the target does not exist or is not a `Jobs`.
     """
     place, _, name = target.rpartition(":")
-    if not place or not name.isidentifier():  # C:\app.py has no name
-        raise typer.BadParameter(f"{target!r} is not package.module:jobs or path/to/file.py:jobs")
+    if not place or not name.isidentifier():  # C:\app.py has a colon but no name
+        raise typer.BadParameter(f"Invalid target {target!r}. Use package.module:jobs or path/to/file.py:jobs")
     with saying_whose_error(target):
         module = import_place(place)
     found = getattr(module, name, None)
     if isinstance(found, Jobs):
         return found
     there = ", ".join(sorted(other for other, value in vars(module).items() if isinstance(value, Jobs))) or "none"
-    raise typer.BadParameter(f"{name} in {place} {'is no Jobs' if found else 'does not exist'}; Jobs there: {there}")
+    problem = "is not a Jobs object" if found else "does not exist"
+    raise typer.BadParameter(f"{name} in {place} {problem}. Available: {there}")
 
 
 def work_alone(
     target: str, queues: list[str] | None, grace: float, level: str, as_json: bool, told: int | None, crew: str
 ) -> None:
-    """Do one job at a time in this process, until SIGTERM, or until the process that has started us is gone.
+    """Run one job at a time in a child process, until SIGTERM or until the parent exits.
 
     Args:
         target, queues, grace, level, as_json: as for `work`.
-        told: the descriptor of a pipe, into which a line is written for each job that has ended; None: there is none.
+        told: a pipe that gets one JSON line per finished job, or None.
         crew: see `Database.crew`.
     """
     configure(LogLevel(level), as_json=as_json)
-    # Standard input is a pipe that ends with the process that started us. Jobs must not read from it. Nor may processes
-    # that they start inherit the pipe `told`.
+    # Stdin is a pipe that closes when the parent exits. Move it so that jobs cannot read from it.
     parent = os.dup(0)
     with open(os.devnull) as nothing:
         os.dup2(nothing.fileno(), 0)
@@ -188,7 +189,7 @@ def work_alone(
     jobs.database.crew = crew
     worker = JobWorker(jobs, queues, concurrency=1, grace=grace, alone=True)
     if told is not None:
-        os.set_inheritable(told, False)
+        os.set_inheritable(told, False)  # keep it from the jobs' own subprocesses
         os.set_blocking(told, False)
         worker.on_end = functools.partial(_tell, told)
 
@@ -207,7 +208,7 @@ def _tell(told: int, ended: JobResult) -> None:
 
 @contextlib.contextmanager
 def _heard(see: Callable[[JobResult], object]) -> Iterator[int]:
-    """Yield a pipe into which the processes write how jobs have ended."""
+    """Yield the write end of a pipe, and call `see` with each result that the children write to it."""
     reader, writer = os.pipe()
 
     def listen() -> None:
@@ -224,7 +225,7 @@ def _heard(see: Callable[[JobResult], object]) -> Iterator[int]:
 
 def _new_metrics() -> JobMetrics:
     try:
-        from politics.metrics import JobMetrics  # here, since only this needs its library
+        from politics.metrics import JobMetrics  # needs an optional dependency
     except ModuleNotFoundError as exc:
         raise typer.BadParameter(f"--metrics-port: {exc}") from exc
     return JobMetrics()
@@ -232,14 +233,14 @@ def _new_metrics() -> JobMetrics:
 
 @contextlib.contextmanager
 def _served(metrics: JobMetrics, host: str, port: int, healthy: Callable[[], bool]) -> Iterator[None]:
-    """Serve metrics inside the block."""
+    """Serve metrics until the block exits."""
     from politics.metrics import serve
 
     with contextlib.ExitStack() as stack:
         try:
             found = stack.enter_context(serve([metrics], host, port, healthy))
         except OSError as exc:
-            where = f"--metrics-port {port} of --metrics-host {host}"
-            raise typer.BadParameter(f"{where} cannot be used: {exc.strerror}") from exc
+            where = f"--metrics-host {host} --metrics-port {port}"
+            raise typer.BadParameter(f"Cannot listen on {where}: {exc.strerror}") from exc
         log.info("metrics on port %d of %s", found, host)
         yield
