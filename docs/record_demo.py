@@ -2,7 +2,7 @@
 
     .venv/bin/python docs/record_demo.py
 
-The picture loads nothing: the web font that rich names is replaced by the fonts of the reader's machine.
+Rich's web font is replaced with system fonts, so that the picture loads no external resources.
 """
 
 import io
@@ -12,12 +12,12 @@ from pathlib import Path
 from politics.cli import app
 from politics.cli.common import out, styled
 
-WIDTH = 108  # columns; the longest line of the demo fits
+COLUMNS = 100  # wide enough for the longest line
 
 
 def main() -> None:
-    """Run the demo, and write what it printed."""
-    out.record, out.width, out.file = True, WIDTH, io.StringIO()
+    """Run the demo and save its output."""
+    out.record, out.width, out.file = True, COLUMNS, io.StringIO()
     out.print(styled(("$ politics demo", "bold")))
     app(["demo"], standalone_mode=False)
     svg = out.export_svg(title="politics demo", font_aspect_ratio=0.61, unique_id="demo")

@@ -15,7 +15,7 @@ from typing import Annotated, Any
 
 import typer
 
-from politics.cli.usage import Checkable, Command, NumbersAreArguments, RootGroup, texts_of
+from politics.cli.usage import Command, HealthCheckCommand, NegativeNumberCommand, RootGroup, split_help
 
 __all__ = ["COMMANDS", "app", "load", "main"]
 
@@ -75,9 +75,9 @@ def load(name: str) -> Any:
     if isinstance(function, typer.Typer):  # it has subcommands
         return typer.main.get_command(function)
     single = typer.Typer(add_completion=False, **SETTINGS)
-    cls = {"call": NumbersAreArguments, "status": Checkable}.get(name, Command)
+    cls = {"call": NegativeNumberCommand, "status": HealthCheckCommand}.get(name, Command)
     # `python -OO` strips docstrings.
-    single.command(name, cls=cls, **texts_of(function.__doc__ or COMMANDS[name][1]))(function)
+    single.command(name, cls=cls, **split_help(function.__doc__ or COMMANDS[name][1]))(function)
     return typer.main.get_command(single)
 
 
@@ -126,16 +126,16 @@ def main() -> None:
         # Imported late to keep --help fast.
         from discovery.errors import BadAddress, BadAnnouncement, BadTime, BadURL, DiscoveryError
         from election import BadPolicy, BadStoreURL, ElectionError
-        from politics.cli.common import complain
+        from politics.cli.common import print_error
 
         if isinstance(exc, OSError) and exc.errno in (errno.ENOSPC, errno.EIO, errno.EFBIG):
-            complain(f"Cannot write the output: {exc.strerror}")
+            print_error(f"Cannot write the output: {exc.strerror}")
             if isinstance(sys.stdout, TextIOWrapper):
                 with open(os.devnull, "w") as devnull:  # discard what is buffered, or the flush at exit fails again
                     os.dup2(devnull.fileno(), sys.stdout.fileno())
             sys.exit(1)
         if not isinstance(exc, DiscoveryError | ElectionError):
             raise
-        complain(exc)
+        print_error(exc)
         usage = BadStoreURL | BadPolicy | BadAddress | BadAnnouncement | BadTime | BadURL
         sys.exit(2 if isinstance(exc, usage) else 1)

@@ -22,26 +22,26 @@ from politics.ops.overview.timeline import History
 
 TIMEOUT_SECONDS = 7.0
 """Nagios kills a plugin after 10 s, and Python needs part of that to start."""
-PATIENCE = 4.0
+RECHECK_SECONDS = 4.0
 """How long a critical result is rechecked. This lets a handover finish, and lets a leader with a 10 s lease renew it,
 which proves that it is alive even if its clock differs from ours."""
 UNRESPONSIVE_SECONDS = 2.0
 """A store counts as unresponsive this long after its last response."""
-PAUSE = 0.5
+POLL_SECONDS = 0.5
 
 now = SystemClock().now
 
 
-def end(status: Status, text: str) -> NoReturn:
+def exit_with(status: Status, text: str) -> NoReturn:
     """Print the plugin's output line and exit with `status`."""
     print(printable(line(status, text)), flush=True)
     raise typer.Exit(status)
 
 
 def check(
-    opened: Callable[[], AbstractContextManager[Rows]],
+    open_rows: Callable[[], AbstractContextManager[Rows]],
     groups: list[str],
-    doubt: str = "",
+    possible_cause: str = "",
     ran_within: float | None = None,
 ) -> NoReturn:
     """Check the groups, print one line and exit, within about `TIMEOUT_SECONDS` even if the store hangs.
@@ -49,51 +49,51 @@ def check(
     Nothing is printed to stderr, because Icinga would show it as part of the output.
 
     Args:
-        opened: opens the store and yields a reader for the groups.
+        open_rows: opens the store and yields a reader for the groups.
         groups: the groups that must have a leader. If empty, all known groups are checked.
-        doubt: a possible cause, appended to any result other than OK.
+        possible_cause: a possible cause, appended to any result other than OK.
         ran_within: require a successful run in this many seconds, instead of a leader.
     """
-    answers, looking = queue.SimpleQueue[tuple[Status, str]](), list[Rows]()
+    results, readers = queue.SimpleQueue[tuple[Status, str]](), list[Rows]()
 
-    def answer() -> None:
+    def run_check() -> None:
         try:
-            with opened() as rows:
-                looking.append(rows)
+            with open_rows() as rows:
+                readers.append(rows)
                 if ran_within is None:
-                    answers.put(_watch(rows, groups))
+                    results.put(_poll_until_settled(rows, groups))
                 else:
-                    answers.put(verdict_on_runs(rows.look(), ran_within, rows.now))
+                    results.put(verdict_on_runs(rows.look(), ran_within, rows.now))
         except (BadStoreURL, BadPolicy) as exc:
-            answers.put((Status.UNKNOWN, str(exc)))
+            results.put((Status.UNKNOWN, str(exc)))
         except ElectionError as exc:
-            answers.put((Status.CRITICAL, f"The store is unreachable: {exc}"))
+            results.put((Status.CRITICAL, f"The store is unreachable: {exc}"))
         except BaseException as exc:  # noqa: BLE001 - a traceback would exit with 1, which means WARNING
-            answers.put((Status.UNKNOWN, repr(exc)))
+            results.put((Status.UNKNOWN, repr(exc)))
 
-    thread = threading.Thread(target=answer, name="politics-check", daemon=True)
+    thread = threading.Thread(target=run_check, name="politics-check", daemon=True)
     with contextlib.redirect_stderr(io.StringIO()):
         thread.start()
         until = now() + TIMEOUT_SECONDS
         try:
-            status, text = answers.get(timeout=TIMEOUT_SECONDS)
+            status, text = results.get(timeout=TIMEOUT_SECONDS)
         except queue.Empty:
-            if looking and now() - looking[0].answered < UNRESPONSIVE_SECONDS:
+            if readers and now() - readers[0].answered < UNRESPONSIVE_SECONDS:
                 status = Status.UNKNOWN
                 text = f"The store has too many leases to read in {TIMEOUT_SECONDS:g} s. Name the groups to check."
             else:
                 status, text = Status.CRITICAL, f"The store is unreachable: no response in {TIMEOUT_SECONDS:g} s."
         thread.join(max(0.0, until - now()))  # let it close the store
         try:
-            end(status, f"{text} {doubt}" if doubt and status else text)
+            exit_with(status, f"{text} {possible_cause}" if possible_cause and status else text)
         finally:
             if thread.is_alive():  # a normal exit could block on threads that are waiting for the store
                 os._exit(status)
 
 
-def _watch(rows: Rows, groups: list[str]) -> tuple[Status, str]:
-    """Poll until nothing is critical or `PATIENCE` has passed, and return the last result."""
-    history, until = History(wanted=groups), now() + PATIENCE
+def _poll_until_settled(rows: Rows, groups: list[str]) -> tuple[Status, str]:
+    """Poll until nothing is critical or `RECHECK_SECONDS` has passed, and return the last result."""
+    history, until = History(wanted=groups), now() + RECHECK_SECONDS
     while True:
         found = rows.look() if groups else ours(rows.look())
         history.see(found, rows.now)
@@ -109,4 +109,4 @@ def _watch(rows: Rows, groups: list[str]) -> tuple[Status, str]:
                 return status, f"{text} If {jobs[0]} was removed, run: politics forget {shlex.quote(jobs[0])}"
             locks = [row["group"] for row in found if "ran" in row and not row["leader"]] if groups else []
             return status, f"{text} If {locks[0]} is a cron job, add --ran-within 26h." if locks else text
-        time.sleep(PAUSE)
+        time.sleep(POLL_SECONDS)

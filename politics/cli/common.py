@@ -71,12 +71,12 @@ class _Console(Console):
 out = _Console(soft_wrap=True, width=None if sys.stdout and sys.stdout.isatty() else 240)
 err = _Console(soft_wrap=True, stderr=True)
 
-ALIGNED = 30
+MAX_PADDED_WIDTH = 30
 """If a table is too wide, columns are padded only up to this width."""
-BELOW = 4
+CONTINUATION_INDENT = 4
 """The indent of a cell that does not fit on its row's line."""
 
-WORDS = re.compile(
+UNBREAKABLE = re.compile(
     r"\s*(?:`[^`]+`|(?<=[:>] )(?:openssl|pip|politics|uv pip|\S+ -m pip) .+?(?=;|,? \(|\.?$)|[^\s`]+|`)++\s*"
 )
 """Matches a word, or a shell command that users may copy. Linear time, because a service can return megabytes."""
@@ -90,7 +90,7 @@ def wrapped(text: Text, console: _Console, indent: int = 0) -> Text:
     if not console.is_screen:
         return text
     ends, used = [], 0
-    for found in WORDS.finditer(text.plain):
+    for found in UNBREAKABLE.finditer(text.plain):
         if used > indent and used + cell_len(found[0].rstrip()) > console.width:
             ends.append(found.start())
             used = indent
@@ -101,19 +101,19 @@ def wrapped(text: Text, console: _Console, indent: int = 0) -> Text:
     return Text("\n" + " " * indent).join(lines)
 
 
-def lines_of(text: Text) -> list[Text]:
+def screen_lines(text: Text) -> list[Text]:
     """Split `text` into screen lines. A live display would otherwise crop long lines."""
     return [*text.wrap(out, out.width, overflow="fold")]
 
 
-def widths_of(rows: Sequence[Sequence[str]]) -> list[int]:
+def column_widths(rows: Sequence[Sequence[str]]) -> list[int]:
     """Return each column's width in terminal cells, where a CJK character takes two."""
     return [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
 
 
 def fits(rows: Sequence[Sequence[str]]) -> bool:
     """Return whether the table fits the output's width."""
-    widths = widths_of(rows)
+    widths = column_widths(rows)
     return sum(widths) + 2 * (len(widths) - 1) <= out.width
 
 
@@ -123,19 +123,19 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
     On a terminal, a cell that does not fit moves to the next line. In piped output each row is one line.
     """
     rows = [[printable(cell) for cell in row] for row in rows]
-    widths = widths_of(rows)
+    widths = column_widths(rows)
     if not fits(rows):
-        widths = [min(ALIGNED, width) for width in widths]
+        widths = [min(MAX_PADDED_WIDTH, width) for width in widths]
         if out.is_screen:
             excess, widest = sum(widths) + 2 * (len(widths) - 1) - out.width, max(widths)
-            if 0 < excess <= widest - ALIGNED // 2:  # shrinking the widest column is enough
+            if 0 < excess <= widest - MAX_PADDED_WIDTH // 2:  # shrinking the widest column is enough
                 widths[widths.index(widest)] -= excess
-            return [Text("\n").join(_folded(row, widths)) for row in rows]
+            return [Text("\n").join(_fold_row(row, widths)) for row in rows]
     padded = ((cell + " " * (width - cell_len(cell)) for cell, width in zip(row, widths, strict=True)) for row in rows)
     return [Text("  ".join(row).rstrip()) for row in padded]
 
 
-def _folded(row: Sequence[str], widths: Sequence[int]) -> Iterator[Text]:
+def _fold_row(row: Sequence[str], widths: Sequence[int]) -> Iterator[Text]:
     """Yield the lines of one row, keeping each cell in its column where possible."""
     line, start = "", 0
     for cell, width in zip(row, widths, strict=True):
@@ -145,10 +145,10 @@ def _folded(row: Sequence[str], widths: Sequence[int]) -> Iterator[Text]:
         elif start >= out.width and used + 2 + cell_len(cell) <= out.width:
             line += f"  {cell}"
         else:
-            yield wrapped(Text(line.rstrip()), out, BELOW)
-            line = " " * (start if end <= out.width else BELOW) + cell
+            yield wrapped(Text(line.rstrip()), out, CONTINUATION_INDENT)
+            line = " " * (start if end <= out.width else CONTINUATION_INDENT) + cell
         start += width + 2
-    yield wrapped(Text(line.rstrip()), out, BELOW)
+    yield wrapped(Text(line.rstrip()), out, CONTINUATION_INDENT)
 
 
 StoreOption = Annotated[
@@ -174,7 +174,7 @@ ServersOption = Annotated[
 
 
 @contextlib.contextmanager
-def register_of(store: str | None, servers: list[str] | None) -> Iterator[Register]:
+def open_store(store: str | None, servers: list[str] | None) -> Iterator[Register]:
     """Open the configured store, or the default SQLite file with a warning.
 
     The warning is printed on every run, so cron reports a crontab line that would elect one leader per host.
@@ -183,31 +183,31 @@ def register_of(store: str | None, servers: list[str] | None) -> Iterator[Regist
     if store is None and not servers and not os.environ.get("POLITICS_STORE"):
         store = default_store()
         reason = explain_default_store()
-        complain(
+        print_error(
             f"{reason[:1].upper()}{reason[1:]}, so this applies only to this user on this host. "
             "Add --servers or set $POLITICS_STORE"
         )
-    with contextlib.closing(find_store(store, as_typed(servers))) as register:
+    with contextlib.closing(find_store(store, join_servers(servers))) as register:
         yield register
 
 
-def as_typed(servers: list[str] | None) -> str | None:
+def join_servers(servers: list[str] | None) -> str | None:
     """Join the `--servers` values into one string, since each value may itself be a list."""
     return ",".join(servers) if servers else None
 
 
-def name_of_store(store: str | None, servers: list[str] | None) -> str:
+def store_address(store: str | None, servers: list[str] | None) -> str:
     """Return the configured store's address for display, with the password redacted."""
-    return str(redacted(store or as_typed(servers) or default_store()))
+    return str(redacted(store or join_servers(servers) or default_store()))
 
 
-def same_store(store: str | None, servers: list[str] | None) -> str:
+def store_options(store: str | None, servers: list[str] | None) -> str:
     """Return the options that select this store, with a leading space, for use in a suggested command."""
-    typed = f" --store {quote(str(redacted(store)))}" if store else ""
-    return f"{typed} --servers {quote(as_typed(servers) or '')}" if servers else typed
+    store_option = f" --store {quote(str(redacted(store)))}" if store else ""
+    return f"{store_option} --servers {quote(join_servers(servers) or '')}" if servers else store_option
 
 
-_HARMLESS = {0, *(getattr(signal, name, 0) for name in ("SIGCHLD", "SIGWINCH"))}  # Windows has neither
+_IGNORED_SIGNALS = {0, *(getattr(signal, name, 0) for name in ("SIGCHLD", "SIGWINCH"))}  # Windows has neither
 
 
 def pause(signals: SignalQueue, seconds: float) -> None:
@@ -218,12 +218,12 @@ def pause(signals: SignalQueue, seconds: float) -> None:
     """
     with contextlib.suppress(queue.Empty):
         number = signals.get(timeout=seconds)
-        if number not in _HARMLESS:
+        if number not in _IGNORED_SIGNALS:
             raise typer.Exit(128 + number)
 
 
-def when_the_store_answers(
-    signals: SignalQueue, end: float, longest: float, say: Callable[[str], None]
+def store_retry_policy(
+    signals: SignalQueue, end: float, max_delay: float, report: Callable[[str], None]
 ) -> tenacity.Retrying:
     """Return a tenacity policy that retries while the store is unavailable.
 
@@ -232,11 +232,11 @@ def when_the_store_answers(
     Args:
         signals: a signal interrupts the wait, as in `pause`.
         end: the `SystemClock` time of the last attempt, whose error is raised.
-        longest: the maximum delay between attempts, in seconds.
-        say: called with a message before each delay.
+        max_delay: the maximum delay between attempts, in seconds.
+        report: called with a message before each delay.
     """
     now = SystemClock().now
-    jitter = tenacity.wait_random_exponential(multiplier=longest / 20, min=longest / 40, max=longest)
+    jitter = tenacity.wait_random_exponential(multiplier=max_delay / 20, min=max_delay / 40, max=max_delay)
 
     def wait(state: tenacity.RetryCallState) -> float:
         return max(0.0, min(jitter(state), end - now()))
@@ -246,33 +246,24 @@ def when_the_store_answers(
         stop=lambda _: now() >= end,
         wait=wait,
         sleep=lambda seconds: pause(signals, seconds),
-        before_sleep=lambda state: say(f"Waiting for the store: {state.outcome.exception() if state.outcome else ''}"),
+        before_sleep=lambda state: report(
+            f"Waiting for the store: {state.outcome.exception() if state.outcome else ''}"
+        ),
         reraise=True,
     )
 
 
-def span(seconds: float) -> str:
-    """Format a duration in its two largest units: 3 d 4 h, 5 min 20 s, 0.3 s."""
-    if seconds < 60:
-        return f"{seconds:.0f} s" if seconds >= 10 else f"{seconds:.1f} s"
-    units = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
-    first = next(number for number, (_, size) in enumerate(units) if seconds >= size)
-    (large, size), (small, part) = units[first : first + 2]
-    whole, rest = divmod(seconds, size)
-    return f"{whole:.0f} {large} {rest // part:.0f} {small}"
-
-
-def say(text: str, indent: int = 0) -> None:
+def print_wrapped(text: str, indent: int = 0) -> None:
     """Print `text` to stdout, word-wrapped on a terminal."""
     out.print(wrapped(styled(text), out, indent))
 
 
-def why_not_bound(exc: OSError) -> str:
+def bind_error_reason(exc: OSError) -> str:
     """Return why a bind failed, without the address that newer Pythons append."""
     return str(exc.strerror or exc).partition(" (while attempting")[0]
 
 
-def complain(problem: object) -> None:
+def print_error(problem: object) -> None:
     """Print `politics: PROBLEM` to stderr, ignoring write errors."""
     with contextlib.suppress(OSError):
         err.print(wrapped(styled(("politics:", "red"), f" {problem}"), err))

@@ -12,7 +12,7 @@ import typer
 from discovery.signals import SignalQueue
 from election import BadStoreURL
 from election.stores.install_hints import install_command
-from politics.cli.common import ServersOption, StoreOption, name_of_store, out, why_not_bound
+from politics.cli.common import ServersOption, StoreOption, bind_error_reason, out, store_address
 from politics.cli.logs import LogLevel, configure
 from politics.cli.readonly import existing_register
 from politics.runtime.systemd import ServiceManager
@@ -86,24 +86,27 @@ def dashboard(
     configure(LogLevel.INFO, as_json=False)
     with contextlib.ExitStack() as stack, SignalQueue(signal.SIGTERM, signal.SIGINT) as signals:
         register, parts = stack.enter_context(existing_register(store, servers)), PageParts()
-        where = name_of_store(store, servers)
-        looks = [sources.groups(parts, stack, register, where, groups or []), sources.services(parts, stack, register)]
-        admin = _admin_of(database or os.environ.get("POLITICS_JOBS", ""), stack)
+        where = store_address(store, servers)
+        pollers = [
+            sources.groups(parts, stack, register, where, groups or []),
+            sources.services(parts, stack, register),
+        ]
+        admin = _open_job_admin(database or os.environ.get("POLITICS_JOBS", ""), stack)
         if admin:
-            looks.append(sources.jobs(parts, admin))
+            pollers.append(sources.jobs(parts, admin))
         page = Dashboard(parts, Actions(register, admin), token, name or [])
         try:
-            found = stack.enter_context(serving(page, host, port))
+            bound_port = stack.enter_context(serving(page, host, port))
         except OSError as exc:
-            raise typer.BadParameter(f"Cannot listen on --host {host} --port {port}: {why_not_bound(exc)}") from exc
-        stack.enter_context(sources.looking(*looks))
-        shown = {"0.0.0.0": socket.gethostname(), "::": socket.gethostname()}.get(host, host)
-        shown = f"[{shown}]" if ":" in shown else shown
-        out.print(f"dashboard on http://{shown}:{found}/")
-        _wait(signals)
+            raise typer.BadParameter(f"Cannot listen on --host {host} --port {port}: {bind_error_reason(exc)}") from exc
+        stack.enter_context(sources.looking(*pollers))
+        url_host = {"0.0.0.0": socket.gethostname(), "::": socket.gethostname()}.get(host, host)
+        url_host = f"[{url_host}]" if ":" in url_host else url_host
+        out.print(f"dashboard on http://{url_host}:{bound_port}/")
+        _wait_for_signal(signals)
 
 
-def _wait(signals: SignalQueue) -> None:
+def _wait_for_signal(signals: SignalQueue) -> None:
     """Wait for a signal, sending readiness and watchdog notifications to systemd."""
     manager = ServiceManager(*service_manager())
     manager.notify("READY=1")
@@ -116,7 +119,7 @@ def _wait(signals: SignalQueue) -> None:
             return manager.notify("STOPPING=1")
 
 
-def _admin_of(url: str, stack: contextlib.ExitStack) -> "JobAdmin | None":
+def _open_job_admin(url: str, stack: contextlib.ExitStack) -> "JobAdmin | None":
     """Open the job database, if one is configured."""
     if not url:
         return None

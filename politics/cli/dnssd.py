@@ -1,10 +1,10 @@
-"""`politics services --type`: list standard DNS-SD services, whoever publishes them."""
+"""`politics services --type`: list standard DNS-SD services from any publisher."""
 
 import json
 from collections.abc import Sequence
 
 from discovery.beacon.dnssd import DnsSdService, browse
-from politics.cli.common import out, say
+from politics.cli.common import out, print_wrapped
 
 
 def list_type(service_type: str, interfaces: Sequence[str] | None, *, as_json: bool) -> None:
@@ -14,14 +14,14 @@ def list_type(service_type: str, interfaces: Sequence[str] | None, *, as_json: b
         out.print(json.dumps([{**vars(service), "properties": dict(service.properties)} for service in found]))
         return
     for service in found:
-        say(service.name, 4)
-        say(f"  {'  '.join(_endpoints(service))}", 4)
+        print_wrapped(service.name, 4)
+        print_wrapped(f"  {'  '.join(_endpoints(service))}", 4)
         for key, value in service.properties.items():
-            say(f"  {key}" if value is None else f"  {key}={value}", 4)
+            print_wrapped(f"  {key}" if value is None else f"  {key}={value}", 4)
     if not found:
-        say(f"no {service_type} services")
+        print_wrapped(f"no {service_type} services")
 
 
 def _endpoints(service: DnsSdService) -> list[str]:
-    hosts = [service.host, *(f"[{each}]" if ":" in each else each for each in service.addresses)]
+    hosts = [service.host, *(f"[{address}]" if ":" in address else address for address in service.addresses)]
     return [f"{host}:{service.port}" for host in hosts]

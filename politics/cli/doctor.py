@@ -17,7 +17,7 @@ from discovery.errors import MulticastUnavailable
 from discovery.registry.offer import ANNOUNCEMENT_KIND
 from election import LeasePolicy, Register
 from election.stores import address_of
-from politics.cli.common import ServersOption, StoreOption, err, out, register_of, styled, wrapped
+from politics.cli.common import ServersOption, StoreOption, err, open_store, out, styled, wrapped
 from politics.cli.durations import DURATION, duration
 from politics.ops.doctor import clocks, findings, network_probe, probe
 from politics.ops.doctor.checks import of_store
@@ -49,62 +49,64 @@ def doctor(
     Example: politics doctor --servers localhost:11211
     """
     ttl = LeasePolicy(ttl=lease_ttl).ttl
-    named = bool(store or servers or os.environ.get("POLITICS_STORE"))
-    asking = err.status("checking the store, the network and the workers")
+    configured = bool(store or servers or os.environ.get("POLITICS_STORE"))
+    spinner = err.status("checking the store, the network and the workers")
     with (
-        asking,
-        register_of(store, servers) as register,
-        _services() as services,
-        _network() as network,
-        _network(register) as noting,
+        spinner,
+        open_store(store, servers) as register,
+        _watch_remote_services() as services,
+        _discover_peers() as network,
+        _discover_peers(register) as store_peers,
     ):
-        (heard, trouble), (peers, _) = network(), noting()
+        (discovered, trouble), (peers, _) = network(), store_peers()
         before = probe.looks(register, peers)
-        near, known = ({peer.host for peer in each} - {socket.gethostname()} for each in (heard, peers))
-        measured = network_probe.network(address_of(register), len(near), len(known - near), services=services.is_set())
+        mdns_hosts, all_hosts = ({peer.host for peer in item} - {socket.gethostname()} for item in (discovered, peers))
+        measured = network_probe.network(
+            address_of(register), len(mdns_hosts), len(all_hosts - mdns_hosts), services=services.is_set()
+        )
         found = [*of_machine(probe.machine()), *of_network(measured)]
-        found += of_store(register, named, ttl, peers)
+        found += of_store(register, configured, ttl, peers)
         found += clocks.of_clocks([*clocks.compare(before, probe.looks(register, peers))])
         found += findings.of_records(probe.unreadable(register, peers))
         found += findings.check_peers(peers, probe.identities(register, peers), "" if peers else trouble)
     if as_json:
-        out.print(json.dumps([dataclasses.asdict(each) for each in found]))
+        out.print(json.dumps([dataclasses.asdict(item) for item in found]))
     else:
-        for each in found:
-            show(each)
-    raise typer.Exit(int(any(each.level is Level.DANGER for each in found)))
+        for item in found:
+            print_finding(item)
+    raise typer.Exit(int(any(item.level is Level.DANGER for item in found)))
 
 
 @contextlib.contextmanager
-def _network(register: Register | None = None) -> Iterator[Callable[[], tuple[list[Peer], str]]]:
+def _discover_peers(register: Register | None = None) -> Iterator[Callable[[], tuple[list[Peer], str]]]:
     """Discover peers over mDNS and in `register`. Yields a function that returns the peers and any mDNS error."""
     with contextlib.ExitStack() as stack:
         try:
-            heard = stack.enter_context(listening(register))
+            discovered = stack.enter_context(listening(register))
         except MulticastUnavailable as exc:
             trouble = str(exc)
             yield lambda: ([], trouble)
         else:
-            yield lambda: (heard(), "")
+            yield lambda: (discovered(), "")
 
 
 @contextlib.contextmanager
-def _services() -> Iterator[threading.Event]:
+def _watch_remote_services() -> Iterator[threading.Event]:
     """Yield an event that is set when a service on another host is discovered."""
-    heard, ours = threading.Event(), {"", *(str(each.ip) for each in local_interfaces())}
+    discovered, local_addresses = threading.Event(), {"", *(str(item.ip) for item in local_interfaces())}
 
-    def hear(_: Change, sighting: Sighting) -> None:
-        if sighting.source.partition("%")[0] not in ours:
-            heard.set()
+    def on_sighting(_: Change, sighting: Sighting) -> None:
+        if sighting.source.partition("%")[0] not in local_addresses:
+            discovered.set()
 
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(MulticastUnavailable):
             beacon = stack.enter_context(Beacon(interfaces()))
-            beacon.browse(ANNOUNCEMENT_KIND, hear)
-        yield heard
+            beacon.browse(ANNOUNCEMENT_KIND, on_sighting)
+        yield discovered
 
 
-def show(finding: Finding) -> None:
+def print_finding(finding: Finding) -> None:
     """Print a finding on one line, or with a hanging indent on a terminal."""
     level = (f"{finding.level:<6}", COLOURS[finding.level])
     text = f"{finding.subject}: {finding.text}" + (f" -> {finding.remedy}" if finding.remedy else "")

@@ -10,9 +10,9 @@ from election import ask_to_resign
 from election.cell import write_orders
 from election.record import State, check_name
 from politics.cli import SETTINGS
-from politics.cli.common import ServersOption, StoreOption, aligned, complain, out, register_of, styled
+from politics.cli.common import ServersOption, StoreOption, aligned, open_store, out, print_error, styled
 from politics.cli.readonly import existing_register
-from politics.cli.usage import Command, Group, texts_of
+from politics.cli.usage import Command, Group, split_help
 from politics.sharing.feeds.attempts import AttemptState
 from politics.sharing.feeds.failure_store import FailureStore
 from politics.sharing.feeds.state import RETRY_REQUEST_KEY
@@ -41,16 +41,16 @@ def list_(
     Example: politics feeds list letters
     """
     with existing_register(store, servers) as register:
-        found = sorted(FailureStore(register, check_name(feed)).read(), key=lambda trial: trial.number)
+        found = sorted(FailureStore(register, check_name(feed)).read(), key=lambda item: item.number)
         is_known = found or register.shard(feed).read(feed)
     if as_json:
         keys = ("item", "state", "attempts", "who", "error", "at")
-        out.print(json.dumps([{key: trial.note()[key] for key in keys} for trial in found]))
+        out.print(json.dumps([{key: item.note()[key] for key in keys} for item in found]))
         return
     header = ("item", "state", "attempts", "worker", "error")
-    rows = [(str(each.number), str(each.state), str(each.attempts), each.who or "-", each.error) for each in found]
-    none = "no failed items" if is_known else f"no feed {feed!r} in this store: check the name and --store"
-    for line in aligned([header, *rows]) if rows else [styled(none)]:
+    rows = [(str(item.number), str(item.state), str(item.attempts), item.who or "-", item.error) for item in found]
+    empty_message = "no failed items" if is_known else f"no feed {feed!r} in this store: check the name and --store"
+    for line in aligned([header, *rows]) if rows else [styled(empty_message)]:
         out.print(line)
 
 
@@ -67,14 +67,14 @@ def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption 
 
     Example: politics feeds retry letters
     """
-    with register_of(store, servers) as register:
-        count = sum(trial.state is AttemptState.ASIDE for trial in FailureStore(register, check_name(feed)).read())
+    with open_store(store, servers) as register:
+        count = sum(item.state is AttemptState.ASIDE for item in FailureStore(register, check_name(feed)).read())
         number = secrets.token_hex(4)
         record = (
             write_orders(register, feed, lambda record: {**record.orders, RETRY_REQUEST_KEY: number}) if count else None
         )
         if record is None:
-            complain(f"Feed {feed!r} has no dead-lettered items in this store")
+            print_error(f"Feed {feed!r} has no dead-lettered items in this store")
             raise typer.Exit(1)
         if record.state is State.HELD:
             ask_to_resign(register, feed)  # a new leader starts with the dead-lettered items
@@ -83,4 +83,4 @@ def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption 
 
 
 for _name, _function in (("list", list_), ("retry", retry)):
-    feeds.command(_name, cls=Command, **texts_of(_function.__doc__ or ""))(_function)
+    feeds.command(_name, cls=Command, **split_help(_function.__doc__ or ""))(_function)

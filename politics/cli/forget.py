@@ -11,10 +11,11 @@ import typer
 from election import Register
 from election.cell import forget as forget_record
 from election.clock import SystemClock, wall_ms
+from election.durations import format_duration
 from election.record import Record, check_name, decode, is_usable, reject_newer_format
 from election.register import with_default_methods
 from election.removal import find_removable, remove
-from politics.cli.common import ServersOption, StoreOption, complain, out, register_of, same_store, say, span
+from politics.cli.common import ServersOption, StoreOption, open_store, out, print_error, print_wrapped, store_options
 from politics.cli.durations import DURATION, duration
 from politics.ops.command.leases import is_unused
 from politics.ops.overview.control import give_orders, meant, retire
@@ -63,7 +64,7 @@ def forget(
     without restarting the workers.
 
     Old locks: --unused-for deletes the records of unused locks. It is safe to run at any time, including from cron.
-    Memcached expires them by itself after a month.
+    Memcached expires them automatically after a month.
 
     Exit status:
       0    the record was cleaned up, or no old locks remain
@@ -73,37 +74,37 @@ def forget(
     Example: politics forget --unused-for 30d --yes --store postgresql://localhost/app
     """
     if unused_for is not None:
-        with register_of(store, servers) as register:
+        with open_store(store, servers) as register:
             _remove_old(register, group or "*", unused_for, yes=yes)
         return
     if group is None:
         raise typer.BadParameter("Missing argument 'GROUP'. Name a group, or pass --unused-for")
-    with register_of(store, servers) as register:
+    with open_store(store, servers) as register:
         cell = register.shard(group).read(check_name(group))
         if cell is None:
-            complain(f"No record of {group!r} in this store{meant(register, group)}")
+            print_error(f"No record of {group!r} in this store{meant(register, group)}")
             raise typer.Exit(1)
         if is_usable(group, cell.data):
             record = decode(group, cell.data)
             if (tick := read_note(record.note)) and tick_lead_ms(tick, wall_ms()):
-                _forget_tick(register, group, tick, same_store(store, servers), yes=yes)
+                _forget_tick(register, group, tick, store_options(store, servers), yes=yes)
             else:
                 _retire(register, group, record, yes=yes)
             return
         if not newer:
             reject_newer_format(group, cell.data)
-        say(f"the record of {group} is unreadable: {cell.data[:200]!r}")
+        print_wrapped(f"the record of {group} is unreadable: {cell.data[:200]!r}")
         if not yes:
             _confirm(f"Replace the record of {group} with a vacant one?", "replace it")
         vacant = forget_record(register, group, newer=newer)
     if vacant is None:
-        complain(f"Another process has already replaced the record of {group!r}")
+        print_error(f"Another process has already replaced the record of {group!r}")
         raise typer.Exit(1)
-    say("replaced: a live leader will rewrite its record; other candidates wait for one lease TTL")
+    print_wrapped("replaced: a live leader will rewrite its record; other candidates wait for one lease TTL")
     if vacant.fence:
-        say(f"the next fencing token will be larger than the old record's, {vacant.fence}")
+        print_wrapped(f"the next fencing token will be larger than the old record's, {vacant.fence}")
     else:
-        say(
+        print_wrapped(
             "the old record had no fencing token: the next one will be larger than any that the next leader has seen, "
             f"and than its wall clock in milliseconds (about {wall_ms()})",
         )
@@ -114,49 +115,53 @@ def _retire(register: Register, group: str, record: Record, *, yes: bool) -> Non
     is_job = read_note(record.note) or read_slot(record.note, 0.0, math.inf)
     if not is_job or lease_left(record, wall_ms() / 1000):
         why = f"{record} holds its lease. Stop its workers first" if is_job else "it is not a job or worker"
-        complain(f"Cannot forget {group!r}: {why}")
+        print_error(f"Cannot forget {group!r}: {why}")
         raise typer.Exit(1)
     if not yes:
         _confirm(f"Stop monitoring {group}?", "stop monitoring it")
     retire(register, group, record.fence)
-    say(f"retired {group}: `politics status` ignores it unless a worker runs it again")
+    print_wrapped(f"retired {group}: `politics status` ignores it unless a worker runs it again")
 
 
 def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) -> None:
     """Remove the locks that match `pattern` and have been unused for `seconds`."""
     if with_default_methods(register).remove([]) is None:
-        say("nothing to do: this store expires a record one month after its last write")
+        print_wrapped("nothing to do: this store expires a record one month after its last write")
         return
     names = [name for name in register.names() or () if fnmatchcase(name, pattern)]
-    old = [each for each in find_removable(register, names) if is_unused(each.record, seconds, wall_ms())]
+    old = [lock for lock in find_removable(register, names) if is_unused(lock.record, seconds, wall_ms())]
     locks = f"{len(old):,} {'lock' if len(old) == 1 else 'locks'}"
     if old and not yes:
-        say(f"{locks} of {len(names):,} leases unused for that long, such as {old[0].name!r}")
+        print_wrapped(f"{locks} of {len(names):,} leases unused for that long, such as {old[0].name!r}")
         _confirm("Remove them?", "remove them")
-    if max((each.free_at for each in old), default=0.0) > SystemClock().now():
-        say("waiting for one lease TTL, because an unresponsive holder may still be running")
+    if max((lock.free_at for lock in old), default=0.0) > SystemClock().now():
+        print_wrapped("waiting for one lease TTL, because an unresponsive holder may still be running")
     if old:
-        say(f"removed: {remove(register, old) or 0:,} of {len(names):,} leases")
+        print_wrapped(f"removed: {remove(register, old) or 0:,} of {len(names):,} leases")
     elif not yes:  # stay quiet under cron, which mails any output
-        say("no unused locks are that old")
+        print_wrapped("no unused locks are that old")
 
 
 def _forget_tick(register: Register, group: str, tick: Tick, where: str, *, yes: bool) -> None:
     """Make a group discard its last tick, which is in the future. `where` holds the store options, for the hint."""
     if wall_ms() < EARLIEST_VALID_CLOCK_MS:
-        complain("This host's clock has not been set since boot, so it cannot tell which tick is wrong. Set the clock")
+        print_error(
+            "This host's clock has not been set since boot, so it cannot tell which tick is wrong. Set the clock"
+        )
         raise typer.Exit(1)
-    left = span(tick_lead_ms(tick, wall_ms()) / 1000)
-    say(f"the last tick of {group} is {format_instant(tick.passed)}, {left} ahead of this host's clock")
+    left = format_duration(tick_lead_ms(tick, wall_ms()) / 1000)
+    print_wrapped(f"the last tick of {group} is {format_instant(tick.passed)}, {left} ahead of this host's clock")
     if not yes:
         _confirm(f"Is this host's clock correct? Discard the last tick of {group}?", "discard the tick")
     give_orders(register, group, {VOID: tick.passed}, scheduled=True)
-    say(f"{group} will discard that tick and continue with the next one: see `politics status {quote(group)}{where}`")
+    print_wrapped(
+        f"{group} will discard that tick and continue with the next one: see `politics status {quote(group)}{where}`"
+    )
 
 
 def _confirm(question: str, action: str) -> None:
     if not sys.stdin.isatty():
-        complain(f"Cannot ask for confirmation without a terminal. Pass --yes to {action}")
+        print_error(f"Cannot ask for confirmation without a terminal. Pass --yes to {action}")
         raise typer.Exit(2)
     try:
         answer = input(f"{question} [y/N]: ")

@@ -13,31 +13,31 @@ from types import ModuleType
 
 import typer
 
-from politics.cli.logs import hear_again
+from politics.cli.logs import reenable_logging
 
 log = logging.getLogger("politics")
 
 
-def import_place(place: str) -> ModuleType:
+def import_application(location: str) -> ModuleType:
     """Import `path/to/file.py` or `package.module`, and set up Django if `$DJANGO_SETTINGS_MODULE` is set.
 
     Raises:
         typer.BadParameter: the file or module does not exist.
     """
     try:
-        module = _import(place)
+        module = _import(location)
         _set_up_django()
     except Exception as exc:
         if type(exc).__name__ != "AppRegistryNotReady":
             raise
         importlib.import_module("django").setup()
-        module = _import(place)
-    hear_again()
-    if len(copies := _loaded_from(Path(getattr(module, "__file__", None) or place))) > 1:
+        module = _import(location)
+    reenable_logging()
+    if len(copies := _loaded_from(Path(getattr(module, "__file__", None) or location))) > 1:
         names = sorted((copy.__name__ for copy in copies), key=len)
         log.warning(
             "%s was imported twice, as %s, so jobs added to the other copy will not run: use %s as the target",
-            place,
+            location,
             " and ".join(names),
             names[-1],
         )
@@ -55,8 +55,8 @@ def _set_up_django() -> None:
         log.warning("cannot set up Django: %s: %s", type(exc).__name__, exc)
 
 
-def _import(place: str) -> ModuleType:
-    return _import_file(Path(place)) if place.endswith(".py") else _import_module(place)
+def _import(location: str) -> ModuleType:
+    return _import_file(Path(location)) if location.endswith(".py") else _import_module(location)
 
 
 def _import_file(path: Path) -> ModuleType:
@@ -76,7 +76,7 @@ def _import_file(path: Path) -> ModuleType:
         own_package = isinstance(exc, ModuleNotFoundError) and exc.name == _root_package(path)
         if "no known parent package" not in str(exc) and not own_package:
             raise
-        return _import_of_package(path)
+        return _import_as_package_member(path)
 
 
 def _execute(path: Path, package: str) -> ModuleType:
@@ -125,7 +125,7 @@ def _package_of(path: Path) -> str:
             continue  # in mailer/mailer.py, `import mailer` means the file
         with contextlib.suppress(ValueError):  # an imported module of this name has no spec
             spec = importlib.util.find_spec(top.name)
-            if spec and top.resolve() in (Path(each).resolve() for each in spec.submodule_search_locations or ()):
+            if spec and top.resolve() in (Path(entry).resolve() for entry in spec.submodule_search_locations or ()):
                 return ".".join(parts)
     return ""
 
@@ -138,12 +138,12 @@ def _root_package(path: Path) -> str:
 
 def _loaded_from(path: Path) -> list[ModuleType]:
     """Return the distinct modules that were imported from this file."""
-    modules = {id(each): each for each in tuple(sys.modules.values()) if type(each) is ModuleType}.values()
-    files = ((each, Path(str(vars(each).get("__file__")))) for each in modules)
-    return [each for each, file in files if file.name == path.name and file.resolve() == path.resolve()]
+    modules = {id(entry): entry for entry in tuple(sys.modules.values()) if type(entry) is ModuleType}.values()
+    files = ((entry, Path(str(vars(entry).get("__file__")))) for entry in modules)
+    return [entry for entry, file in files if file.name == path.name and file.resolve() == path.resolve()]
 
 
-def _import_of_package(path: Path) -> ModuleType:
+def _import_as_package_member(path: Path) -> ModuleType:
     """Import a file as part of its directory's package, so that `from . import other` works."""
     root, name = path.parent, path.stem
     while name == path.stem or (root / "__init__.py").is_file():

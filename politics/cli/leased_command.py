@@ -14,15 +14,15 @@ import typer
 
 from discovery.signals import SignalQueue
 from election.clock import SystemClock
-from politics.cli.common import complain
+from politics.cli.common import print_error
 from politics.ops.command.process_group import RunningCommand, why_it_cannot_run
 from politics.runtime.systemd import ServiceManager
 from politics.settings import service_manager
 
 # 124 follows timeout(1); 126 and 127 follow env(1) and the shells.
-LEASE_LOST, NOT_EXECUTABLE, NOT_FOUND = 124, 126, 127
-PASSED_ON = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH")
-GRACE = 10.0
+EXIT_LEASE_LOST, EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND = 124, 126, 127
+FORWARDED_SIGNALS = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH")
+GRACE_SECONDS = 10.0
 """The delay from SIGTERM to SIGKILL at the time limit, and how long leftover background processes may run."""
 
 
@@ -44,38 +44,38 @@ class Held(Protocol):
     def remaining(self) -> float: ...
 
 
-def need_a_guard(instead: str) -> None:
-    """Exit with 126, suggesting `instead`, if this platform cannot stop a command when its lease expires."""
+def require_watchdog(alternative: str) -> None:
+    """Exit with 126, suggesting `alternative`, if this platform cannot stop a command when its lease expires."""
     if not hasattr(os, "killpg"):
-        complain(f"Windows has no process groups, so the command could outlive its lease. Instead, {instead}")
-        raise typer.Exit(NOT_EXECUTABLE)
+        print_error(f"Windows has no process groups, so the command could outlive its lease. Instead, {alternative}")
+        raise typer.Exit(EXIT_NOT_EXECUTABLE)
     if getattr(sys, "frozen", False):  # e.g. PyInstaller, where `sys.executable` is not a Python interpreter
-        complain(f"A frozen program has no Python interpreter to run the watchdog. Instead, {instead}")
-        raise typer.Exit(NOT_EXECUTABLE)
+        print_error(f"A frozen program has no Python interpreter to run the watchdog. Instead, {alternative}")
+        raise typer.Exit(EXIT_NOT_EXECUTABLE)
 
 
-def collected() -> Sequence[int]:
+def signals_to_handle() -> Sequence[int]:
     """Return the signals to handle, excluding those that the parent set to be ignored, as nohup(1) does."""
-    passed_on = [signal.Signals[name] for name in PASSED_ON]
+    passed_on = [signal.Signals[name] for name in FORWARDED_SIGNALS]
     return [*(n for n in passed_on if signal.getsignal(n) is not signal.SIG_IGN), signal.SIGCHLD]
 
 
 @contextlib.contextmanager
-def telling_a_service_manager() -> Iterator[None]:
+def notifying_systemd() -> Iterator[None]:
     """Report readiness to systemd, even on standby, and send watchdog pings until the block exits."""
-    manager, over = ServiceManager(*service_manager()), threading.Event()
+    manager, done = ServiceManager(*service_manager()), threading.Event()
 
-    def live() -> None:
-        while not over.wait(manager.period):
+    def send_heartbeats() -> None:
+        while not done.wait(manager.period):
             manager.notify("WATCHDOG=1")
 
     manager.notify("READY=1")
     if math.isfinite(manager.period):
-        threading.Thread(target=live, daemon=True).start()
+        threading.Thread(target=send_heartbeats, daemon=True).start()
     try:
         yield
     finally:
-        over.set()
+        done.set()
 
 
 def run_while(
@@ -85,7 +85,7 @@ def run_while(
     variables: Mapping[str, str],
     signals: SignalQueue,
     time_limit: float | None = None,
-    ended: Callable[[int], None] = lambda _: None,
+    on_exit: Callable[[int], None] = lambda _: None,
 ) -> int:
     """Run a command while `held` is valid, and return the exit code for `politics lock`.
 
@@ -96,72 +96,76 @@ def run_while(
         variables: extra environment variables.
         signals: the signals to forward to the command.
         time_limit: the maximum run time in seconds, or None.
-        ended: called with the exit code if the command exits by itself, before its background processes finish.
+        on_exit: gets the exit code of a command that was not stopped, before its background processes finish.
     """
     now = SystemClock().now()
     end = float("inf") if time_limit is None else now + time_limit
     try:
-        job = RunningCommand(command, os.environ | variables, min(end + GRACE, now + held.remaining() - ttl / 6))
+        child = RunningCommand(
+            command, os.environ | variables, min(end + GRACE_SECONDS, now + held.remaining() - ttl / 6)
+        )
     except TimeoutError:
-        complain(f"{held.name}: not renewed in time, so the command was not started")
-        return LEASE_LOST
+        print_error(f"{held.name}: not renewed in time, so the command was not started")
+        return EXIT_LEASE_LOST
     except OSError as exc:
-        complain(f"Cannot run {command[0] or 'the command'}: {why_it_cannot_run(command[0], exc)}")
+        print_error(f"Cannot run {command[0] or 'the command'}: {why_it_cannot_run(command[0], exc)}")
         # Raise to bypass `--hold`: nothing ran here, and another host may have the command.
-        raise typer.Exit(NOT_FOUND if isinstance(exc, FileNotFoundError) else NOT_EXECUTABLE) from exc
+        raise typer.Exit(EXIT_NOT_FOUND if isinstance(exc, FileNotFoundError) else EXIT_NOT_EXECUTABLE) from exc
     try:
-        status = _supervise(job, held, ttl, signals, end)
+        status = _supervise(child, held, ttl, signals, end)
         if status is None:
-            return LEASE_LOST
-        ended(status)
-        _await_rest(job, held, ttl, signals)
+            return EXIT_LEASE_LOST
+        on_exit(status)
+        _wait_for_background(child, held, ttl, signals)
         return status
     finally:
-        job.clear()
+        child.clear()
 
 
-def _supervise(job: RunningCommand, held: Held, ttl: float, signals: SignalQueue, end: float) -> int | None:
+def _supervise(child: RunningCommand, held: Held, ttl: float, signals: SignalQueue, end: float) -> int | None:
     """Wait for the command, stopping it at `end` (a `SystemClock` time) or when `held` is lost.
 
     Returns its exit code, or None if it had to be stopped.
     """
     # Kill while a sixth of the lease remains. A tenth was too late on a loaded host.
-    clock, asked, until = SystemClock(), False, float("inf")
-    while (status := job.poll()) is None:
+    clock, stop_requested, until = SystemClock(), False, float("inf")
+    while (status := child.poll()) is None:
         late = clock.now() >= end
-        until = min(end + GRACE, clock.now() + held.remaining() - ttl / 6)
-        job.until(until)
-        if not asked and (late or held.lost.is_set() or held.remaining() < ttl / 3):
-            asked = True
+        until = min(end + GRACE_SECONDS, clock.now() + held.remaining() - ttl / 6)
+        child.until(until)
+        if not stop_requested and (late or held.lost.is_set() or held.remaining() < ttl / 3):
+            stop_requested = True
             why = "time limit exceeded" if late else held.reason
             why = why or f"not renewed, {held.remaining():.1f} s left"
-            job.send(signal.SIGTERM)
-            job.send(signal.SIGCONT)
-            complain(f"{held.name}: stopping the command: {why}")
+            child.send(signal.SIGTERM)
+            child.send(signal.SIGCONT)
+            print_error(f"{held.name}: stopping the command: {why}")
         with contextlib.suppress(queue.Empty):
-            _pass_on(signals.get(timeout=min(ttl / 20, max(0.05, end - clock.now()))), job)
+            _forward_signal(signals.get(timeout=min(ttl / 20, max(0.05, end - clock.now()))), child)
     # The watchdog may have killed it.
     late = clock.now() >= until
-    if late and not asked:
-        complain(f"{held.name}: not renewed in time, so the command was killed")
-    return None if asked or late else status
+    if late and not stop_requested:
+        print_error(f"{held.name}: not renewed in time, so the command was killed")
+    return None if stop_requested or late else status
 
 
-def _pass_on(number: int, job: RunningCommand) -> None:
+def _forward_signal(number: int, child: RunningCommand) -> None:
     """Forward a signal. A 0 is not a signal but a late change notification from waiting for the lock."""
     if number and number != signal.SIGCHLD:
-        job.send(number)
+        child.send(number)
 
 
-def _await_rest(job: RunningCommand, held: Held, ttl: float, signals: SignalQueue) -> None:
+def _wait_for_background(child: RunningCommand, held: Held, ttl: float, signals: SignalQueue) -> None:
     """Give the command's background processes time to finish, such as the `tee` in `exec > >(tee log)`."""
     clock = SystemClock()
-    end, pause = clock.now() + GRACE, 0.005
-    while job.has_left_something():
+    end, pause = clock.now() + GRACE_SECONDS, 0.005
+    while child.has_left_something():
         if clock.now() >= end or held.lost.is_set() or held.remaining() < ttl / 3:
-            complain(f"{held.name}: killing processes left in the background. Use setsid for those that must survive")
+            print_error(
+                f"{held.name}: killing processes left in the background. Use setsid for those that must survive"
+            )
             return
-        job.until(clock.now() + held.remaining() - ttl / 6)
+        child.until(clock.now() + held.remaining() - ttl / 6)
         pause = min(2 * pause, ttl / 20, 0.2)
         with contextlib.suppress(queue.Empty):
-            _pass_on(signals.get(timeout=pause), job)
+            _forward_signal(signals.get(timeout=pause), child)

@@ -20,24 +20,25 @@ from election import (
     look,
 )
 from election.clock import SystemClock, wall_ms
+from election.durations import format_duration
 from election.locks.lock import MAX_PERMITS
 from election.locks.parent_lock import ParentLockDeadlock, held_locks_variable
 from election.locks.rules import LAST_HOLD_KEY
 from election.locks.waiting import WaitStrategy
 from election.rules import View
-from politics.cli.common import ServersOption, StoreOption, complain, pause, register_of, span
+from politics.cli.common import ServersOption, StoreOption, open_store, pause, print_error
 from politics.cli.durations import DURATION, duration
-from politics.cli.leased_command import collected, need_a_guard, run_while, telling_a_service_manager
+from politics.cli.leased_command import notifying_systemd, require_watchdog, run_while, signals_to_handle
 from politics.ops.command.leases import LONGEST, ON_TIME, SLACK, after_success, carried_on, held_since, ran_within
 
 # 69 and 75 come from sysexits.h; 77 is the conventional code for a skipped test.
-STORE_UNAVAILABLE, NOT_ACQUIRED, SKIPPED = 69, 75, 77
+EXIT_STORE_UNAVAILABLE, EXIT_NOT_ACQUIRED, EXIT_SKIPPED = 69, 75, 77
 
-BLIP = 5.0
+MIN_STORE_WAIT_SECONDS = 5.0
 """How long to wait for the store even with `--wait 0`. It may be restarting or busy just as every cron job starts."""
 
 
-class NotFree(Exception):
+class LockHeld(Exception):
     """The store is reachable, but the lock is held."""
 
 
@@ -45,7 +46,7 @@ class Skipped(Exception):
     """A successful run already started within the `--once-per` period."""
 
 
-seconds = duration(0.001, LONGEST)
+parse_period = duration(0.001, LONGEST)
 """Parses a duration, which must be shorter than the lifetime of a lock's record."""
 
 WaitOption = Annotated[
@@ -53,14 +54,14 @@ WaitOption = Annotated[
     typer.Option(
         help="How long to wait for a live holder. 0 tries once.",
         metavar=DURATION,
-        parser=duration(),
+        parser=duration(infinite=False),
         show_default="forever",
     ),
 ]
 StoreTimeoutOption = Annotated[
     float | None,
     typer.Option(
-        parser=seconds,
+        parser=parse_period,
         help="Give up if the store is unreachable for this long.",
         metavar=DURATION,
         show_default="--wait, at least 5s; else --once-per; else forever",
@@ -69,7 +70,7 @@ StoreTimeoutOption = Annotated[
 HoldOption = Annotated[
     float | None,
     typer.Option(
-        parser=seconds,
+        parser=parse_period,
         help="Hold the lock for at least this long, even if COMMAND exits sooner.",
         metavar=DURATION,
         show_default=False,
@@ -78,7 +79,7 @@ HoldOption = Annotated[
 TimeLimitOption = Annotated[
     float | None,
     typer.Option(
-        parser=seconds,
+        parser=parse_period,
         help="Stop COMMAND if it runs longer than this.",
         metavar=DURATION,
         show_default="no limit",
@@ -87,7 +88,7 @@ TimeLimitOption = Annotated[
 OncePerOption = Annotated[
     float | None,
     typer.Option(
-        parser=seconds,
+        parser=parse_period,
         help="Skip COMMAND if it already succeeded in this period, e.g. 1d.",
         metavar=DURATION,
         show_default=False,
@@ -164,29 +165,29 @@ def lock(
 
     Example: politics lock report --once-per 1d --servers localhost:11211 -- make-report
     """
-    need_a_guard(f"use `with Lock({name!r}):` in a Python program")
+    require_watchdog(f"use `with Lock({name!r}):` in a Python program")
     if once_per is not None and permits is not None:
         raise typer.BadParameter("--once-per cannot be combined with --permits")
     if shared and (once_per is not None or permits is not None):
         raise typer.BadParameter("--shared cannot be combined with --once-per or --permits")
 
-    before: dict[str, Any] = {}
+    history: dict[str, Any] = {}
     started = SystemClock().now()
 
     def plan(view: View) -> dict[str, Any]:
-        nonlocal before
+        nonlocal history
         if age := ran_within(view.record, once_per, wall_ms(), SystemClock().now() - started, utc_offset):
             raise Skipped(f"Skipping {name}: a run that started {age} succeeded")
-        before = carried_on(view.record)
-        return before
+        history = carried_on(view.record)
+        return history
 
-    with register_of(store, servers) as register, SignalQueue(*collected()) as signals, telling_a_service_manager():
+    with open_store(store, servers) as register, SignalQueue(*signals_to_handle()) as signals, notifying_systemd():
         if permits is not None:
-            wanted: Lock = Semaphore(name, permits, store=register, ttl=ttl)
+            target_lock: Lock = Semaphore(name, permits, store=register, ttl=ttl)
         elif shared:
-            wanted = ReadWriteLock(name, store=register, ttl=ttl).read
+            target_lock = ReadWriteLock(name, store=register, ttl=ttl).read
         else:
-            wanted = Lock(name, store=register, ttl=ttl)
+            target_lock = Lock(name, store=register, ttl=ttl)
 
         def reason(exc: Exception) -> str:
             """Explain why the command was not run, or return "" to stay quiet."""
@@ -195,38 +196,41 @@ def lock(
                     record, waited = look(register, name), SystemClock().now() - started
                     held = held_since(record, wall_ms(), waited, once_per, hold, utc_offset)
                     if held:
-                        return f"{exc} for {span(held)}, so this run is skipped. Use --time-limit to stop hung runs"
+                        advice = "Use --time-limit to stop hung runs"
+                        return f"{exc} for {format_duration(held)}, so this run is skipped. {advice}"
             return "" if quiet and not isinstance(exc, ParentLockDeadlock) else str(exc)
 
-        patience = store_timeout or (once_per if wait is None else None)
+        max_outage = store_timeout or (once_per if wait is None else None)
 
         def try_for(timeout: float | None, store_only: bool = False) -> LeaseTerm:
-            waiting = SignalWaiting(signals, once=wait == 0, quiet=quiet, patience=patience, store_only=store_only)
-            return wanted.wait_for(timeout, plan=plan, waiting=waiting)
+            waiting = InterruptibleWait(
+                signals, once=wait == 0, quiet=quiet, max_outage=max_outage, store_only=store_only
+            )
+            return target_lock.wait_for(timeout, plan=plan, waiting=waiting)
 
         def wait_for() -> LeaseTerm:
             if wait is None:
                 return try_for(None)
-            with contextlib.suppress(NotFree):
-                return try_for(max(wait, store_timeout or BLIP), store_only=True)
+            with contextlib.suppress(LockHeld):
+                return try_for(max(wait, store_timeout or MIN_STORE_WAIT_SECONDS), store_only=True)
             return try_for(max(0.0, started + wait - SystemClock().now()))
 
         with _acquire(wait_for, reason) as term:
             variables = {"POLITICS_FENCE": str(term.fence), "POLITICS_LOCK": term.name, **held_locks_variable(term)}
-            began, began_ms = SystemClock().now(), wall_ms()
+            acquired_at, acquired_ms = SystemClock().now(), wall_ms()
 
             def record(status: int) -> None:
                 if status == 0 and once_per:
-                    runs = after_success(before, once_per, began_ms, began - started)
+                    runs = after_success(history, once_per, acquired_ms, acquired_at - started)
                     record_success(term, runs)
                     if ON_TIME not in runs and sys.stderr.isatty():  # probably a manual test of a new crontab line
-                        counts = span(once_per * (1 - SLACK))
-                        complain(f"{name}: this run counts, so further runs are skipped for {counts}")
+                        quiet_period = format_duration(once_per * (1 - SLACK))
+                        print_error(f"{name}: this run counts, so further runs are skipped for {quiet_period}")
                 elif status == 0 and hold and not shared and permits is None:
-                    record_success(term, {**before, LAST_HOLD_KEY: began_ms})
+                    record_success(term, {**history, LAST_HOLD_KEY: acquired_ms})
 
             status = run_while(term, ttl, command, variables, signals, time_limit, record)
-            keep(term, began + (hold or 0.0), signals)
+            hold_until(term, acquired_at + (hold or 0.0), signals)
             raise typer.Exit(status)  # a lost lease is reported by the exit code, not by LeadershipLost
 
 
@@ -241,32 +245,32 @@ def _acquire(wait_for: Callable[[], LeaseTerm], reason: Callable[[Exception], st
         return wait_for()
     except (Skipped, NotElected) as exc:
         if text := reason(exc):
-            complain(text)
-        raise typer.Exit(SKIPPED if isinstance(exc, Skipped) else NOT_ACQUIRED) from exc
+            print_error(text)
+        raise typer.Exit(EXIT_SKIPPED if isinstance(exc, Skipped) else EXIT_NOT_ACQUIRED) from exc
     except StoreUnavailable as exc:
-        complain(exc)
-        raise typer.Exit(STORE_UNAVAILABLE) from exc
+        print_error(exc)
+        raise typer.Exit(EXIT_STORE_UNAVAILABLE) from exc
 
 
-class SignalWaiting(WaitStrategy):
+class InterruptibleWait(WaitStrategy):
     """A wait strategy that signals can interrupt, and that reports what it is waiting for.
 
     Args:
         signals: a signal ends the wait with `typer.Exit`.
         once: print nothing, because the lock is tried only once.
         quiet: do not report waiting for the lock. Store outages are still reported, since no host can run the command.
-        patience: give up after the store has been unreachable for this many seconds, or never if None.
+        max_outage: give up after the store has been unreachable for this many seconds, or never if None.
         store_only: wait for the store, but not for a holder.
     """
 
     def __init__(
-        self, signals: SignalQueue, once: bool, quiet: bool, patience: float | None = None, store_only: bool = False
+        self, signals: SignalQueue, once: bool, quiet: bool, max_outage: float | None = None, store_only: bool = False
     ) -> None:
         super().__init__()
         self._store_only = store_only
-        self._patience, self._silent_since = patience, 0.0
+        self._max_outage, self._state_since = max_outage, 0.0
         self._signals, self._once, self._quiet, self._woken = signals, once, quiet, False
-        self._silent: bool | None = None  # None before the first attempt
+        self._store_down: bool | None = None  # None before the first attempt
 
     def wake(self) -> None:
         """Interrupt `pause`. Wake-ups are coalesced, so that a signal does not queue behind them."""
@@ -275,7 +279,7 @@ class SignalWaiting(WaitStrategy):
             self._signals.put(0)
 
     def pause(self, seconds: float) -> None:
-        """Sleep until a signal arrives, `wake` is called or `seconds` have passed."""
+        """Sleep until a signal arrives, `wake` is called or `parse_period` have passed."""
         pause(self._signals, seconds)
         self._woken = False
 
@@ -283,20 +287,20 @@ class SignalWaiting(WaitStrategy):
         """Report a switch between waiting for the lock and waiting for the store, but not every new store error.
 
         Raises:
-            StoreUnavailable: the outage has lasted longer than `patience`.
+            StoreUnavailable: the outage has lasted longer than `max_outage`.
             NotFree: `store_only` is set and the store is reachable.
         """
         if self._store_only and not trouble:
-            raise NotFree
-        silent = trouble is not None
-        if silent is not self._silent:
-            self._silent_since = self._clock.now()
-        if trouble and self._patience and self._clock.now() - self._silent_since >= self._patience:
+            raise LockHeld
+        store_down = trouble is not None
+        if store_down is not self._store_down:
+            self._state_since = self._clock.now()
+        if trouble and self._max_outage and self._clock.now() - self._state_since >= self._max_outage:
             raise trouble
-        if silent is not self._silent and not self._once and (silent or not self._quiet):
-            what = f"the store: {trouble}" if silent else f"{name}: it is held, or is new in this store"
-            complain(f"Waiting for {what}")
-        self._silent = silent
+        if store_down is not self._store_down and not self._once and (store_down or not self._quiet):
+            what = f"the store: {trouble}" if store_down else f"{name}: it is held, or is new in this store"
+            print_error(f"Waiting for {what}")
+        self._store_down = store_down
 
 
 def record_success(term: LeaseTerm, runs: Mapping[str, int]) -> None:
@@ -304,12 +308,12 @@ def record_success(term: LeaseTerm, runs: Mapping[str, int]) -> None:
     try:
         term.proclaim(runs)
     except LeadershipLost as exc:
-        complain(f"The command succeeded but this could not be recorded, so it may run again: {exc}")
+        print_error(f"The command succeeded but this could not be recorded, so it may run again: {exc}")
     except StoreUnavailable:
         pass  # the next renewal or the release writes it
 
 
-def keep(term: LeaseTerm, until: float, signals: SignalQueue) -> None:
+def hold_until(term: LeaseTerm, until: float, signals: SignalQueue) -> None:
     """Hold the lease until `until` (a `SystemClock` time), unless it is lost or a signal arrives first."""
     clock = SystemClock()
     with contextlib.suppress(typer.Exit):

@@ -17,7 +17,7 @@ from election.runtime.loggers import LOGGER_PREFIXES
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
-_OF_EVERY_RECORD = vars(logging.makeLogRecord({})).keys() | {"message", "asctime", "taskName"}
+_STANDARD_FIELDS = vars(logging.makeLogRecord({})).keys() | {"message", "asctime", "taskName"}
 
 
 class LogLevel(enum.StrEnum):
@@ -43,9 +43,9 @@ class JSONFormatter(logging.Formatter):
             "message": record.getMessage(),
         }
         line |= {
-            name: _plain(value)
+            name: _json_safe(value)
             for name, value in vars(record).items()
-            if name not in _OF_EVERY_RECORD and name not in line
+            if name not in _STANDARD_FIELDS and name not in line
         }
         if record.exc_info:
             line["error"] = self.formatException(record.exc_info)
@@ -63,7 +63,7 @@ class LineFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record, marking continuation lines that look like the start of a record."""
-        return _BEGINNING.sub("| ", super().format(record))
+        return _FAKE_RECORD_START.sub("| ", super().format(record))
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - overrides logging.Formatter
         """Escape this library's messages to one line, and leave the application's unchanged."""
@@ -82,7 +82,7 @@ class JournalHandler(logging.StreamHandler[Any]):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record with the priority before each line."""
-        number = next(number for least, number in self.LEVELS if record.levelno >= least)
+        number = next(number for minimum, number in self.LEVELS if record.levelno >= minimum)
         return "\n".join(f"<{number}>{line}" for line in super().format(record).split("\n"))
 
 
@@ -95,7 +95,7 @@ def is_journal(stream: Any) -> bool:
     return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
 
 
-_BEGINNING = re.compile(r"(?<=\n)(?=\s*\d{4}-\d\d-\d\d )")
+_FAKE_RECORD_START = re.compile(r"(?<=\n)(?=\s*\d{4}-\d\d-\d\d )")
 """Matches before a continuation line that starts with a date."""
 
 
@@ -104,17 +104,17 @@ def _escaped(text: str, keep: str) -> str:
     if text.isprintable():
         return text
     return "".join(
-        sign if sign.isprintable() or sign in keep else sign.encode("unicode_escape").decode() for sign in text
+        char if char.isprintable() or char in keep else char.encode("unicode_escape").decode() for char in text
     )
 
 
-AT_ONCE = 512
+MAX_WRITE_BYTES = 512
 """The POSIX minimum for PIPE_BUF: a writable pipe accepts this much without blocking."""
-PATIENCE = 1.0
+FULL_PIPE_TIMEOUT_SECONDS = 1.0
 """How long a write waits on a full pipe. After the first failure, writes no longer wait."""
 
 
-class LastingFile(io.FileIO):
+class LossyFile(io.FileIO):
     """A stdout or stderr that drops output instead of failing or blocking.
 
     A pipe's reader may exit or stall, a terminal may close and a disk may fill up. None of these should make a job's
@@ -122,29 +122,32 @@ class LastingFile(io.FileIO):
 
     Args:
         number: the file descriptor.
-        say: called with the first error.
+        on_error: called with the first error.
     """
 
-    def __init__(self, number: int, say: Callable[[OSError], object]) -> None:
+    def __init__(self, number: int, on_error: Callable[[OSError], object]) -> None:
         super().__init__(number, "w", closefd=False)
-        self._say, self._said = say, False
+        self._on_error, self._failed = on_error, False
 
     def write(self, data: "ReadableBuffer", /) -> int:
         """Write or drop part of `data`, and return the number of bytes consumed."""
-        data = memoryview(data).cast("B")[:AT_ONCE]
+        data = memoryview(data).cast("B")[:MAX_WRITE_BYTES]
         try:
             # On Windows, select() only works on sockets.
-            if sys.platform != "win32" and not select.select([], [self], [], 0.0 if self._said else PATIENCE)[1]:
+            if (
+                sys.platform != "win32"
+                and not select.select([], [self], [], 0.0 if self._failed else FULL_PIPE_TIMEOUT_SECONDS)[1]
+            ):
                 raise OSError("the pipe is full and is not being read")
             return super().write(data) or 0
         except OSError as exc:
-            said, self._said = self._said, True
-            if not said:
-                self._say(exc)
+            failed, self._failed = self._failed, True
+            if not failed:
+                self._on_error(exc)
             return len(data)
 
 
-class AtOnce(io.BufferedWriter):
+class FlushingWriter(io.BufferedWriter):
     """Flushes after every write, for `python -u` and `$PYTHONUNBUFFERED`."""
 
     def write(self, data: "ReadableBuffer", /) -> int:
@@ -154,13 +157,13 @@ class AtOnce(io.BufferedWriter):
         return written
 
 
-def _let_last(stream: Any, say: Callable[[OSError], object] = lambda _: None) -> Any:
+def _make_lossy(stream: Any, on_error: Callable[[OSError], object] = lambda _: None) -> Any:
     """Wrap stdout or stderr in a line-buffered stream that drops what it cannot write."""
     if stream not in (sys.__stdout__, sys.__stderr__) or not isinstance(stream, io.TextIOWrapper):
         return stream  # redirected, or None
     stream.flush()
     return io.TextIOWrapper(
-        (AtOnce if stream.write_through else io.BufferedWriter)(LastingFile(stream.fileno(), say)),
+        (FlushingWriter if stream.write_through else io.BufferedWriter)(LossyFile(stream.fileno(), on_error)),
         encoding=stream.encoding,
         errors=stream.errors,
         line_buffering=True,  # otherwise a job's output reaches the journal only after 8 KB
@@ -168,7 +171,7 @@ def _let_last(stream: Any, say: Callable[[OSError], object] = lambda _: None) ->
     )
 
 
-def _plain(value: object) -> object:
+def _json_safe(value: object) -> object:
     """Return `value` if JSON can encode it, and otherwise its `repr` (e.g. for NaN or a dict with tuple keys)."""
     try:
         json.dumps(value, default=repr, allow_nan=False)
@@ -179,7 +182,7 @@ def _plain(value: object) -> object:
 
 def configure(level: LogLevel, *, as_json: bool) -> None:
     """Log to stderr at `level` and above."""
-    sys.stderr = _let_last(sys.stderr)
+    sys.stderr = _make_lossy(sys.stderr)
     handler = JournalHandler() if is_journal(sys.stderr) else logging.StreamHandler()
     handler.setFormatter(JSONFormatter() if as_json else LineFormatter())
     number = logging.getLevelNamesMapping()[level.name]
@@ -188,16 +191,16 @@ def configure(level: LogLevel, *, as_json: bool) -> None:
         for name in LOGGER_PREFIXES:  # the application may change the root logger's level
             logging.getLogger(name).setLevel(number)
 
-    def say(error: OSError) -> None:
+    def on_error(error: OSError) -> None:
         # Bypass the loggers: the application may log to stdout, which is in the middle of a write.
         text = f"cannot write to standard output, so the application's output is lost: {error}"
         fields = {"name": "politics", "levelname": "WARNING", "levelno": logging.WARNING, "msg": text}
         handler.handle(logging.makeLogRecord(fields))
 
-    sys.stdout = _let_last(sys.stdout, say)
+    sys.stdout = _make_lossy(sys.stdout, on_error)
 
 
-def hear_again() -> None:
+def reenable_logging() -> None:
     """Undo an application's `logging.disable` for this library's loggers only."""
     if disabled := logging.root.manager.disable:
         logging.disable(logging.NOTSET)

@@ -7,7 +7,7 @@ from typing import Any, NoReturn, cast
 from election import Register, StoreUnavailable
 from election.stores.memory import MemoryRegister
 from election.stores.sqlite.register import SQLiteRegister
-from politics.cli.common import complain, register_of
+from politics.cli.common import open_store, print_error
 
 
 class _Missing(MemoryRegister):
@@ -49,8 +49,8 @@ def without_creating(register: Register) -> Register:
 
 @contextlib.contextmanager
 def existing_register(store: str | None, servers: list[str] | None) -> Iterator[Register]:
-    """Like `register_of`, but report a missing SQLite file instead of creating it."""
-    with register_of(store, servers) as register:
+    """Like `open_store`, but report a missing SQLite file instead of creating it."""
+    with open_store(store, servers) as register:
         if isinstance(register, SQLiteRegister) and is_missing(register):
-            complain(f"{register.path} does not exist. Check the path, or start a worker")
+            print_error(f"{register.path} does not exist. Check the path, or start a worker")
         yield without_creating(register)

@@ -12,11 +12,11 @@ from election.record import State
 from politics.cli.common import (
     ServersOption,
     StoreOption,
-    complain,
+    open_store,
     pause,
-    register_of,
-    say,
-    when_the_store_answers,
+    print_error,
+    print_wrapped,
+    store_retry_policy,
 )
 from politics.cli.durations import DURATION, duration
 from politics.ops.overview.control import meant
@@ -30,7 +30,8 @@ def resign(
     store: StoreOption = None,
     servers: ServersOption = None,
     timeout: Annotated[
-        float, typer.Option(help="How long to wait for the handover.", metavar=DURATION, parser=duration())
+        float,
+        typer.Option(help="How long to wait for the handover.", metavar=DURATION, parser=duration(infinite=False)),
     ] = 30.0,
 ) -> None:
     """Ask a leader to step down.
@@ -42,25 +43,25 @@ def resign(
 
     Example: politics resign mailer --servers localhost:11211
     """
-    now, told = SystemClock().now, list[str]()
+    now, reported = SystemClock().now, list[str]()
 
-    def complain_once(news: str) -> None:
-        if not told:
-            complain(news)
-        told.append(news)
+    def report_once(message: str) -> None:
+        if not reported:
+            print_error(message)
+        reported.append(message)
 
-    with register_of(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
-        asked = ask_to_resign(register, group)
-        if asked is None:
-            complain(f"Group {group!r} has no leader{'' if look(register, group) else meant(register, group)}")
+    with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
+        leader = ask_to_resign(register, group)
+        if leader is None:
+            print_error(f"Group {group!r} has no leader{'' if look(register, group) else meant(register, group)}")
             raise typer.Exit(1)
-        say(f"asked {asked} to hand over {group} …")
+        print_wrapped(f"asked {leader} to hand over {group} …")
         end = now() + timeout
         while now() < end:
-            record = when_the_store_answers(signals, end, MAX_RETRY_SECONDS, complain_once)(look, register, group)
-            if record is None or record.state is not State.HELD or record.fence != asked.fence:
-                say(f"{asked} has handed over")
+            record = store_retry_policy(signals, end, MAX_RETRY_SECONDS, report_once)(look, register, group)
+            if record is None or record.state is not State.HELD or record.fence != leader.fence:
+                print_wrapped(f"{leader} has handed over")
                 return
             pause(signals, POLL_SECONDS)
-        complain(f"{asked} has not handed over within {timeout:g} s. It remains leader while it renews its lease")
+        print_error(f"{leader} has not handed over within {timeout:g} s. It remains leader while it renews its lease")
         raise typer.Exit(1)

@@ -17,11 +17,11 @@ from discovery.rings import ANY_SERVICE, BROADCAST, PORT, RingFinger, RingServer
 from discovery.rings.registration import services_in
 from discovery.signals import SignalQueue
 from discovery.tuples.requests import EventStream
-from politics.cli.common import complain, out, say, why_not_bound
-from politics.cli.leased_command import telling_a_service_manager
+from politics.cli.common import bind_error_reason, out, print_error, print_wrapped
+from politics.cli.leased_command import notifying_systemd
 
 
-def pem(text: str) -> Any:
+def pem_option(text: str) -> Any:
     """Return an option for a PEM file."""
     return typer.Option(help=text, metavar="FILE", exists=True, dir_okay=False, show_default=False)
 
@@ -45,10 +45,10 @@ def ring(
             metavar="RULES", help='Access rules, e.g. "deny all allow 192.0.2.0/24".', show_default="allow all"
         ),
     ] = "",
-    certificate: Annotated[Path | None, pem("Enable TLS with this certificate. Requires --key.")] = None,
-    key: Annotated[Path | None, pem("The certificate's private key.")] = None,
+    certificate: Annotated[Path | None, pem_option("Enable TLS with this certificate. Requires --key.")] = None,
+    key: Annotated[Path | None, pem_option("The certificate's private key.")] = None,
     authority: Annotated[
-        Path | None, pem("Require client certificates signed by this CA. With --list, the CA to trust.")
+        Path | None, pem_option("Require client certificates signed by this CA. With --list, the CA to trust.")
     ] = None,
 ) -> None:
     """Serve a tuple space.
@@ -68,7 +68,9 @@ def ring(
     try:
         if listing:
             with Client(tls=tls) as client:
-                show(listed(RingFinger(host or [BROADCAST, "localhost"], port, client=client)), as_json)
+                print_services(
+                    services_by_host(RingFinger(host or [BROADCAST, "localhost"], port, client=client)), as_json
+                )
         else:
             if len(host or []) > 1:
                 raise typer.BadParameter("A ring binds one interface or all of them. Pass --host at most once")
@@ -76,25 +78,25 @@ def ring(
     except (BadAccessRule, ValueError) as exc:
         raise typer.BadParameter(str(exc)) from exc
     except DiscoveryError as exc:
-        complain(exc)
+        print_error(exc)
         raise typer.Exit(1) from exc
     except OSError as exc:
-        complain(f"Cannot listen on port {port} of {host[0] if host else 'this host'}: {why_not_bound(exc)}")
+        print_error(f"Cannot listen on port {port} of {host[0] if host else 'this host'}: {bind_error_reason(exc)}")
         raise typer.Exit(1) from exc
 
 
 def serve(server: RingServer, verbose: bool) -> None:
     """Serve until a signal arrives."""
-    with SignalQueue(signal.SIGTERM, signal.SIGINT) as signals, server, telling_a_service_manager():
+    with SignalQueue(signal.SIGTERM, signal.SIGINT) as signals, server, notifying_systemd():
         events = server.space.notify(None, ANY_SERVICE) if verbose else None
         out.print(f"ring on port {server.port}")
         if events:
-            threading.Thread(target=report, args=(events,), name="report", daemon=True).start()
+            threading.Thread(target=print_changes, args=(events,), name="report", daemon=True).start()
         signals.get()
     out.print("ring closed")
 
 
-def report(events: EventStream) -> None:
+def print_changes(events: EventStream) -> None:
     """Print a line for each service that is added or removed."""
     words = {"write": "registered", "take": "taken", "delete": "expired"}
     for event in events:
@@ -104,7 +106,7 @@ def report(events: EventStream) -> None:
             out.print(f"{words[event.kind]} {'  '.join(describe(event.tuple).values())}")
 
 
-def listed(finger: RingFinger) -> dict[str, list[dict[str, str]]]:
+def services_by_host(finger: RingFinger) -> dict[str, list[dict[str, str]]]:
     """Return the services in all rings, grouped by the host that provides them."""
     by_host: dict[str, list[dict[str, str]]] = {}
     for ring in list(finger.rings()) or [finger.lookup_ring_any(2)]:
@@ -126,7 +128,7 @@ def describe(service: ServiceTuple) -> dict[str, str]:
     return {"name": str(name), "address": where, "description": str(description)}
 
 
-def show(by_host: dict[str, list[dict[str, str]]], as_json: bool) -> None:
+def print_services(by_host: dict[str, list[dict[str, str]]], as_json: bool) -> None:
     """Print the services, grouped by host."""
     if as_json:
         out.print(json.dumps(by_host))
@@ -134,6 +136,6 @@ def show(by_host: dict[str, list[dict[str, str]]], as_json: bool) -> None:
     for host, found in by_host.items():
         out.print(host)
         for service in found:
-            say(f"  {'  '.join(filter(None, service.values()))}", 4)
+            print_wrapped(f"  {'  '.join(filter(None, service.values()))}", 4)
     if not by_host:
         out.print("no services")

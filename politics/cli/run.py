@@ -13,9 +13,9 @@ from election import ElectionError, Event
 from election.events import OnEvent
 from politics import Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from politics._compat.subclasses import calls_super
-from politics.cli.common import ServersOption, StoreOption, as_typed, complain
+from politics.cli.common import ServersOption, StoreOption, join_servers, print_error
 from politics.cli.durations import DURATION, duration
-from politics.cli.importing import import_place
+from politics.cli.importing import import_application
 from politics.cli.logs import LogLevel, configure
 from politics.runtime.validation import trim_traceback
 from politics.sharding.balance import shard_lease_name
@@ -27,8 +27,8 @@ log = logging.getLogger("politics")
 
 F = TypeVar("F", bound=Callable[..., object])
 Runnable = GroupWorker[Any] | ShardWorker | Scheduler
-_DURATIONS = ("SECONDS", DURATION)
-_OURS = (GroupWorker, TokenWorker, StaticQueueWorker, ShardWorker)
+_DURATION_METAVARS = ("SECONDS", DURATION)
+_BASE_CLASSES = (GroupWorker, TokenWorker, StaticQueueWorker, ShardWorker)
 
 Targets = Annotated[
     list[str],
@@ -67,29 +67,31 @@ MetricsHostOption = Annotated[
 ]
 
 
-def _takes_settings(command: F) -> F:
+def _with_setting_options(command: F) -> F:
     """Replace a command's `**settings` with the options in `CLI_OPTIONS`, placed after the store options."""
     *own, _settings = inspect.signature(command).parameters.values()
     types = get_type_hints(WorkerOptions)
-    types |= {name: float | None for name, (value, _) in CLI_OPTIONS.items() if value in _DURATIONS}
+    types |= {name: float | None for name, (value, _) in CLI_OPTIONS.items() if value in _DURATION_METAVARS}
     settings = [
-        inspect.Parameter(name, own[1].kind, default=None, annotation=Annotated[types[name], _instead(value, text)])
+        inspect.Parameter(
+            name, own[1].kind, default=None, annotation=Annotated[types[name], _setting_option(value, text)]
+        )
         for name, (value, text) in CLI_OPTIONS.items()
     ]
     vars(command)["__signature__"] = inspect.Signature([*own[:3], *settings, *own[3:]])
     return command
 
 
-def _instead(value: str, text: str) -> Any:
+def _setting_option(value: str, text: str) -> Any:
     """Return an option that overrides a class setting. A metavar such as `one|other` gets shell completion."""
-    if value in _DURATIONS:
+    if value in _DURATION_METAVARS:
         return typer.Option(help=text, metavar=DURATION, parser=duration(), show_default="from the class")
     values = value.split("|") if "|" in value else []
     complete = (lambda: values) if values else None
     return typer.Option(help=text, metavar=value or None, show_default="from the class", autocompletion=complete)
 
 
-@_takes_settings
+@_with_setting_options
 def run(
     targets: Targets,
     store: StoreOption = None,
@@ -120,8 +122,8 @@ def run(
     configure(log_level, as_json=log_json)
     if settings.get("group") is not None and len(targets) > 1:
         raise typer.BadParameter("--group cannot be used with several targets. Set `group` in each class")
-    given = {"store": store, "servers": as_typed(servers), **settings}
-    options = {name: value for name, value in given.items() if value is not None}
+    settings_given = {"store": store, "servers": join_servers(servers), **settings}
+    options = {name: value for name, value in settings_given.items() if value is not None}
     workers = _make_all(targets, options)
     with contextlib.nullcontext() if metrics_port is None else _serve(workers, metrics_host, metrics_port):
         match workers:
@@ -141,7 +143,7 @@ def _make_all(targets: list[str], options: dict[str, Any]) -> list[Runnable]:
     """
     workers, leases = list[Runnable](), set[str]()
     for target in targets:
-        with saying_whose_error(target):
+        with reporting_user_errors(target):
             workers.append(_make(load(target), target, options))
         for name in leases_of(workers[-1]):
             if name in leases:
@@ -185,7 +187,7 @@ def _serve(workers: list[Runnable], host: str, port: int) -> Iterator[None]:
     families, by_lease = MetricFamilies(), dict[str, Metrics]()
     for worker in workers:
         by_lease.update((name, Metrics(name, families)) for name in leases_of(worker))
-        _add(lambda event: by_lease[event.group].see(event), worker)
+        _subscribe(lambda event: by_lease[event.group].see(event), worker)
     with contextlib.ExitStack() as stack:
         try:
             found = stack.enter_context(
@@ -198,7 +200,7 @@ def _serve(workers: list[Runnable], host: str, port: int) -> Iterator[None]:
         yield
 
 
-def _add(see: OnEvent, worker: Runnable) -> None:
+def _subscribe(see: OnEvent, worker: Runnable) -> None:
     """Call `see` for each of the worker's events, before its own `on_event`."""
     own = worker.on_event
 
@@ -210,7 +212,7 @@ def _add(see: OnEvent, worker: Runnable) -> None:
 
 
 @contextlib.contextmanager
-def saying_whose_error(target: str, what: str = "cannot be loaded") -> Iterator[None]:
+def reporting_user_errors(target: str, what: str = "cannot be loaded") -> Iterator[None]:
     """If user code raises, print its traceback without this library's frames, then a summary, and exit with 1."""
     try:
         yield
@@ -218,7 +220,7 @@ def saying_whose_error(target: str, what: str = "cannot be loaded") -> Iterator[
         raise
     except Exception as exc:
         traceback.print_exception(trim_traceback(exc))
-        complain(f"{target} {what}: {type(exc).__name__}: {exc}")
+        print_error(f"{target} {what}: {type(exc).__name__}: {exc}")
         raise typer.Exit(1) from exc
 
 
@@ -228,21 +230,23 @@ def load(target: str) -> type[GroupWorker[Any] | ShardWorker] | Scheduler:
     Raises:
         typer.BadParameter: the target does not exist, or is neither of these.
     """
-    place, _, name = target.rpartition(":")
-    if not place or not name.isidentifier():  # C:\jobs.py has a colon but no class name
+    location, _, name = target.rpartition(":")
+    if not location or not name.isidentifier():  # C:\jobs.py has a colon but no class name
         raise typer.BadParameter(
             f"Invalid target {target!r}. Use path/to/file.py:NAME or package.module:NAME, where NAME is a worker class "
             "(mailer.py:Mailer) or a Scheduler (shop.py:jobs)"
         )
-    module = import_place(place)
+    module = import_application(location)
     found = getattr(module, name, None)
     if _is_runnable(found):
         return cast(type[GroupWorker[Any] | ShardWorker] | Scheduler, found)
-    there = [other for other, value in vars(module).items() if _is_runnable(value)]
+    available = [other for other, value in vars(module).items() if _is_runnable(value)]
     what = "does not exist" if found is None else "is not a worker class (such as a TokenWorker) or a Scheduler"
-    raise typer.BadParameter(f"{name} in {place} {what}. Available: {', '.join(sorted(there)) or 'none'}")
+    raise typer.BadParameter(f"{name} in {location} {what}. Available: {', '.join(sorted(available)) or 'none'}")
 
 
 def _is_runnable(found: object) -> bool:
     kinds = (GroupWorker, ShardWorker)
-    return isinstance(found, Scheduler) or (isinstance(found, type) and issubclass(found, kinds) and found not in _OURS)
+    return isinstance(found, Scheduler) or (
+        isinstance(found, type) and issubclass(found, kinds) and found not in _BASE_CLASSES
+    )

@@ -18,23 +18,22 @@ import typer
 from discovery.signals import SignalQueue
 from election import Register, look
 from election.clock import SystemClock, wall_ms
-from election.durations import to_seconds
+from election.durations import format_duration, to_seconds
 from election.record import Record
 from politics.cli import common
 from politics.cli.common import (
     ServersOption,
     StoreOption,
     aligned,
-    complain,
+    open_store,
     out,
-    register_of,
-    same_store,
-    say,
-    span,
-    when_the_store_answers,
+    print_error,
+    print_wrapped,
+    store_options,
+    store_retry_policy,
 )
 from politics.cli.durations import DURATION, duration
-from politics.cli.run import load, saying_whose_error
+from politics.cli.run import load, reporting_user_errors
 from politics.ops.overview.control import give_orders
 from politics.ops.overview.row import lease_left
 from politics.scheduling.scheduler import Scheduler
@@ -48,7 +47,7 @@ MAX_RETRY_SECONDS = 2.0
 EXIT_NOT_FINISHED = 75
 LOST_TRIGGER = "The store lost the group's record, and the trigger with it. Run the command again"
 
-ENDS = {FAILED: "failed", INTERRUPTED: "was interrupted"}
+OUTCOME_TEXTS = {FAILED: "failed", INTERRUPTED: "was interrupted"}
 
 GroupArgument = Annotated[str, typer.Argument(metavar="GROUP", help="The name of the group.")]
 
@@ -83,13 +82,13 @@ def next(  # noqa: A001 - the command's name
 
     Example: politics next "0 3 * * 1-5" --timezone Europe/Berlin
     """
-    begin = _instant(after) if after is not None else wall_ms()
+    begin = _parse_instant(after) if after is not None else wall_ms()
     schedules = _schedules_of(target, timezone)
     for rules in schedules:
-        for surprise in rules.schedule.surprises:
-            complain(f"{rules.group}: {surprise}")
-    each = [_ticks(rules, begin) for rules in schedules]
-    found = list(itertools.islice(heapq.merge(*each, key=lambda pair: pair[0]), number))
+        for pitfall in rules.schedule.surprises:
+            print_error(f"{rules.group}: {pitfall}")
+    streams = [_ticks(rules, begin) for rules in schedules]
+    found = list(itertools.islice(heapq.merge(*streams, key=lambda pair: pair[0]), number))
     if as_json:
         out.print(json.dumps([format_instant(tick) for tick, _ in found]))
         return
@@ -97,11 +96,11 @@ def next(  # noqa: A001 - the command's name
     for line in aligned([_row(tick, rules, named=several) for tick, rules in found]) if found else ():
         out.print(line)
     if len(found) < number:
-        say("no more ticks")
+        print_wrapped("no more ticks")
     for rules in schedules:
         if rules.jitter:
-            whose = f"each run of {rules.group}" if several else "each run"
-            say(f"jitter delays {whose} by up to {rules.jitter / 1000:g} s")
+            subject = f"each run of {rules.group}" if several else "each run"
+            print_wrapped(f"jitter delays {subject} by up to {rules.jitter / 1000:g} s")
 
 
 def _ticks(rules: TickPolicy, begin: int) -> Iterator[tuple[int, TickPolicy]]:
@@ -110,7 +109,7 @@ def _ticks(rules: TickPolicy, begin: int) -> Iterator[tuple[int, TickPolicy]]:
     )
 
 
-def _instant(text: str) -> int:
+def _parse_instant(text: str) -> int:
     """Parse `--after` into Unix milliseconds."""
     try:
         moment = datetime.fromisoformat(text)
@@ -139,7 +138,7 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
     if timezone is not None:
         raise typer.BadParameter("--timezone applies only to a cron expression. Set `timezone` in the worker's class")
     os.environ.setdefault("POLITICS_STORE", "memory://")  # avoids the warning about the default store
-    with saying_whose_error(target):
+    with reporting_user_errors(target):
         found = load(target)
         worker = found if isinstance(found, Scheduler) else found()
     if isinstance(worker, Scheduler):
@@ -158,11 +157,16 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
 
 def _row(tick: int, rules: TickPolicy, *, named: bool) -> tuple[str, ...]:
     """Return a tick's cells: local time, UTC, time remaining and, if `named`, the job."""
-    there = to_datetime(tick).astimezone(rules.schedule.zone)
-    millis = f"{there:.%f}"[:4] if tick % 1000 else ""
+    local_time = to_datetime(tick).astimezone(rules.schedule.zone)
+    millis = f"{local_time:.%f}"[:4] if tick % 1000 else ""
     left = (tick - wall_ms()) / 1000
-    away = f"in {span(left)}" if left >= 0 else f"{span(-left)} ago"
-    return f"{there:%a %Y-%m-%d %H:%M:%S}{millis} {there:%Z}", format_instant(tick), away, *[rules.group] * named
+    relative = f"in {format_duration(left)}" if left >= 0 else f"{format_duration(-left)} ago"
+    return (
+        f"{local_time:%a %Y-%m-%d %H:%M:%S}{millis} {local_time:%Z}",
+        format_instant(tick),
+        relative,
+        *[rules.group] * named,
+    )
 
 
 def pause(group: GroupArgument, store: StoreOption = None, servers: ServersOption = None) -> None:
@@ -174,12 +178,12 @@ def pause(group: GroupArgument, store: StoreOption = None, servers: ServersOptio
 
     The pause survives failovers. If the store loses it, running workers restore it.
     """
-    with register_of(store, servers) as register:
+    with open_store(store, servers) as register:
         if give_orders(register, group, {PAUSED: True}).get(PAUSED):
-            say(f"{group} is already paused")
+            print_wrapped(f"{group} is already paused")
         else:
-            again = f"politics resume {quote(group)}{same_store(store, servers)}"
-            say(f"{group} is paused. To resume it, run: {again}")
+            again = f"politics resume {quote(group)}{store_options(store, servers)}"
+            print_wrapped(f"{group} is paused. To resume it, run: {again}")
 
 
 def resume(group: GroupArgument, store: StoreOption = None, servers: ServersOption = None) -> None:
@@ -187,11 +191,11 @@ def resume(group: GroupArgument, store: StoreOption = None, servers: ServersOpti
 
     The leader notices within a second or two. Skipped runs are not caught up.
     """
-    with register_of(store, servers) as register:
+    with open_store(store, servers) as register:
         if give_orders(register, group, {PAUSED: None}).get(PAUSED):
-            say(f"{group} is resumed")
+            print_wrapped(f"{group} is resumed")
         else:
-            say(f"{group} is not paused")
+            print_wrapped(f"{group} is not paused")
 
 
 def trigger(
@@ -203,7 +207,7 @@ def trigger(
         typer.Option(
             help="How long to wait for the run to finish. 0 returns immediately.",
             metavar=DURATION,
-            parser=duration(),
+            parser=duration(infinite=False),
             show_default="forever",
         ),
     ] = None,
@@ -223,19 +227,19 @@ def trigger(
     Example: politics trigger billing --servers localhost:11211
     """
     identity = secrets.token_hex(4)
-    with register_of(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
+    with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
         give_orders(register, group, {TRIGGER: identity}, scheduled=True)
-        say(f"triggered {group}")
+        print_wrapped(f"triggered {group}")
         if wait != 0:
-            raise typer.Exit(_Run(register, group, identity, signals).follow(wait))
+            raise typer.Exit(_TriggeredRun(register, group, identity, signals).follow(wait))
 
 
-class _Run:
+class _TriggeredRun:
     """Follows a triggered run through the group's record."""
 
     def __init__(self, register: Register, group: str, identity: str, signals: SignalQueue) -> None:
         self._register, self._group, self._identity, self._signals = register, group, identity, signals
-        self._told = ""
+        self._last_message = ""
         self._tick: int | None = None
 
     def follow(self, wait: float | None) -> int:
@@ -243,57 +247,59 @@ class _Run:
         now = SystemClock().now
         end = math.inf if wait is None else now() + wait
         while True:
-            answer = when_the_store_answers(self._signals, end, MAX_RETRY_SECONDS, self._complain)
-            if (status := self._look(answer(look, self._register, self._group))) is not None:
+            retrying = store_retry_policy(self._signals, end, MAX_RETRY_SECONDS, self._report_outage)
+            if (status := self._check_progress(retrying(look, self._register, self._group))) is not None:
                 return status
             if now() >= end:
                 what = "started" if self._tick is None else "finished"
-                complain(f"The run has not {what} within {wait:g} s. It was not canceled")
+                print_error(f"The run has not {what} within {wait:g} s. It was not canceled")
                 return EXIT_NOT_FINISHED
             common.pause(self._signals, min(POLL_SECONDS, max(0.0, end - now())))
 
-    def _look(self, record: Record | None) -> int | None:
+    def _check_progress(self, record: Record | None) -> int | None:
         """Report any progress, and return the exit code if the run has finished."""
         tick = read_note(record.note) if record else None
         if record is None or tick is None:
-            complain(LOST_TRIGGER)
+            print_error(LOST_TRIGGER)
             return 1
         if tick.trigger != self._identity:
-            return self._wait_for_its_turn(record)
+            return self._check_pending(record)
         if self._tick is None and tick.at % 1000:
             self._tick = tick.at
         if tick.at != self._tick:
-            self._say(f"{record} ran it, but a later tick has started: see the log for the result")
+            self._report(f"{record} ran it, but a later tick has started: see the log for the result")
             return 0
         if tick.work == RUNNING:
-            self._say(f"{record} is running it as {format_instant(tick.at)}")
+            self._report(f"{record} is running it as {format_instant(tick.at)}")
             return None
         if tick.work == RAN:
-            self._say(f"{record} finished it as {format_instant(tick.at)}")
+            self._report(f"{record} finished it as {format_instant(tick.at)}")
             return 0
-        complain(f"{record} ran it as {format_instant(tick.at)}, and it {ENDS[tick.work]}. See the worker's log")
+        print_error(
+            f"{record} ran it as {format_instant(tick.at)}, and it {OUTCOME_TEXTS[tick.work]}. See the worker's log"
+        )
         return 1
 
-    def _wait_for_its_turn(self, record: Record) -> int | None:
+    def _check_pending(self, record: Record) -> int | None:
         other = record.orders.get(TRIGGER)
         if not isinstance(other, str):
-            complain(LOST_TRIGGER)
+            print_error(LOST_TRIGGER)
             return 1
         if other != self._identity:
-            self._say("another trigger was sent since: the job runs once for both")
+            self._report("another trigger was sent since: the job runs once for both")
             self._identity = other
         if not lease_left(record, time.time()):
-            self._say("no leader: the next leader will run it")
+            self._report("no leader: the next leader will run it")
         return None
 
-    def _say(self, news: str) -> None:
+    def _report(self, message: str) -> None:
         """Print a line unless it repeats the previous one."""
-        if news != self._told:
-            say(news)
-        self._told = news
+        if message != self._last_message:
+            print_wrapped(message)
+        self._last_message = message
 
-    def _complain(self, news: str) -> None:
+    def _report_outage(self, message: str) -> None:
         """Report a store outage once."""
-        if self._told != "silence":
-            complain(news)
-        self._told = "silence"
+        if self._last_message != "silence":
+            print_error(message)
+        self._last_message = "silence"

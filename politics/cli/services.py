@@ -18,16 +18,22 @@ from discovery.registry import Watch
 from discovery.remote import Client, Proxy, RemoteStream, Unknown, address_of
 from discovery.rings import RingFinger
 from discovery.signals import SignalQueue
-from politics.cli.common import ServersOption, complain, out, say
+from politics.cli.common import ServersOption, out, print_error, print_wrapped
 from politics.cli.dnssd import list_type
 from politics.cli.durations import DURATION, duration
-from politics.cli.leased_command import LEASE_LOST, collected, need_a_guard, run_while, telling_a_service_manager
-from politics.cli.lock import NOT_ACQUIRED
+from politics.cli.leased_command import (
+    EXIT_LEASE_LOST,
+    notifying_systemd,
+    require_watchdog,
+    run_while,
+    signals_to_handle,
+)
+from politics.cli.lock import EXIT_NOT_ACQUIRED
 from politics.cli.readonly import existing_register
 from politics.ops.overview.services import describe_service
 from politics.settings import interfaces
 
-LISTEN = 1.0
+BROWSE_SECONDS = 1.0
 """Long enough for every service on the network to respond."""
 
 RingOption = Annotated[
@@ -93,14 +99,14 @@ def services(
             raise typer.BadParameter("--type cannot be combined with --watch, --store, --servers or --ring")
         list_type(service_type, interface or interfaces(), as_json=as_json)
         return
-    with opened(store, servers, ring, secret, interface) as registry:
+    with open_registry(store, servers, ring, secret, interface) as registry:
         if watch:
             with SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
                 reporting = (registry.watch(), as_json, signals)
-                threading.Thread(target=report, args=reporting, name="report", daemon=True).start()
+                threading.Thread(target=print_changes, args=reporting, name="report", daemon=True).start()
                 number = signals.get()
             raise typer.Exit(128 + number if number else 1)
-        threading.Event().wait(LISTEN)
+        threading.Event().wait(BROWSE_SECONDS)
         rows = [describe_service(service, registry.on_loan(service)) for service in registry.services()]
     if as_json:
         out.print(json.dumps(rows))
@@ -108,11 +114,11 @@ def services(
         for row in rows:
             url, *rest = cells(row)
             out.print(url)
-            say(f"  {'  '.join(rest)}", 4)
+            print_wrapped(f"  {'  '.join(rest)}", 4)
         if not rows:
             out.print("no services")
             if not (store or servers or ring):
-                complain(
+                print_error(
                     "Only mDNS was searched. Add --store for services that use Registry(store=...), "
                     "or check multicast with `politics doctor`"
                 )
@@ -120,7 +126,7 @@ def services(
 
 def lookup(
     url: UrlArgument,
-    timeout: TimeoutOption = LISTEN,
+    timeout: TimeoutOption = BROWSE_SECONDS,
     store: StoreOption = None,
     servers: ServersOption = None,
     ring: RingOption = None,
@@ -131,7 +137,7 @@ def lookup(
 
     Exits with 1 if the service is not found or is on loan.
     """
-    with opened(store, servers, ring, secret, interface) as registry:
+    with open_registry(store, servers, ring, secret, interface) as registry:
         found = find(registry, url, timeout)
     out.print(str(address_of(found)) if isinstance(found, Proxy) else found)
 
@@ -143,7 +149,7 @@ def call(
         list[str] | None,
         typer.Argument(metavar="ARG", help="A JSON value or a plain string."),
     ] = None,
-    timeout: TimeoutOption = LISTEN,
+    timeout: TimeoutOption = BROWSE_SECONDS,
     within: Annotated[
         float | None,
         typer.Option(
@@ -166,19 +172,19 @@ def call(
 
     Example: politics call distributed://shop/Stock count '"apples"' 3
     """
-    values = [parsed(each) for each in arguments or []]
-    with opened(store, servers, ring, secret, interface, within) as registry:
+    values = [parse_argument(value) for value in arguments or []]
+    with open_registry(store, servers, ring, secret, interface, within) as registry:
         found = find(registry, url, timeout)
         if not isinstance(found, Proxy):
-            complain(f"Cannot call {url}: it is a plain address ({found}), not a remote object")
+            print_error(f"Cannot call {url}: it is a plain address ({found}), not a remote object")
             raise typer.Exit(1)
         try:
             # `getattr` would also find the proxy's own attributes, such as `__class__`.
-            answer = type(found).__getattr__(found, method)(*values)
-            for each in answer if isinstance(answer, RemoteStream) else [answer]:
-                out.print(shown(each))
+            result = type(found).__getattr__(found, method)(*values)
+            for value in result if isinstance(result, RemoteStream) else [result]:
+                out.print(format_result(value))
         except Exception as exc:  # the remote method can raise anything
-            complain(f"{type(exc).__name__}: {exc}")
+            print_error(f"{type(exc).__name__}: {exc}")
             raise typer.Exit(1) from exc
 
 
@@ -221,20 +227,20 @@ def borrow(
 
     Example: politics borrow distributed://lab/Printer --wait 60 -- ./print_all
     """
-    need_a_guard(f"use `with registry.borrow({url!r}):` in a Python program")
-    with opened(store, servers, ring, secret, interface) as registry, telling_a_service_manager():
-        loan, status = registry.borrow(url, ttl=ttl, timeout=wait), LEASE_LOST
+    require_watchdog(f"use `with registry.borrow({url!r}):` in a Python program")
+    with open_registry(store, servers, ring, secret, interface) as registry, notifying_systemd():
+        loan, status = registry.borrow(url, ttl=ttl, timeout=wait), EXIT_LEASE_LOST
         try:
-            with contextlib.suppress(LoanLost), loan, SignalQueue(*collected()) as signals:
+            with contextlib.suppress(LoanLost), loan, SignalQueue(*signals_to_handle()) as signals:
                 status = run_while(loan, ttl, command, {"POLITICS_SERVICE": loan.address}, signals)
         except ServiceOnLoan as exc:
-            complain(exc)
-            status = NOT_ACQUIRED
+            print_error(exc)
+            status = EXIT_NOT_ACQUIRED
     raise typer.Exit(status)
 
 
 @contextlib.contextmanager
-def opened(
+def open_registry(
     store: str | None,
     servers: list[str] | None,
     ring: str | None,
@@ -257,23 +263,23 @@ def opened(
         register = stack.enter_context(existing_register(store, servers)) if store or servers else None
         if register:
             register.identity()
-        place = Registry(
+        registry = Registry(
             store=register, ring=ring, secret=secret, interfaces=interface or interfaces(), timeout=timeout
         )
-        yield stack.enter_context(place)
+        yield stack.enter_context(registry)
 
 
-def report(watch: Watch, as_json: bool, signals: SignalQueue) -> None:
+def print_changes(watch: Watch, as_json: bool, signals: SignalQueue) -> None:
     """Print each change. If stdout is closed, put 0 into `signals` to end the command."""
     with contextlib.suppress(BrokenPipeError):
         for change in watch:
             if change.missed:
-                complain(f"{change.missed} changes were dropped")
+                print_error(f"{change.missed} changes were dropped")
             row = {"change": change.kind, **describe_service(change.service, change.on_loan)}
             if as_json:
                 out.print(json.dumps(row))
             else:
-                say("  ".join([change.kind, *cells(row)]), 4)
+                print_wrapped("  ".join([change.kind, *cells(row)]), 4)
     signals.put(0)
 
 
@@ -282,7 +288,7 @@ def find(registry: Registry, url: str, timeout: float) -> Any:
     return registry.lookup(url, timeout=timeout) if "://" in url else registry.find(url, timeout=timeout)
 
 
-def parsed(text: str) -> Any:
+def parse_argument(text: str) -> Any:
     """Parse an argument as JSON, falling back to a plain string.
 
     Raises:
@@ -290,7 +296,7 @@ def parsed(text: str) -> Any:
     """
     text = text.removeprefix("\N{ZERO WIDTH NO-BREAK SPACE}")  # a byte-order mark, e.g. from "$(cat file)"
     try:
-        return json.loads(text, parse_constant=_no_number)
+        return json.loads(text, parse_constant=_reject_constant)
     except ValueError as exc:
         if text.lstrip().startswith(("{", "[", '"')):
             hint = """To pass a string, quote it: '"[a]"'"""
@@ -298,12 +304,12 @@ def parsed(text: str) -> Any:
         return text
 
 
-def _no_number(word: str) -> None:
+def _reject_constant(word: str) -> None:
     """Reject `NaN` and `Infinity`, which Python accepts but JSON does not. They may be meant as strings."""
     raise ValueError(f"{word} is not allowed")
 
 
-def shown(answer: Any) -> str:
+def format_result(result: Any) -> str:
     """Format a call's result as JSON, escaping only what the output cannot encode or display."""
 
     def encoded(value: Any) -> str:
@@ -311,9 +317,9 @@ def shown(answer: Any) -> str:
         return json.dumps(value, ensure_ascii=not plain, default=as_json)
 
     try:
-        text = encoded(answer)
+        text = encoded(result)
     except TypeError:  # keys that JSON cannot encode
-        text = encoded(repr(answer))
+        text = encoded(repr(result))
     return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in text)
 
 

@@ -9,12 +9,12 @@ from typing import Annotated, Any
 
 import typer
 
-from politics.cli.common import ServersOption, StoreOption, as_typed
+from politics.cli.common import ServersOption, StoreOption, join_servers
 from politics.cli.durations import DURATION, duration
-from politics.cli.importing import import_place
-from politics.cli.leased_command import telling_a_service_manager
+from politics.cli.importing import import_application
+from politics.cli.leased_command import notifying_systemd
 from politics.cli.logs import LogLevel, configure
-from politics.cli.run import LogLevelOption, saying_whose_error
+from politics.cli.run import LogLevelOption, reporting_user_errors
 from politics.leading.shared import Shared
 from politics.runtime.validation import check_plain_callables
 
@@ -57,25 +57,25 @@ def share(
     Example: politics share tasks.py --servers localhost:11211
     """
     configure(log_level, as_json=False)
-    with saying_whose_error(file):
-        module = import_place(file)
+    with reporting_user_errors(file):
+        module = import_application(file)
     found = {name: getattr(module, name, None) for name in ("server", "client")}
     server, client = (function if callable(function) else None for function in found.values())
     if not server and not client:
         raise typer.BadParameter(f"{file} has nothing to run. Define server(), client(object) or both")
     check_plain_callables(file, [("server", server), ("client", client)])
     name = name or (Path(file).stem if file.endswith(".py") else file.rpartition(".")[2])
-    options: dict[str, Any] = {"store": store, "servers": as_typed(servers), "lease_ttl": ttl}
+    options: dict[str, Any] = {"store": store, "servers": join_servers(servers), "lease_ttl": ttl}
     shared = Shared(name, server, **options)
     if not client:
         shared.process()
         return
-    with _ended_by_sigterm(), telling_a_service_manager(), saying_whose_error(file, "failed"), shared as proxy:
+    with _raise_on_sigterm(), notifying_systemd(), reporting_user_errors(file, "failed"), shared as proxy:
         client(proxy)
 
 
 @contextlib.contextmanager
-def _ended_by_sigterm() -> Iterator[None]:
+def _raise_on_sigterm() -> Iterator[None]:
     """Make SIGTERM raise inside the block, as Ctrl-C does, so that `finally` blocks run.
 
     The client is interrupted rather than asked to stop, because we cannot know where it is safe for it to stop.

@@ -16,19 +16,19 @@ from rich.text import Text
 from discovery.errors import MulticastUnavailable
 from discovery.signals import SignalQueue
 from election import BadStoreURL, Register, open_register
-from politics.cli.check import PATIENCE, PAUSE, check, end
+from politics.cli.check import POLL_SECONDS, RECHECK_SECONDS, check, exit_with
 from politics.cli.common import (
     ServersOption,
     StoreOption,
-    complain,
-    name_of_store,
     out,
     pause,
+    print_error,
+    store_address,
 )
 from politics.cli.durations import DURATION
-from politics.cli.lock import seconds
+from politics.cli.lock import parse_period
 from politics.cli.readonly import existing_register, without_creating
-from politics.cli.status_view import fitting, picture
+from politics.cli.status_view import render_status, render_to_fit
 from politics.ops.overview.announced import STORE, from_announcements, is_announced
 from politics.ops.overview.groups import FEW, Rows
 from politics.ops.overview.health_check import Status
@@ -59,7 +59,7 @@ def status(
     ran_within: Annotated[
         float | None,
         typer.Option(
-            parser=seconds,
+            parser=parse_period,
             help="With --check: require a successful run of each GROUP in this period, e.g. 26h.",
             metavar=DURATION,
         ),
@@ -93,40 +93,40 @@ def status(
     configured = store is not None or bool(servers) or "POLITICS_STORE" in os.environ
 
     @contextlib.contextmanager
-    def opened() -> Iterator[Rows]:
-        with _store(store, servers, configured=configured) as (register, where), network(register) as heard:
+    def open_rows() -> Iterator[Rows]:
+        with _store(store, servers, configured=configured) as (register, where), discover_peers(register) as peers:
             # JSON includes every row, because a script cannot read the hint about hidden ones.
-            yield Rows(register, where, groups, heard, math.inf if as_json else FEW)
+            yield Rows(register, where, groups, peers, math.inf if as_json else FEW)
 
     if checks:
         if watch or wide or as_json:
-            end(Status.UNKNOWN, "--check cannot be combined with --watch, --wide or --json")
+            exit_with(Status.UNKNOWN, "--check cannot be combined with --watch, --wide or --json")
         if ran_within and not groups:
-            end(Status.UNKNOWN, "--ran-within requires at least one GROUP")
+            exit_with(Status.UNKNOWN, "--ran-within requires at least one GROUP")
         named = store or servers or os.environ.get("POLITICS_STORE")
-        check(opened, groups, "" if named else f"({explain_default_store()}: add --store)", ran_within)
+        check(open_rows, groups, "" if named else f"({explain_default_store()}: add --store)", ran_within)
     if ran_within:
         raise typer.BadParameter("--ran-within requires --check")
-    with opened() as rows:
+    with open_rows() as rows:
         history, live = History(), watch and not as_json and out.is_live
 
-        def show(patience: float = 0.0) -> Text | str:
-            found, until = rows.look(), time.monotonic() + patience
+        def show(recheck_seconds: float = 0.0) -> Text | str:
+            found, until = rows.look(), time.monotonic() + recheck_seconds
             while time.monotonic() < until and any(row["state"] == "silent" for row in found):
                 history.see(found, rows.now)  # it may only be clock skew: wait for a renewal
-                time.sleep(PAUSE)
+                time.sleep(POLL_SECONDS)
                 found = rows.look()
             found = [rows.with_suggestion(row if configured else from_announcements(row)) for row in found]
             if as_json:
-                return json.dumps([printed(row) for row in found])
+                return json.dumps([json_row(row) for row in found])
             history.see([row for row in found if not is_announced(row)], rows.now)
             nothing = not configured and all(row["state"] == "unknown" and "similar" not in row for row in found)
-            told = found, rows.hint or (NOTHING_FOUND if nothing else ""), history.wrong(rows.now)
-            return fitting(*told, wide=wide) if live else picture(*told, wide=wide)
+            view = found, rows.hint or (NOTHING_FOUND if nothing else ""), history.wrong(rows.now)
+            return render_to_fit(*view, wide=wide) if live else render_status(*view, wide=wide)
 
-        first = show(0.0 if watch else PATIENCE)
+        first = show(0.0 if watch else RECHECK_SECONDS)
         if rows.trouble:
-            complain(rows.trouble)
+            print_error(rows.trouble)
         if not watch:
             out.print(first)
             raise typer.Exit(rows.status)
@@ -149,7 +149,7 @@ def _store(store: str | None, servers: list[str] | None, *, configured: bool) ->
     """Yield the configured store, or the default file without its warning, and the address to display."""
     if configured:
         with existing_register(store, servers) as register:
-            yield register, name_of_store(store, servers)
+            yield register, store_address(store, servers)
         return
     try:
         url = default_store()
@@ -160,17 +160,17 @@ def _store(store: str | None, servers: list[str] | None, *, configured: bool) ->
 
 
 @contextlib.contextmanager
-def network(register: Register) -> Iterator[Callable[[], list[Peer]]]:
+def discover_peers(register: Register) -> Iterator[Callable[[], list[Peer]]]:
     """Yield a function that returns the discovered peers. If discovery is unavailable, report why."""
     with contextlib.ExitStack() as stack:
         try:
-            heard = stack.enter_context(listening(register))
+            peers = stack.enter_context(listening(register))
         except MulticastUnavailable as exc:
-            complain(f"Cannot discover members: {exc}")
-            heard = list
-        yield heard
+            print_error(f"Cannot discover members: {exc}")
+            peers = list
+        yield peers
 
 
-def printed(row: dict[str, Any]) -> dict[str, Any]:
+def json_row(row: dict[str, Any]) -> dict[str, Any]:
     """Return a row as `--json` prints it."""
     return {key: value for key, value in row.items() if key not in TIMES} | {"source": row.get("source", STORE)}

@@ -7,12 +7,13 @@ from typing import Any
 
 from rich.text import Text
 
-from politics.cli.common import BELOW, aligned, fits, lines_of, out, span, styled, wrapped
+from election.durations import format_duration
+from politics.cli.common import CONTINUATION_INDENT, aligned, fits, out, screen_lines, styled, wrapped
 from politics.ops.overview.announced import is_announced
 from politics.ops.overview.incidents import Trouble
 from politics.ops.overview.summaries import remarks, work_of
 
-REMARKED = ("unreadable", "shards", "split", "elsewhere", "paused")
+KINDS_IN_REMARKS = ("unreadable", "shards", "split", "elsewhere", "paused")
 """The kinds of problem that `remarks` already describes."""
 
 STATE_COLOURS = {
@@ -24,7 +25,7 @@ STATE_COLOURS = {
 Row = dict[str, Any]
 
 
-def picture(rows: list[Row], hint: str = "", troubles: Sequence[Trouble] = (), *, wide: bool = False) -> Text:
+def render_status(rows: list[Row], hint: str = "", troubles: Sequence[Trouble] = (), *, wide: bool = False) -> Text:
     """Render one line per group, with its problems and members below it. Nothing is truncated."""
     table = _table(rows, wide)
     below = out.is_screen and not fits(table)
@@ -32,36 +33,36 @@ def picture(rows: list[Row], hint: str = "", troubles: Sequence[Trouble] = (), *
         table = [row[:-1] for row in table]
     lines = _with_title(table)
     for row, line in zip(rows, lines[1:], strict=True):
-        wrong = [each.text for each in troubles if each.about == row["group"] and each.kind not in REMARKED]
+        problems = [item.text for item in troubles if item.about == row["group"] and item.kind not in KINDS_IN_REMARKS]
         alone = below and row["leader"] and not any(member["leads"] for member in row["members"])
         reason = {"trouble": ""} if row["state"] == "unreachable" else {}  # shown once, in the footer
-        told = [*wrong, *([f"{leader(row)} leads"] if alone else ()), *remarks(row | reason, wide)]
-        _colour_state(line, row, troubled=bool(wrong))
-        line.append_text(_below([*told, *_announced_store(row)]))
+        details = [*problems, *([f"{leader(row)} leads"] if alone else ()), *remarks(row | reason, wide)]
+        _colour_state(line, row, troubled=bool(problems))
+        line.append_text(_details([*details, *_announced_store(row)]))
     lines = lines if rows else [styled(("no groups", "bold"))]
-    about = dict.fromkeys(each.about for each in troubles if each.about)
-    if about and out.is_screen and sum(len(lines_of(line)) for line in lines) >= out.size.height:
+    about = dict.fromkeys(item.about for item in troubles if item.about)
+    if about and out.is_screen and sum(len(screen_lines(line)) for line in lines) >= out.size.height:
         lines.append(wrapped(styled(f"needs attention: {', '.join(about)}"), out))  # the details may have scrolled away
-    return Text("\n").join([*lines, *_last(rows, hint)])
+    return Text("\n").join([*lines, *_footer(rows, hint)])
 
 
-def fitting(rows: list[Row], hint: str, troubles: Sequence[Trouble], *, wide: bool = False) -> Text:
+def render_to_fit(rows: list[Row], hint: str, troubles: Sequence[Trouble], *, wide: bool = False) -> Text:
     """Render the status to fit the screen. If it is too long, show only leaders and problems, worst first."""
     room = out.size.height - 1  # leave a line for the cursor
-    if len(whole := lines_of(picture(rows, hint, troubles, wide=wide))) <= room:
+    if len(whole := screen_lines(render_status(rows, hint, troubles, wide=wide))) <= room:
         return Text("\n").join(whole)
-    wrong: dict[str, list[str]] = {}  # worst first, like `troubles`
-    for each in troubles:
-        wrong.setdefault(each.about, []).append(each.text)
-    rows = sorted(rows, key=lambda row: [*wrong, row["group"]].index(row["group"]))
+    problems: dict[str, list[str]] = {}  # worst first, like `troubles`
+    for item in troubles:
+        problems.setdefault(item.about, []).append(item.text)
+    rows = sorted(rows, key=lambda row: [*problems, row["group"]].index(row["group"]))
     table = _with_source(
         [("group", "state", "leader"), *((row["group"] or "-", row["state"], leader(row)) for row in rows)], rows
     )
     title, *groups = _with_title(table)
-    lines, last, left = lines_of(title), lines_of(Text("\n").join(_last(rows, hint))), len(rows)
+    lines, last, left = screen_lines(title), screen_lines(Text("\n").join(_footer(rows, hint))), len(rows)
     for row, line in zip(rows, groups, strict=True):
-        _colour_state(line, row, troubled=row["group"] in wrong)
-        more = lines_of(line.append_text(_below(wrong.get(row["group"], []))))
+        _colour_state(line, row, troubled=row["group"] in problems)
+        more = screen_lines(line.append_text(_details(problems.get(row["group"], []))))
         if len(lines) + len(more) + 2 + len(last) > room:
             break
         lines, left = [*lines, *more], left - 1
@@ -110,29 +111,31 @@ def _with_title(table: Sequence[Sequence[str]]) -> list[Text]:
     return [title, *lines]
 
 
-def _below(told: Sequence[str]) -> Text:
+def _details(details: Sequence[str]) -> Text:
     """Return the indented detail lines of a group."""
-    return Text().join(Text("\n").append_text(wrapped(styled(f"  {text}"), out, BELOW)) for text in told)
+    return Text().join(
+        Text("\n").append_text(wrapped(styled(f"  {text}"), out, CONTINUATION_INDENT)) for text in details
+    )
 
 
-def _last(rows: list[Row], hint: str) -> list[Text]:
+def _footer(rows: list[Row], hint: str) -> list[Text]:
     """Return the footer: the stores, any connection errors, and the hint."""
-    places = dict.fromkeys(row["store"] for row in rows if row["store"] and not is_announced(row))
-    stores = [f"store: {shlex.quote(place)}" for place in places]
+    addresses = dict.fromkeys(row["store"] for row in rows if row["store"] and not is_announced(row))
+    stores = [f"store: {shlex.quote(place)}" for place in addresses]
     if any(map(is_announced, rows)):
         stores.append("mDNS rows show what the workers announce. Add --store URL to read the leases.")
-    silent = dict.fromkeys(row["trouble"] for row in rows if row["state"] == "unreachable")
-    return [wrapped(styled(text), out) for text in [*stores, *silent, hint] if text]
+    errors = dict.fromkeys(row["trouble"] for row in rows if row["state"] == "unreachable")
+    return [wrapped(styled(text), out) for text in [*stores, *errors, hint] if text]
 
 
 def cells(row: Row, wide: bool) -> tuple[str, ...]:
     """Return a group's cells. The leader comes last because it may be long."""
-    slot = [str(each) for each in (row.get("slot"), work_of(row)) if each]
+    slot = [str(item) for item in (row.get("slot"), work_of(row)) if item]
     if "tick" in row:
         slot = ["tick", slot[-1]] if row["tick"] else []
     if "shards" in row:
         slot = [str(row["shards"]["count"]), "shards"]
-    renewed = f"{span(row['renewed'])} ago" if "renewed" in row else "-"
+    renewed = f"{format_duration(row['renewed'])} ago" if "renewed" in row else "-"
     return (
         row["group"] or "-",
         row["state"],

@@ -15,12 +15,12 @@ DASHES = "-- "
 EPILOG_PREFIXES = ("Exit status:", "Example: ")
 """Docstring paragraphs that follow the options, as in a man page."""
 NEGATIVE_NUMBER = r"-((0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?|Infinity)"
-WHOLE = "\N{NON-BREAKING HYPHEN}"
+NO_BREAK_HYPHEN = "\N{NON-BREAKING HYPHEN}"
 """Replaces hyphens while text is wrapped, so that no line breaks inside an option's name."""
 MAX_COLUMNS = 80
 
 
-class Wrapped:
+class WrappedHelp:
     """Mixin that wraps help to the terminal's width."""
 
     help: str | None
@@ -29,21 +29,21 @@ class Wrapped:
     def get_help(self, ctx: Any) -> str:
         ctx.terminal_width = max(min(shutil.get_terminal_size().columns, MAX_COLUMNS) - 2, 20)
         text: str = super().get_help(ctx)  # type: ignore[misc]
-        return text.replace(WHOLE, "-")
+        return text.replace(NO_BREAK_HYPHEN, "-")
 
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
         if self.help:
             formatter.write_paragraph()
             with formatter.indentation():
-                formatter.write_text(self.help.replace("-", WHOLE))
+                formatter.write_text(self.help.replace("-", NO_BREAK_HYPHEN))
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
         if self.epilog:
             formatter.write_paragraph()
-            formatter.write_text(self.epilog.replace("-", WHOLE))
+            formatter.write_text(self.epilog.replace("-", NO_BREAK_HYPHEN))
 
 
-class Command(Wrapped, TyperCommand):
+class Command(WrappedHelp, TyperCommand):
     """A command whose help shows arguments and options as they are typed."""
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
@@ -94,7 +94,7 @@ def is_command(words: list[str]) -> bool:
     return len(words) < 2 or shutil.which(words[0]) is not None or shutil.which(words[1]) is None
 
 
-class Checkable(Command):
+class HealthCheckCommand(Command):
     """A command whose usage errors exit with 3 (UNKNOWN) under `--check`, because Nagios reads 2 as CRITICAL."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -104,13 +104,13 @@ class Checkable(Command):
         except Exception as exc:
             if not checks or not hasattr(exc, "format_message"):  # --help also raises
                 raise
-            from politics.cli.check import end
+            from politics.cli.check import exit_with
             from politics.ops.overview.health_check import Status
 
-            end(Status.UNKNOWN, exc.format_message())
+            exit_with(Status.UNKNOWN, exc.format_message())
 
 
-class NumbersAreArguments(Command):
+class NegativeNumberCommand(Command):
     """A command that treats `-3` as an argument rather than an option."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -118,7 +118,7 @@ class NumbersAreArguments(Command):
         return super().parse_args(ctx, [f" {word}" if re.fullmatch(NEGATIVE_NUMBER, word) else word for word in args])
 
 
-class Group(Wrapped, TyperGroup):
+class Group(WrappedHelp, TyperGroup):
     """A command group whose help lists each subcommand's summary without truncating it."""
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
@@ -146,8 +146,8 @@ class RootGroup(Group):
                 write_list(title, rows, formatter)
         options = ", ".join(label(param) for param in self.get_params(ctx))
         formatter.write_paragraph()
-        formatter.write_text(f"Options: {options}".replace("-", WHOLE))
-        formatter.write_text("Run `politics COMMAND --help` for options and exit codes.".replace("-", WHOLE))
+        formatter.write_text(f"Options: {options}".replace("-", NO_BREAK_HYPHEN))
+        formatter.write_text("Run `politics COMMAND --help` for options and exit codes.".replace("-", NO_BREAK_HYPHEN))
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         try:
@@ -171,9 +171,9 @@ def _restyle_usage_error(exc: Any, ctx: Any) -> None:
         return
 
     def show(*_: object) -> None:
-        from politics.cli.common import complain, err
+        from politics.cli.common import err, print_error
 
-        complain(exc.format_message().removeprefix("Invalid value: ").removesuffix("."))
+        print_error(exc.format_message().removeprefix("Invalid value: ").removesuffix("."))
         err.print(f"Run `{(getattr(exc, 'ctx', None) or ctx).command_path} --help` for usage.")
 
     exc.show = show
@@ -198,8 +198,8 @@ def _two_columns(lists: Mapping[str, list[tuple[str, str]]]) -> list[str]:
 
 def write_options(params: list[Any], formatter: Any) -> None:
     """Write the Arguments and Options sections."""
-    for title, wanted in (("Arguments", True), ("Options", False)):
-        rows = [(label(param), explanation(param)) for param in params if is_argument(param) is wanted]
+    for title, positional in (("Arguments", True), ("Options", False)):
+        rows = [(label(param), parameter_help(param)) for param in params if is_argument(param) is positional]
         if rows:
             write_list(title, rows, formatter)
     if any(param.metavar == "DURATION" for param in params):
@@ -210,8 +210,8 @@ def write_options(params: list[Any], formatter: Any) -> None:
 def write_list(title: str, rows: list[tuple[str, str]], formatter: Any) -> None:
     """Write a section of names and descriptions. On a narrow terminal, descriptions go below their names."""
     with formatter.section(title):
-        whole = [(name.replace("-", WHOLE), text.replace("-", WHOLE)) for name, text in rows]
-        formatter.write_dl(whole, col_max=30 if formatter.width > 60 else 10)
+        protected = [(name.replace("-", NO_BREAK_HYPHEN), text.replace("-", NO_BREAK_HYPHEN)) for name, text in rows]
+        formatter.write_dl(protected, col_max=30 if formatter.width > 60 else 10)
 
 
 def is_argument(param: Any) -> bool:
@@ -233,12 +233,12 @@ def label(param: Any) -> str:
     return names if param.is_flag else f"{names} {param.metavar or param.name.upper()}"
 
 
-def explanation(param: Any) -> str:
+def parameter_help(param: Any) -> str:
     """Return a parameter's help, with its default and its environment variable."""
-    told, default = getattr(param, "show_default", False), getattr(param.default, "value", param.default)
-    if isinstance(told, str):
-        default = told
-    elif not told or default is None or getattr(param, "is_flag", False):
+    show_default, default = getattr(param, "show_default", False), getattr(param.default, "value", param.default)
+    if isinstance(show_default, str):
+        default = show_default
+    elif not show_default or default is None or getattr(param, "is_flag", False):
         default = ""
     elif isinstance(default, float):
         default = f"{default:g}"
@@ -246,16 +246,16 @@ def explanation(param: Any) -> str:
     return f"{param.help}{shown}{f' [${param.envvar}]' if param.envvar else ''}"
 
 
-def texts_of(docstring: str) -> dict[str, Any]:
+def split_help(docstring: str) -> dict[str, Any]:
     """Split a docstring into typer's `help` and `epilog`.
 
     Paragraphs are wrapped to the terminal, except for examples and indented lists.
     """
-    texts: dict[str, list[str]] = {"help": [], "epilog": []}
+    parts: dict[str, list[str]] = {"help": [], "epilog": []}
     for paragraph in inspect.cleandoc(docstring).split("\n\n"):
         if paragraph.startswith("Example: "):
             text = "\b\n" + " ".join(paragraph.split()).replace(": ", ":\n  ", 1)
         else:
             text = f"\b\n{paragraph}" if "\n  " in paragraph else " ".join(paragraph.split())
-        texts["epilog" if paragraph.startswith(EPILOG_PREFIXES) else "help"].append(text)
-    return {name: "\n\n".join(found) for name, found in texts.items()}
+        parts["epilog" if paragraph.startswith(EPILOG_PREFIXES) else "help"].append(text)
+    return {name: "\n\n".join(found) for name, found in parts.items()}

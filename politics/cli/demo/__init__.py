@@ -1,1 +1,1 @@
-"""`politics demo`: the play, and one worker in it."""
+"""`politics demo`: the script (`demo`), the processes it controls (`cluster`) and what each of them runs (`worker`)."""

@@ -1,5 +1,6 @@
-"""One worker of `politics demo`. It spends a queue of files, and prints what happens as JSON lines."""
+"""One worker process of `politics demo`. It drains a directory of files and reports its events as JSON lines."""
 
+import contextlib
 import json
 import logging
 import os
@@ -7,55 +8,74 @@ import sys
 import threading
 from pathlib import Path
 
+from discovery import Registry
 from politics import Term, TokenWorker
 
-SLOT = 5
-"""Pieces that are spent in one slot."""
+ITEMS_PER_ITERATION = 5
+
+_stdout_lock = threading.Lock()
 
 
-class Spender(TokenWorker):
-    """Moves files from `queue` to `spent`. A file is moved once or not at all."""
+class FileMover(TokenWorker):
+    """Moves files from `queue` to `done`, both in the working directory."""
 
-    group = "politics-demo"
     iteration_length = 2.0
     lease_ttl = 1.5
-    announce = False  # the demo is private to this machine
+    sticky = True
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(store=f"sqlite:///{folder}/store.db")
-        self.folder = folder
+    def eligible(self) -> bool:
+        return Path("queue").exists()  # the demo creates it after showing discovery
 
     def perform(self, term: Term) -> None:
-        """Spend some pieces of pork, one every 250 ms."""
-        tell("slot", slot=term.iteration, fence=term.fence, takeover=term.takeover)
-        for file in sorted(self.folder.glob("queue/*"))[:SLOT]:
+        report("iteration", iteration=term.iteration)
+        for file in sorted(Path("queue").iterdir())[:ITEMS_PER_ITERATION]:
             term.check()
-            file.rename(self.folder / "spent" / file.name)
-            tell("spent", name=file.name, fence=term.fence)
+            file.rename(Path("done", file.name))
+            report("processed", item=file.name, fence=term.fence)
             term.lost.wait(0.25)
 
     def on_elected(self, term: Term) -> None:
-        tell("elected", fence=term.fence)
+        report("elected", fence=term.fence)
 
     def on_lost(self, term: Term) -> None:
-        tell("lost", fence=term.fence)
+        report("lost")
 
 
-def tell(event: str, **fields: object) -> None:
-    """Print one line for the demo. End this process if the demo has ended."""
+class Printer:
+    """The service that the demo looks up and borrows."""
+
+    def print(self, document: str) -> str:
+        """Return a receipt for `document`."""
+        return f"printed {document}"
+
+
+def report(event: str, **fields: object) -> None:
+    """Send an event to the demo, or exit if the demo is gone."""
     try:
-        print(json.dumps({"event": event, **fields}), flush=True)
+        with _stdout_lock:
+            print(json.dumps({"event": event, **fields}), flush=True)
     except BrokenPipeError:
         os._exit(1)
 
 
-def die_with_the_demo() -> None:
-    """End this process when the pipe from the demo ends."""
+def exit_with_parent() -> None:
+    """Exit when stdin closes, which happens even if the demo is killed."""
     sys.stdin.read()
     os._exit(1)
 
 
+def main(group: str, *flags: str) -> None:
+    """Run a member of `group`. With `--printer`, also register a `Printer` service."""
+    threading.Thread(target=exit_with_parent, daemon=True).start()
+    logging.basicConfig(level=logging.ERROR)  # the demo narrates the events itself
+    worker = FileMover(group=group)
+    worker.watch_peers(lambda change, peer: report(change, pid=peer.pid))
+    with contextlib.ExitStack() as stack:
+        if "--printer" in flags:
+            stack.enter_context(Registry(app=group)).register("Printer", Printer())
+        report("started", pid=os.getpid())
+        worker.process()
+
+
 if __name__ == "__main__":
-    threading.Thread(target=die_with_the_demo, daemon=True).start()
-    logging.basicConfig(level=logging.ERROR)  # the demo shows the events
-    Spender(Path(sys.argv[1])).process()
+    main(*sys.argv[1:])

@@ -17,11 +17,11 @@ from rich.text import Text
 
 from discovery.signals import SignalQueue
 from election import BadPolicy
-from politics.cli import SETTINGS
-from politics.cli.common import aligned, complain, err, lines_of, out, span, styled
-from politics.cli.common import pause as wait
+from election.durations import format_duration
+from politics.cli import SETTINGS, common
+from politics.cli.common import aligned, err, out, print_error, screen_lines, styled
 from politics.cli.jobs import require_extra
-from politics.cli.usage import Command, Group, texts_of
+from politics.cli.usage import Command, Group, split_help
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs.admin import JobAdmin, JobDetails, QueueStats
@@ -55,7 +55,7 @@ StateOption = Annotated[
     ),
 ]
 
-LONGEST = 60
+MAX_DATA_LENGTH = 60
 """Tables truncate a job's data to this length. `politics jobs show` prints all of it."""
 
 jobs = typer.Typer(name="jobs", cls=Group, add_completion=False, no_args_is_help=True, **SETTINGS)
@@ -64,7 +64,7 @@ jobs = typer.Typer(name="jobs", cls=Group, add_completion=False, no_args_is_help
 def command(function: Callable[..., None]) -> Callable[..., None]:
     """Register a function as a subcommand, using its docstring as the help."""
     name = function.__name__.rstrip("_")
-    jobs.command(name, cls=Command, **texts_of(function.__doc__ or ""))(function)
+    jobs.command(name, cls=Command, **split_help(function.__doc__ or ""))(function)
     return function
 
 
@@ -74,7 +74,7 @@ def _jobs() -> None:
 
 
 @contextlib.contextmanager
-def admin_of(url: str | None) -> Iterator[JobAdmin]:
+def open_admin(url: str | None) -> Iterator[JobAdmin]:
     """Open the job database given by `--database` or `$POLITICS_JOBS`."""
     require_extra()
     url = url or os.environ.get("POLITICS_JOBS", "")
@@ -84,10 +84,10 @@ def admin_of(url: str | None) -> Iterator[JobAdmin]:
         yield JobAdmin(database)
 
 
-def name_others(admin: JobAdmin, queue: str) -> None:
+def warn_if_unknown_queue(admin: JobAdmin, queue: str) -> None:
     """Warn if `queue` has no jobs, since its name may be misspelt."""
-    if queue not in (there := [each.queue for each in admin.stats()]):
-        complain(f"Queue {queue!r} has no jobs. Other queues: {', '.join(there) or 'none'}")
+    if queue not in (queues := [item.queue for item in admin.stats()]):
+        print_error(f"Queue {queue!r} has no jobs. Other queues: {', '.join(queues) or 'none'}")
 
 
 @command
@@ -98,18 +98,18 @@ def stats(
 ) -> None:
     """Show job counts by queue and state, and the oldest job's wait.
 
-    `done` counts only retained jobs, by default those of the last hour. --watch also shows jobs finished per second.
+    `done` counts only retained jobs, by default from the last hour. --watch also shows jobs finished per second.
 
     Example: politics jobs stats --watch
     """
-    with admin_of(database) as admin:
+    with open_admin(database) as admin:
         before: dict[str, int] = {}
 
         def show() -> Any:
             found = admin.stats()
-            picture = json.dumps([each._asdict() for each in found]) if as_json else table(found, before)
-            before.update({each.queue: each.done + each.dead for each in found})
-            return picture
+            output = json.dumps([item._asdict() for item in found]) if as_json else table(found, before)
+            before.update({item.queue: item.done + item.dead for item in found})
+            return output
 
         first = show()
         if not watch:
@@ -119,12 +119,12 @@ def stats(
             if as_json or not out.is_live:
                 out.print(first)
                 while True:
-                    wait(signals, 1.0)
+                    common.pause(signals, 1.0)
                     out.print(show())
-            with Live(Text("\n").join(lines_of(first)), console=out, auto_refresh=False) as live:
+            with Live(Text("\n").join(screen_lines(first)), console=out, auto_refresh=False) as live:
                 while True:
-                    wait(signals, 1.0)
-                    live.update(Text("\n").join(lines_of(show())), refresh=True)
+                    common.pause(signals, 1.0)
+                    live.update(Text("\n").join(screen_lines(show())), refresh=True)
 
 
 def table(found: list[QueueStats], before: dict[str, int]) -> Any:
@@ -132,12 +132,12 @@ def table(found: list[QueueStats], before: dict[str, int]) -> Any:
     header = ("queue", "waiting", "later", "running", "done", "dead", "oldest", *(["ended/s"] if before else []))
     rows = [
         (
-            each.queue + (" (paused)" if each.paused else ""),
-            *map(str, (each.waiting, each.later, each.running, each.done, each.dead)),
-            "-" if each.oldest is None else span(each.oldest),
-            *([str(max(0, each.done + each.dead - before.get(each.queue, 0)))] if before else []),
+            item.queue + (" (paused)" if item.paused else ""),
+            *map(str, (item.waiting, item.later, item.running, item.done, item.dead)),
+            "-" if item.oldest is None else format_duration(item.oldest),
+            *([str(max(0, item.done + item.dead - before.get(item.queue, 0)))] if before else []),
         )
-        for each in found
+        for item in found
     ]
     lines = aligned([header, *rows])
     lines[0].stylize("bold")
@@ -158,21 +158,21 @@ def list_(
 
     Example: politics jobs list --state dead
     """
-    states = states_of(state) or [each for each in JobState if each is not JobState.DONE]
-    with admin_of(database) as admin:
+    states = parse_states(state) or [item for item in JobState if item is not JobState.DONE]
+    with open_admin(database) as admin:
         if queue:
-            name_others(admin, queue)
+            warn_if_unknown_queue(admin, queue)
         found = admin.list(queue, states, number)
     if as_json:
-        out.print(json.dumps([described(job) for job in found]))
+        out.print(json.dumps([json_row(job) for job in found]))
         return
     failed = any(job.error for job in found)
     header = ("job", "queue", "state", "attempt", "put", "data", *(["last error"] if failed else []))
     rows = [
         (
-            *(str(job.id), job.queue, str(job.state), str(job.attempt), moment(job.put_at)),
-            short(readable(to_display_json(job.data))),
-            *([short(error_summary(job.error or ""), 2 * LONGEST)] if failed else []),
+            *(str(job.id), job.queue, str(job.state), str(job.attempt), format_time(job.put_at)),
+            truncate(to_json(to_display_json(job.data))),
+            *([truncate(error_summary(job.error or ""), 2 * MAX_DATA_LENGTH)] if failed else []),
         )
         for job in found
     ]
@@ -182,17 +182,17 @@ def list_(
         out.print(f"there may be more: -n {number * 10}")
 
 
-def readable(data: Any) -> str:
+def to_json(data: Any) -> str:
     """Format data as JSON without escaping non-ASCII characters."""
     return json.dumps(data, ensure_ascii=False)
 
 
-def short(text: str, most: int = LONGEST) -> str:
+def truncate(text: str, most: int = MAX_DATA_LENGTH) -> str:
     """Truncate `text` for a table cell."""
     return text if len(text) <= most else f"{text[:most]}… ({len(text)} characters)"
 
 
-def states_of(words: list[str] | None) -> list[JobState]:
+def parse_states(words: list[str] | None) -> list[JobState]:
     """Parse the `--state` values."""
     require_extra()
     names = [name for word in words or () for name in word.split(",")]
@@ -201,18 +201,18 @@ def states_of(words: list[str] | None) -> list[JobState]:
     return [JobState[name.upper()] for name in names]
 
 
-def moment(seconds: float | None) -> str:
+def format_time(seconds: float | None) -> str:
     """Format a Unix time as ISO 8601 in UTC."""
     return "-" if seconds is None else datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")[:-6] + "Z"
 
 
-def described(job: JobDetails) -> dict[str, Any]:
+def json_row(job: JobDetails) -> dict[str, Any]:
     """Return a job as `--json` prints it."""
     row: dict[str, Any] = job._asdict() | {"state": str(job.state), "data": to_display_json(job.data)}
-    times = {name: None if row[name] is None else moment(row[name]) for name in ("put_at", "began_at", "ended_at")}
-    said = None if job.result is None else to_display_json(job.result)
+    times = {name: None if row[name] is None else format_time(row[name]) for name in ("put_at", "began_at", "ended_at")}
+    result = None if job.result is None else to_display_json(job.result)
     done = job.state is JobState.DONE
-    return row | times | {"result": said if done else None, "progress": None if done else said}
+    return row | times | {"result": result if done else None, "progress": None if done else result}
 
 
 @command
@@ -222,35 +222,35 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show a job's data, timestamps and last traceback."""
-    with admin_of(database) as admin:
+    with open_admin(database) as admin:
         found = admin.show(job)
     if found is None:
-        complain(f"No job {job}. Finished jobs are deleted after their retention period")
+        print_error(f"No job {job}. Finished jobs are deleted after their retention period")
         raise typer.Exit(1)
-    row = described(found)
+    row = json_row(found)
     if as_json:
         out.print(json.dumps(row))
         return
-    row["seconds"] = None if found.seconds is None else span(max(0.0, found.seconds))
+    row["seconds"] = None if found.seconds is None else format_duration(max(0.0, found.seconds))
     names = {"seconds": {"later": "runs in", "running": "held for", "done": "kept for"}.get(row["state"], "")}
     error = row.pop("error")
     for name, value in row.items():
         if value is not None:
-            text = readable(value) if name in ("data", "result", "progress") else str(value)
+            text = to_json(value) if name in ("data", "result", "progress") else str(value)
             out.print(f"{names.get(name, name.replace('_', ' ')):10}{text}")
     for line in (error or "").splitlines():
         out.print(line)
 
 
-def each_of(numbers: list[int], act: Callable[[int], bool], done: str, refused: str) -> None:
-    """Call `act` for each job ID and print `done` or `refused`. Exit with 1 if any call returns False."""
+def apply_to_jobs(numbers: list[int], act: Callable[[int], bool], done: str, failure: str) -> None:
+    """Call `act` for each job ID and print `done` or `failure`. Exit with 1 if any call returns False."""
     failed = False
     for number in numbers:
         if act(number):
             out.print(f"job {number} {done}")
         else:
             failed = True
-            complain(f"Job {number} {refused}")
+            print_error(f"Job {number} {failure}")
     if failed:
         raise typer.Exit(1)
 
@@ -273,15 +273,15 @@ def retry(
     """
     if bool(job) == bool(dead):
         raise typer.BadParameter("Pass either job IDs or --dead QUEUE")
-    with admin_of(database) as admin:
+    with open_admin(database) as admin:
         if dead:
-            name_others(admin, dead)
-            out.print(f"{dead}: dead letters requeued: {counted(admin.retry_dead(dead))}")
-        refused = "cannot be retried: it is missing, waiting, running or done, or another job has its key"
-        each_of(job or [], admin.retry, "requeued", refused)
+            warn_if_unknown_queue(admin, dead)
+            out.print(f"{dead}: dead letters requeued: {sum_with_progress(admin.retry_dead(dead))}")
+        failure = "cannot be retried: it is missing, waiting, running or done, or another job has its key"
+        apply_to_jobs(job or [], admin.retry, "requeued", failure)
 
 
-def counted(changes: Iterator[int]) -> int:
+def sum_with_progress(changes: Iterator[int]) -> int:
     """Sum the batch sizes, showing a running total on a terminal."""
     total = 0
     columns = SpinnerColumn(), TextColumn("{task.description}")
@@ -300,8 +300,8 @@ def cancel(job: JobArguments, database: DatabaseOption = None) -> None:
 
     A running job is not interrupted. Its worker finds out within a third of the job's lease.
     """
-    with admin_of(database) as admin:
-        each_of(job, admin.cancel, "canceled", "does not exist or has already finished")
+    with open_admin(database) as admin:
+        apply_to_jobs(job, admin.cancel, "canceled", "does not exist or has already finished")
 
 
 @command
@@ -314,18 +314,18 @@ def purge(
 
     Example: politics jobs purge letters --state waiting,later
     """
-    states = states_of(state) or [JobState.DEAD]
-    with admin_of(database) as admin:
-        name_others(admin, queue)
-        total = counted(admin.purge(queue, states))
+    states = parse_states(state) or [JobState.DEAD]
+    with open_admin(database) as admin:
+        warn_if_unknown_queue(admin, queue)
+        total = sum_with_progress(admin.purge(queue, states))
     out.print(f"{queue}: jobs deleted ({', '.join(map(str, states))}): {total}")
 
 
 @command
 def pause(queue: QueueArgument, database: DatabaseOption = None) -> None:
     """Stop starting a queue's jobs. Running jobs continue."""
-    with admin_of(database) as admin:
-        name_others(admin, queue)
+    with open_admin(database) as admin:
+        warn_if_unknown_queue(admin, queue)
         admin.pause(queue, True)
     out.print(f"{queue} is paused: new jobs are accepted but not started")
 
@@ -333,7 +333,7 @@ def pause(queue: QueueArgument, database: DatabaseOption = None) -> None:
 @command
 def resume(queue: QueueArgument, database: DatabaseOption = None) -> None:
     """Resume a paused queue."""
-    with admin_of(database) as admin:
-        name_others(admin, queue)
+    with open_admin(database) as admin:
+        warn_if_unknown_queue(admin, queue)
         admin.pause(queue, False)
     out.print(f"{queue} is resumed")

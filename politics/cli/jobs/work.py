@@ -19,10 +19,10 @@ import typer
 
 from election import ElectionError
 from politics.cli.durations import DURATION, duration
-from politics.cli.importing import import_place
+from politics.cli.importing import import_application
 from politics.cli.jobs import require_extra
 from politics.cli.logs import LogLevel, configure
-from politics.cli.run import LogLevelOption, MetricsHostOption, MetricsPortOption, saying_whose_error
+from politics.cli.run import LogLevelOption, MetricsHostOption, MetricsPortOption, reporting_user_errors
 from politics.runtime.daemon import RunFactory, process
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("politics")
 
-CHILD = (
+CHILD_SCRIPT = (
     "import json, sys; options = json.loads(sys.argv.pop()); sys.path = options.pop('path');"
     "from politics.cli.jobs.work import work_alone; work_alone(**options)"
 )
@@ -115,18 +115,20 @@ def work(
     healthy: Callable[[], bool] = lambda: worker.running  # noqa: E731
     with contextlib.ExitStack() as stack:
         if processes:
-            told = stack.enter_context(_heard(worker.on_end)) if metrics else None
+            result_fd = stack.enter_context(_result_pipe(worker.on_end)) if metrics else None
             jobs.database.crew = crew = f"/{secrets.token_hex(4)}"
             options = {"target": target, "queues": names, "level": log_level.value, "as_json": log_json, "crew": crew}
-            children = _children(processes, grace, told, functools.partial(_doing, jobs), path=path, **options)
+            children = _child_pool(
+                processes, grace, result_fd, functools.partial(_describe_current_job, jobs), path=path, **options
+            )
             begin, healthy = children.begin, lambda: children.alive
-            threading.Thread(target=_keep, args=(jobs, worker.queues, children), daemon=True).start()
+            threading.Thread(target=_renew_child_leases, args=(jobs, worker.queues, children), daemon=True).start()
         if metrics and metrics_port is not None:
-            stack.enter_context(_served(metrics, metrics_host, metrics_port, healthy))
+            stack.enter_context(_serve_metrics(metrics, metrics_host, metrics_port, healthy))
         process([begin])
 
 
-def _doing(jobs: Jobs, process: int) -> str:
+def _describe_current_job(jobs: Jobs, process: int) -> str:
     """Describe the job that a dead child was running. Another process reruns it when its lease expires."""
     with contextlib.suppress(ElectionError):  # this only adds detail to a log line
         for job in JobAdmin(jobs.database).held_by(process):
@@ -135,7 +137,7 @@ def _doing(jobs: Jobs, process: int) -> str:
     return ""
 
 
-def _keep(jobs: Jobs, queues: Sequence[str], children: WorkerProcesses) -> None:
+def _renew_child_leases(jobs: Jobs, queues: Sequence[str], children: WorkerProcesses) -> None:
     """Renew the children's job leases, because a child cannot while C code holds its GIL."""
     while True:
         time.sleep(jobs.lease / 3)
@@ -143,12 +145,18 @@ def _keep(jobs: Jobs, queues: Sequence[str], children: WorkerProcesses) -> None:
             JobAdmin(jobs.database).renew(children.numbers, queues)
 
 
-def _children(
-    count: int, grace: float, told: int | None, doing: Callable[[int], str], **options: object
+def _child_pool(
+    count: int, grace: float, result_fd: int | None, describe_job: Callable[[int], str], **options: object
 ) -> WorkerProcesses:
     """Return a pool of `count` processes that call `work_alone` with `options`. `options["path"]` is `sys.path`."""
-    arguments = json.dumps({"grace": grace, "told": told, **options})
-    return WorkerProcesses([sys.executable, "-P", "-c", CHILD, arguments], count, grace, [told] if told else [], doing)
+    arguments = json.dumps({"grace": grace, "result_fd": result_fd, **options})
+    return WorkerProcesses(
+        [sys.executable, "-P", "-c", CHILD_SCRIPT, arguments],
+        count,
+        grace,
+        [result_fd] if result_fd else [],
+        describe_job,
+    )
 
 
 def load(target: str) -> Jobs:
@@ -157,27 +165,27 @@ def load(target: str) -> Jobs:
     Raises:
         typer.BadParameter: the target does not exist or is not a `Jobs`.
     """
-    place, _, name = target.rpartition(":")
-    if not place or not name.isidentifier():  # C:\app.py has a colon but no name
+    location, _, name = target.rpartition(":")
+    if not location or not name.isidentifier():  # C:\app.py has a colon but no name
         raise typer.BadParameter(f"Invalid target {target!r}. Use package.module:jobs or path/to/file.py:jobs")
-    with saying_whose_error(target):
-        module = import_place(place)
+    with reporting_user_errors(target):
+        module = import_application(location)
     found = getattr(module, name, None)
     if isinstance(found, Jobs):
         return found
-    there = ", ".join(sorted(other for other, value in vars(module).items() if isinstance(value, Jobs))) or "none"
+    available = ", ".join(sorted(other for other, value in vars(module).items() if isinstance(value, Jobs))) or "none"
     problem = "is not a Jobs object" if found else "does not exist"
-    raise typer.BadParameter(f"{name} in {place} {problem}. Available: {there}")
+    raise typer.BadParameter(f"{name} in {location} {problem}. Available: {available}")
 
 
 def work_alone(
-    target: str, queues: list[str] | None, grace: float, level: str, as_json: bool, told: int | None, crew: str
+    target: str, queues: list[str] | None, grace: float, level: str, as_json: bool, result_fd: int | None, crew: str
 ) -> None:
     """Run one job at a time in a child process, until SIGTERM or until the parent exits.
 
     Args:
         target, queues, grace, level, as_json: as for `work`.
-        told: a pipe that gets one JSON line per finished job, or None.
+        result_fd: a pipe that gets one JSON line per finished job, or None.
         crew: see `Database.crew`.
     """
     configure(LogLevel(level), as_json=as_json)
@@ -188,26 +196,26 @@ def work_alone(
     jobs = load(target)
     jobs.database.crew = crew
     worker = JobWorker(jobs, queues, concurrency=1, grace=grace, alone=True)
-    if told is not None:
-        os.set_inheritable(told, False)  # keep it from the jobs' own subprocesses
-        os.set_blocking(told, False)
-        worker.on_end = functools.partial(_tell, told)
+    if result_fd is not None:
+        os.set_inheritable(result_fd, False)  # keep it from the jobs' own subprocesses
+        os.set_blocking(result_fd, False)
+        worker.on_end = functools.partial(_send_result, result_fd)
 
-    def follow() -> None:
+    def exit_with_parent() -> None:
         os.read(parent, 1)
         os.kill(os.getpid(), signal.SIGTERM)
 
-    threading.Thread(target=follow, daemon=True).start()
+    threading.Thread(target=exit_with_parent, daemon=True).start()
     worker.run()
 
 
-def _tell(told: int, ended: JobResult) -> None:
+def _send_result(result_fd: int, ended: JobResult) -> None:
     with contextlib.suppress(OSError):  # if the pipe is full or closed, this job is not counted
-        os.write(told, json.dumps(ended).encode() + b"\n")
+        os.write(result_fd, json.dumps(ended).encode() + b"\n")
 
 
 @contextlib.contextmanager
-def _heard(see: Callable[[JobResult], object]) -> Iterator[int]:
+def _result_pipe(see: Callable[[JobResult], object]) -> Iterator[int]:
     """Yield the write end of a pipe, and call `see` with each result that the children write to it."""
     reader, writer = os.pipe()
 
@@ -232,7 +240,7 @@ def _new_metrics() -> JobMetrics:
 
 
 @contextlib.contextmanager
-def _served(metrics: JobMetrics, host: str, port: int, healthy: Callable[[], bool]) -> Iterator[None]:
+def _serve_metrics(metrics: JobMetrics, host: str, port: int, healthy: Callable[[], bool]) -> Iterator[None]:
     """Serve metrics until the block exits."""
     from politics.metrics import serve
 

@@ -68,7 +68,7 @@ def test_systemd_unit_is_valid_and_its_command_sends_notifications(tmp_path: Pat
 
 
 def test_nagios_and_icinga_checks_report_missing_groups(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(check, "PATIENCE", 0.0)
+    monkeypatch.setattr(check, "RECHECK_SECONDS", 0.0)
     text = (DEPLOY / "nagios.cfg").read_text()
     (line,) = re.findall(r"command_line +/\S+/politics (.*) --store ", text)
     checks = re.findall(r"check_politics!(.*)", text)

@@ -1,4 +1,4 @@
-"""`politics lock`, with real processes where it is about processes, signals or terminals."""
+"""`politics lock`, with real processes, signals and terminals."""
 
 import contextlib
 import os
@@ -25,7 +25,7 @@ from election.stores.default_store import default_store
 from election.stores.memcached.register import MemcachedRegister
 from election.stores.sqlite.register import SQLiteRegister
 from politics.cli import leased_command, lock
-from politics.cli.lock import SignalWaiting
+from politics.cli.lock import InterruptibleWait
 from tests.support import warm
 from tests.support.commands import Result, politics
 from tests.support.processes import ROOT, python, state, suspend
@@ -34,14 +34,14 @@ from tests.support.waiting import DEADLINE, SOON, until
 
 POLITICS = Path(sys.executable).with_name("politics")
 TTL = 20.0
-"""Seconds. No busy machine holds up a renewal for as long."""
-LATE = ("--ttl", "6")
-"""Where the lease ends: a sixth of it, a second, is what a busy machine has to kill a command in time."""
+"""Long enough that a loaded host still renews in time."""
+KILLABLE = ("--ttl", "6")
+"""For tests of expiry: a sixth of it leaves a loaded host one second to kill the command."""
 SHORT = ("--ttl", "3")
-"""Where somebody waits for the end of a lease, and nothing need be in time."""
+"""For tests that wait for a lease to expire but have no deadline to meet."""
 HELLO = "echo ready; read _"
 
-# Dates its file every few milliseconds for as long as it lives; it and its child ignore SIGTERM.
+# A parent and a child that ignore SIGTERM, and touch their files every few milliseconds.
 STUBBORN = """
 import os, signal, sys, time
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -54,21 +54,21 @@ while True:
 
 
 def alive(pid: int) -> bool:
-    """Whether a process of this id runs; one that is dead and not yet buried does not."""
+    """Return whether the process exists and is not a zombie."""
     return state(Path(f"/proc/{pid}/stat")) not in "ZX"
 
 
 def children(pid: int) -> set[int]:
-    """The processes that this one has started, and that run."""
+    """Return the live children of a process."""
     listed = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     return set(filter(alive, map(int, listed)))
 
 
 class Locks:
-    """Runs of `politics lock` around one store, an SQLite file that is old enough to be believed."""
+    """Runs `politics lock` against an SQLite file that is old enough to need no start-up wait."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder, self.path = folder, folder / "store.db"
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.path = directory, directory / "store.db"
         self.url = f"sqlite:///{self.path}"
         self.register = open_register(self.url)
         self.register.identity()
@@ -77,11 +77,10 @@ class Locks:
         self.running: list[subprocess.Popen[str]] = []
 
     def command(self, *command: str, options: tuple[str, ...] = (), name: str = "x") -> list[str]:
-        """The words of one run."""
         return [str(POLITICS), "lock", name, "--store", self.url, "--ttl", str(TTL), *options, "--", *command]
 
     def start(self, *command: str, options: tuple[str, ...] = (), ready: bool = True) -> subprocess.Popen[str]:
-        """Start one, and wait until its command says "ready"."""
+        """Start a run, and by default wait until its command prints "ready"."""
         run = warm.Popen(
             self.command(*command, options=options),
             stdin=subprocess.PIPE,
@@ -96,17 +95,16 @@ class Locks:
         return run
 
     def run(self, *command: str, options: tuple[str, ...] = ()) -> Result:
-        """Run one to its end, in this process."""
+        """Run to completion in this process."""
         return politics(*self.command(*command, options=options)[1:])
 
     def deadline(self, name: str = "x") -> float:
-        """When the present holder's lease ends, by the wall clock of this machine."""
+        """Return the Unix time at which the current holder's lease expires."""
         record = look(self.register, name)
         assert record is not None
         return (record.at_ms + 0.99 * record.ttl_ms) / 1000
 
     def end(self) -> None:
-        """End what still runs; its watchdog ends the command."""
         for run in self.running:
             run.send_signal(signal.SIGCONT)
             run.kill()
@@ -116,7 +114,6 @@ class Locks:
 
 @pytest.fixture
 def locks(tmp_path: Path) -> Iterator[Locks]:
-    """A store, and runs that end with the test."""
     made = Locks(tmp_path)
     yield made
     made.end()
@@ -132,8 +129,7 @@ def locks(tmp_path: Path) -> Iterator[Locks]:
         (("/etc/passwd",), 126),
     ],
 )
-def test_the_exit_status_is_that_of_the_command(locks: Locks, command: tuple[str, ...], status: int) -> None:
-    """As a shell tells it: 128 + n after a signal, 126 and 127 for what cannot be run."""
+def test_exit_code_is_the_commands(locks: Locks, command: tuple[str, ...], status: int) -> None:
     assert locks.run(*command).status == status
 
 
@@ -141,32 +137,31 @@ def test_the_exit_status_is_that_of_the_command(locks: Locks, command: tuple[str
     ("script", "status", "said"),
     [
         ("echo ran $1\n", 0, ""),
-        ("#!/bin/sh\r\necho ran\r\n", 127, r"there is no '/bin/sh\r', which its first line names"),
+        ("#!/bin/sh\r\necho ran\r\n", 127, r"'/bin/sh\r'"),
         ("\x7fELF\0\0\0", 126, "Exec format error"),
     ],
-    ids=["no first line", "written on Windows", "of another machine"],
+    ids=["no shebang", "written on Windows", "wrong architecture"],
 )
-def test_a_script_runs_as_with_flock(locks: Locks, script: str, status: int, said: str) -> None:
-    """What cannot be run is not there for execve(2), although people see the file."""
-    path = locks.folder / "script"
+def test_script_without_a_valid_shebang_behaves_as_under_flock(
+    locks: Locks, script: str, status: int, said: str
+) -> None:
+    path = locks.directory / "script"
     path.write_text(script, newline="")
     path.chmod(0o755)
-    ended = subprocess.run(locks.command(str(path), "once"), capture_output=True, text=True, timeout=DEADLINE)
-    assert ended.returncode == status
-    assert ended.stdout == ("" if status else "ran once\n")
-    assert said in ended.stderr
+    outcome = subprocess.run(locks.command(str(path), "once"), capture_output=True, text=True, timeout=DEADLINE)
+    assert outcome.returncode == status
+    assert outcome.stdout == ("" if status else "ran once\n")
+    assert said in outcome.stderr
 
 
-def test_a_frozen_program_says_that_it_cannot_watch_a_command(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In one that PyInstaller has made, the command was killed as soon as it had begun, without a word."""
+def test_frozen_program_refuses_to_run_without_a_watchdog(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "frozen", True, raising=False)
-    ended = locks.run("true")
-    assert (ended.status, "has no Python that could watch the command: use `with Lock" in ended.err) == (126, True)
+    outcome = locks.run("true")
+    assert (outcome.status, "use `with Lock" in outcome.err) == (126, True)
 
 
-def test_the_command_finds_the_fence_and_the_name_in_its_environment(locks: Locks) -> None:
-    """$POLITICS_FENCE is what the record says, and it grows from holder to holder."""
-    fences, said = [], locks.folder / "said"
+def test_command_gets_the_fencing_token_and_lock_name(locks: Locks) -> None:
+    fences, said = [], locks.directory / "said"
     for _ in range(2):
         locks.run("sh", "-c", f"echo $POLITICS_FENCE $POLITICS_LOCK > {said}")
         fence, name = said.read_text().split()
@@ -177,18 +172,17 @@ def test_the_command_finds_the_fence_and_the_name_in_its_environment(locks: Lock
     assert fences[0] < fences[1] == record.fence
 
 
-def test_one_at_a_time_and_the_next_one_when_it_ends(locks: Locks) -> None:
-    """While one runs, another that tries once gets status 75, and one that waits runs after it."""
+def test_commands_run_one_at_a_time(locks: Locks) -> None:
     holder = locks.start("sh", "-c", HELLO)
-    late = locks.run("touch", str(locks.folder / "never"), options=("--wait", "0"))
-    assert (late.status, (locks.folder / "never").exists()) == (75, False)
-    assert re.search(r"x is held by \S+:\d+ \(fence \d+\)", late.err)
-    patient = locks.start("echo", "at last", options=("--wait", "20"), ready=False)
-    assert patient.stderr is not None
-    assert "waiting for x" in patient.stderr.readline()
+    late = locks.run("touch", str(locks.directory / "never"), options=("--wait", "0"))
+    assert (late.status, (locks.directory / "never").exists()) == (75, False)
+    assert re.search(r"x.* held by \S+:\d+", late.err)
+    waiter = locks.start("echo", "at last", options=("--wait", "20"), ready=False)
+    assert waiter.stderr is not None
+    assert "Waiting for x" in waiter.stderr.readline()
     holder.communicate("\n")
-    assert patient.communicate(timeout=DEADLINE)[0] == "at last\n"
-    assert (holder.returncode, patient.returncode) == (0, 0)
+    assert waiter.communicate(timeout=DEADLINE)[0] == "at last\n"
+    assert (holder.returncode, waiter.returncode) == (0, 0)
 
 
 @pytest.mark.parametrize(
@@ -202,52 +196,48 @@ def test_one_at_a_time_and_the_next_one_when_it_ends(locks: Locks) -> None:
         (("--shared",), ("--shared",), 0),
     ],
 )
-def test_a_command_that_takes_its_own_lock_again_does_not_wait_for_itself(
+def test_nested_lock_fails_instead_of_deadlocking(
     locks: Locks, outer: tuple[str, ...], inner: tuple[str, ...], status: int
 ) -> None:
-    """It is refused with the reason, also with another lock in between, unless several may have the lock."""
     between = locks.command(*locks.command("echo", "done", options=inner), name="y")
     run = locks.start(*between, options=outer, ready=False)
-    said, complaints = run.communicate(timeout=DEADLINE)
+    said, errors = run.communicate(timeout=DEADLINE)
     assert (run.returncode, said) == (status, "" if status else "done\n")
-    assert ("x: the `politics lock` that has started this command holds it" in complaints) is bool(status)
+    assert ("`politics lock`" in errors) is bool(status)
 
 
-def test_a_program_under_a_lock_does_not_wait_for_it(locks: Locks) -> None:
-    """A `Lock` is the same lock. The one of another store is free."""
+def test_python_lock_detects_the_parent_lock_in_the_same_store(locks: Locks) -> None:
     program = "import sys; from election import Lock; Lock('x', store=sys.argv[1]).acquire().resign(); print('free')"
     run = locks.start(sys.executable, "-c", program, locks.url, ready=False)
-    assert "WaitsForItself: x: the `politics lock`" in run.communicate(timeout=DEADLINE)[1]
+    assert "`politics lock`" in run.communicate(timeout=DEADLINE)[1]
     other = locks.start(sys.executable, "-c", program, "memory://", options=SHORT, ready=False)
     assert other.communicate(timeout=DEADLINE)[0] == "free\n"
 
 
-def test_a_daemon_waits_for_the_lock_under_which_it_was_started(locks: Locks) -> None:
-    """It has a session of its own, and gets the lock when the command has ended."""
-    daemon = " ".join(locks.command("touch", str(locks.folder / "done")))
-    holder = locks.start("sh", "-c", f"setsid sh -c '{daemon} 2>{locks.folder}/said' & {HELLO}")
-    said = locks.folder / "said"
-    until(lambda: said.exists() and "waiting for x" in said.read_text(), "the daemon that waits")
+def test_detached_daemon_waits_for_its_parents_lock(locks: Locks) -> None:
+    daemon = " ".join(locks.command("touch", str(locks.directory / "done")))
+    holder = locks.start("sh", "-c", f"setsid sh -c '{daemon} 2>{locks.directory}/said' & {HELLO}")
+    said = locks.directory / "said"
+    until(lambda: said.exists() and "Waiting for x" in said.read_text(), "the daemon that waits")
     holder.communicate("\n")
-    until((locks.folder / "done").exists, "the work of the daemon")
+    until((locks.directory / "done").exists, "the work of the daemon")
 
 
 CRON = ("--wait", "0"), ("--wait", "0", "--hold", "60"), ("--wait", "0", "--once-per", "1d"), ("--once-per", "1d")
 
 
 @pytest.mark.parametrize("options", CRON[1:], ids=" ".join)
-def test_a_short_job_that_four_machines_start_within_a_second_runs_once(locks: Locks, options: tuple[str, ...]) -> None:
-    """With a minimum hold, or once per day; whoever comes second finds the lease held, or that it has run well."""
-    log, go = locks.folder / "log", threading.Barrier(4)
+def test_short_job_started_on_four_hosts_runs_once(locks: Locks, options: tuple[str, ...]) -> None:
+    log, go = locks.directory / "log", threading.Barrier(4)
     log.touch()
 
-    def machine(number: int) -> subprocess.Popen[str]:
+    def host(number: int) -> subprocess.Popen[str]:
         go.wait(DEADLINE)
-        threading.Event().wait(number * 0.3)  # as crons do: this is the fault, not a wait for something
+        threading.Event().wait(number * 0.3)  # simulates cron starts that are slightly apart
         return locks.start("sh", "-c", f"echo {number} >> {log}", options=options, ready=False)
 
     with ThreadPoolExecutor(4) as pool:
-        runs = list(pool.map(machine, range(4)))
+        runs = list(pool.map(host, range(4)))
     if "--hold" in options:
         until(lambda: sum(run.poll() is None for run in runs) == 1, "the end of all but the one that holds")
         holder = next(run for run in runs if run.poll() is None)
@@ -261,13 +251,11 @@ def test_a_short_job_that_four_machines_start_within_a_second_runs_once(locks: L
     assert "--wait" in options or set(statuses[1:]) == {77}
 
 
-def test_without_a_hold_a_short_job_runs_on_each_machine(locks: Locks) -> None:
-    """What `--wait 0` alone does: they do not overlap, and each of them runs."""
+def test_wait_0_alone_runs_a_short_job_on_every_host(locks: Locks) -> None:
     assert [locks.run("true", options=CRON[0]).status for _ in range(3)] == [0, 0, 0]
 
 
-def test_a_lease_is_held_for_the_minimum_time(locks: Locks) -> None:
-    """Longer than the ttl, and after the command has ended; the status is the command's."""
+def test_hold_keeps_the_lock_after_the_command_exits(locks: Locks) -> None:
     begun, statuses = time.monotonic(), set()
     holder = locks.start("sh", "-c", "echo ready; exit 3", options=(*SHORT, "--hold", "4"))
     while holder.returncode is None:
@@ -281,8 +269,7 @@ def test_a_lease_is_held_for_the_minimum_time(locks: Locks) -> None:
 
 
 @pytest.mark.parametrize("how", ["SIGTERM", "resign"])
-def test_a_hold_ends_when_somebody_wants_it(locks: Locks, how: str) -> None:
-    """A signal, or a request to hand over; the status is the command's all the same."""
+def test_hold_ends_on_a_signal_or_resign(locks: Locks, how: str) -> None:
     holder = locks.start("sh", "-c", "echo ready", options=("--hold", "1h"))
     until(lambda: not children(holder.pid), "the end of the command")
     if how == "resign":
@@ -293,20 +280,18 @@ def test_a_hold_ends_when_somebody_wants_it(locks: Locks, how: str) -> None:
     assert locks.run("true", options=("--wait", "0")).status == 0
 
 
-def test_what_could_not_be_started_is_not_held(locks: Locks) -> None:
-    """Another machine may have the program."""
+def test_hold_does_not_apply_if_the_command_could_not_start(locks: Locks) -> None:
     assert locks.run("no-such-program", options=("--hold", "1h")).status == 127
     assert locks.run("true", options=("--wait", "0")).status == 0
 
 
 def test_once_per_skips_after_success_only(locks: Locks) -> None:
-    """A run that failed is tried again; one that ended well is not, until the time is over; others carry its date."""
     once = ("--once-per", "1d")
     assert locks.run("false", options=once).status == 1
     assert locks.run("true", options=once).status == 0
-    skipped = locks.run("touch", str(locks.folder / "never"), options=once)
-    assert (skipped.status, (locks.folder / "never").exists()) == (77, False)
-    assert re.search(r"x is not run: a run that began \d+ s ago has ended well", skipped.err)
+    skipped = locks.run("touch", str(locks.directory / "never"), options=once)
+    assert (skipped.status, (locks.directory / "never").exists()) == (77, False)
+    assert re.search(r"Skipping x: .*\d s ago", skipped.err)
     assert locks.run("false").status == 1
     assert locks.run("true", options=once).status == 77
     record = look(locks.register, "x")
@@ -323,86 +308,78 @@ LINES = [
 
 
 @pytest.mark.parametrize("line", LINES)
-def test_a_line_for_cron_runs_once_and_the_others_have_nothing_to_mail(locks: Locks, line: str) -> None:
-    """As the documentation has it, on two machines, with the few variables that cron sets."""
+def test_documented_crontab_line_runs_once_and_is_quiet_elsewhere(locks: Locks, line: str) -> None:
     for name in ("report", "make-report"):
-        (locks.folder / name).write_text("#!/bin/sh\necho reported\n")
-        (locks.folder / name).chmod(0o700)
-    line = line.replace("/srv/venv/bin", str(POLITICS.parent)).replace("/srv", str(locks.folder))
+        (locks.directory / name).write_text("#!/bin/sh\necho reported\n")
+        (locks.directory / name).chmod(0o700)
+    line = line.replace("/srv/venv/bin", str(POLITICS.parent)).replace("/srv", str(locks.directory))
     line = re.sub(r"--servers \S+", f"--store {locks.url}", line)
     assert locks.url in line, "the test must not ask the server of the example"
-    ended = []
-    for machine in ("first", "second"):
-        variables = {"HOME": f"/{machine}", "PATH": f"{POLITICS.parent}:{locks.folder}:/usr/bin:/bin"}
+    outcome = []
+    for host in ("first", "second"):
+        variables = {"HOME": f"/{host}", "PATH": f"{POLITICS.parent}:{locks.directory}:/usr/bin:/bin"}
         done = subprocess.run(["/bin/sh", "-c", line], env=variables, capture_output=True, text=True, timeout=DEADLINE)
-        ended.append((done.returncode, done.stdout, done.stderr))
-    assert ended == [(0, "reported\n", ""), (77, "", "")]
+        outcome.append((done.returncode, done.stdout, done.stderr))
+    assert outcome == [(0, "reported\n", ""), (77, "", "")]
 
 
-def test_quiet_says_what_goes_wrong(locks: Locks, capsys: pytest.CaptureFixture[str]) -> None:
-    """And not that another one has the lease, nor that it waits for it."""
+def test_quiet_hides_contention_but_not_store_errors(locks: Locks, capsys: pytest.CaptureFixture[str]) -> None:
     locks.start("sh", "-c", HELLO)
     refused = locks.run("true", options=("--wait", "0", "--quiet"))
     assert (refused.status, refused.err) == (75, "")
     with SignalQueue() as signals:
-        waiting = SignalWaiting(signals, once=False, quiet=True)
+        waiting = InterruptibleWait(signals, once=False, quiet=True)
         waiting.tell("x", None)
         waiting.tell("x", StoreUnavailable("it is down"))
-    assert capsys.readouterr().err == "politics: waiting for the store: it is down\n"
+    assert capsys.readouterr().err == "politics: Waiting for the store: it is down\n"
 
 
 @pytest.mark.parametrize("option", ["--once-per", "--hold"])
-def test_quiet_says_that_an_earlier_run_hangs(locks: Locks, option: str) -> None:
-    """Otherwise nobody would hear that nothing has run since."""
+def test_quiet_still_reports_a_hung_run(locks: Locks, option: str) -> None:
     locks.start("sh", "-c", HELLO)
     options = ("--wait", "0", "--quiet", option)
     assert locks.run("true", options=(*options, "1d")).err == ""
-    until(lambda: "this run is left out" in locks.run("true", options=(*options, "0.1s")).err, "a complaint")
+    until(lambda: "--time-limit" in locks.run("true", options=(*options, "0.1s")).err, "a complaint")
 
 
-def test_it_is_said_each_time_that_no_store_is_named(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Then it counts on this machine alone, and another user has a file of his own. Who names a file knows that."""
-    monkeypatch.setenv("HOME", str(locks.folder))
+def test_default_store_warning_is_printed_on_every_run(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(locks.directory))
     for variable in ("POLITICS_STORE", "XDG_STATE_HOME"):
         monkeypatch.delenv(variable, raising=False)
     default = Path(default_store().removeprefix("sqlite:///"))
     default.parent.mkdir(parents=True)
-    default.symlink_to(locks.path)  # an old one, so that nobody has to wait
+    default.symlink_to(locks.path)  # an old file needs no start-up wait
     words, said = (
         ("lock", "x", "--ttl", TTL, "--once-per", "1d", "--", "true"),
-        "so this counts for this user on this machine alone",
+        "only to this user",
     )
-    ended = [politics(*words), politics(*words), politics(*words, POLITICS_STORE=locks.url)]
-    assert [(each.status, each.out, each.err.count(said)) for each in ended] == [(0, "", 1), (77, "", 1), (77, "", 0)]
+    outcome = [politics(*words), politics(*words), politics(*words, POLITICS_STORE=locks.url)]
+    assert [(each.status, each.out, each.err.count(said)) for each in outcome] == [(0, "", 1), (77, "", 1), (77, "", 0)]
     assert said not in locks.run("true").err
 
 
-def test_a_run_that_was_stopped_has_not_ended_well(locks: Locks) -> None:
-    """Although its command made the best of it."""
+def test_stopped_run_is_not_a_success_even_if_it_exits_with_0(locks: Locks) -> None:
     run = locks.start("sh", "-c", "trap 'exit 0' TERM; echo ready; while :; do sleep 0.01; done")
     politics("resign", "x", "--store", locks.url)
     assert run.wait(DEADLINE) == 124
     assert locks.run("true", options=("--once-per", "1d")).status == 0
 
 
-def test_a_command_that_takes_too_long_is_asked_to_stop(locks: Locks) -> None:
-    """As timeout(1) does it, whatever the status of the command; the next one may run at once."""
+def test_time_limit_sends_sigterm_and_frees_the_lock(locks: Locks) -> None:
     slow = locks.start("sh", "-c", "trap 'exit 0' TERM; echo ready; sleep 60 & wait", options=("--time-limit", "0.5s"))
-    assert "its time limit is over" in slow.communicate(timeout=DEADLINE)[1]
+    assert "time limit" in slow.communicate(timeout=DEADLINE)[1]
     assert slow.returncode == 124
     assert locks.run("true", options=("--wait", "0", "--time-limit", "1m")).status == 0
 
 
-def test_a_command_that_does_not_stop_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """When its grace is over, although the lease is renewed."""
-    monkeypatch.setattr(leased_command, "GRACE", 0.3)
+def test_command_that_ignores_sigterm_is_killed_after_the_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leased_command, "GRACE_SECONDS", 0.3)
     stubborn = "trap '' TERM; while :; do sleep 0.01; done"
     with SignalQueue(signal.SIGCHLD) as signals, Lock("x", store="memory://stubborn", ttl=600.0) as term:
         assert leased_command.run_while(term, 600.0, ["sh", "-c", stubborn], {}, signals, 0.1) == 124
 
 
-def test_as_many_at_once_as_there_are_permits(locks: Locks) -> None:
-    """Each of them holds a lease of its own."""
+def test_permits_limit_concurrent_holders(locks: Locks) -> None:
     options = ("-n", "2", "--wait", "0")
     for _ in range(2):
         locks.start("sh", "-c", HELLO, options=options)
@@ -410,29 +387,26 @@ def test_as_many_at_once_as_there_are_permits(locks: Locks) -> None:
     assert set(locks.register.names() or ()) == {"x/0", "x/1"}
 
 
-def test_systemd_hears_that_it_waits_and_lives(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`politics@.service` is of a type whose programs say so, and systemd kills those that do not."""
+def test_systemd_is_notified_while_waiting_for_the_lock(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
     locks.start("sh", "-c", HELLO)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.settimeout(DEADLINE)
-        manager.bind(str(locks.folder / "notify"))
-        monkeypatch.setenv("NOTIFY_SOCKET", str(locks.folder / "notify"))
+        manager.bind(str(locks.directory / "notify"))
+        monkeypatch.setenv("NOTIFY_SOCKET", str(locks.directory / "notify"))
         monkeypatch.setenv("WATCHDOG_USEC", "200000")
         locks.start("true", ready=False)
         assert [manager.recv(99) for _ in range(3)] == [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1])
-def test_signals_are_passed_on(locks: Locks, number: signal.Signals) -> None:
-    """What `politics lock` is sent arrives at the command, which decides what to make of it."""
+def test_signals_are_forwarded(locks: Locks, number: signal.Signals) -> None:
     name = number.name.removeprefix("SIG")
     run = locks.start("sh", "-c", f"trap 'exit 7' {name}; echo ready; while :; do sleep 0.01; done")
     run.send_signal(number)
     assert run.wait(DEADLINE) == 7
 
 
-def test_a_signal_ends_the_waiting_at_once(locks: Locks) -> None:
-    """Ctrl-C is prompt while somebody else holds the lease."""
+def test_signal_interrupts_the_wait_for_the_lock(locks: Locks) -> None:
     locks.start("sh", "-c", HELLO)
     waiting = locks.start("echo", "never", ready=False)
     assert waiting.stderr is not None
@@ -442,19 +416,22 @@ def test_a_signal_ends_the_waiting_at_once(locks: Locks) -> None:
 
 
 @pytest.mark.parametrize("how", ["", "set -m;"])
-def test_what_the_command_leaves_running_ends_with_it(locks: Locks, monkeypatch: pytest.MonkeyPatch, how: str) -> None:
-    """When the next holder begins, nothing of the earlier one is there any more, also in a process group of its own."""
-    monkeypatch.setattr(leased_command, "GRACE", 0.1)
-    left = locks.folder / "left"
-    ended = locks.run("bash", "-c", f"{how} sleep 60 >/dev/null 2>&1 & echo $! > {left}")
+def test_background_processes_are_killed_before_the_release(
+    locks: Locks, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    monkeypatch.setattr(leased_command, "GRACE_SECONDS", 0.1)
+    left = locks.directory / "left"
+    outcome = locks.run("bash", "-c", f"{how} sleep 60 >/dev/null 2>&1 & echo $! > {left}")
     assert not alive(int(left.read_text()))
-    assert "what the command has left running in the background is ended" in ended.err
+    assert "setsid" in outcome.err
 
 
-def test_a_run_is_recorded_before_what_it_left_running_has_ended(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The store may fail, or the machine, while that is waited for, and another one would repeat the run."""
-    monkeypatch.setattr(leased_command, "GRACE", 0.1)
-    left, seen = locks.folder / "left", list[tuple[int, bool]]()
+def test_result_is_recorded_before_waiting_for_background_processes(
+    locks: Locks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A crash during that wait would otherwise make another host repeat the run."""
+    monkeypatch.setattr(leased_command, "GRACE_SECONDS", 0.1)
+    left, seen = locks.directory / "left", list[tuple[int, bool]]()
     script = f"sleep 60 & echo $! > {left}; exit 3"
     with SignalQueue(signal.SIGCHLD) as signals, Lock("x", store="memory://left", ttl=600.0) as term:
         leased_command.run_while(
@@ -469,32 +446,30 @@ def test_a_run_is_recorded_before_what_it_left_running_has_ended(locks: Locks, m
     assert seen == [(3, True)]
 
 
-AS_ANOTHER = pytest.param("su -s /bin/sh nobody -c", marks=pytest.mark.skipif(os.geteuid() != 0, reason="su asks"))
+AS_NOBODY = pytest.param("su -s /bin/sh nobody -c", marks=pytest.mark.skipif(os.geteuid() != 0, reason="su needs root"))
 
 
-@pytest.mark.parametrize("fate", ["stopped", "killed"])
-@pytest.mark.parametrize("program", ["timeout 60 sh -c", AS_ANOTHER])
-def test_what_has_a_process_group_of_its_own_ends_with_the_script(locks: Locks, program: str, fate: str) -> None:
-    """timeout(1) makes one for its command, and su(1) a session, so a signal to that of the script is not enough."""
-    pid = locks.folder / "pid"
+@pytest.mark.parametrize("fault", ["stopped", "killed"])
+@pytest.mark.parametrize("program", ["timeout 60 sh -c", AS_NOBODY])
+def test_descendants_in_other_process_groups_are_killed(locks: Locks, program: str, fault: str) -> None:
+    """timeout(1) creates a process group and su(1) a session, so signalling the script's group is not enough."""
+    pid = locks.directory / "pid"
     run = locks.start("sh", "-c", f"{program} 'sleep 60 & echo $! >&3; echo ready; wait' 3> {pid}; true")
     inner = int(pid.read_text())
-    run.terminate() if fate == "stopped" else run.kill()
+    run.terminate() if fault == "stopped" else run.kill()
     run.wait(DEADLINE)
     until(lambda: not alive(inner), "the end of the inner command")
 
 
-def test_what_the_command_leaves_running_may_finish(locks: Locks) -> None:
-    """As the `tee` of bash's `exec > >(tee log)`, which writes the last lines when the script has ended."""
-    log = locks.folder / "log"
-    ended = locks.run("bash", "-c", f"exec > >(sleep 0.1; cat > {log}); echo all")
-    assert (ended.status, ended.err, log.read_text()) == (0, "", "all\n")
+def test_background_processes_get_time_to_finish(locks: Locks) -> None:
+    log = locks.directory / "log"
+    outcome = locks.run("bash", "-c", f"exec > >(sleep 0.1; cat > {log}); echo all")
+    assert (outcome.status, outcome.err, log.read_text()) == (0, "", "all\n")
 
 
-def test_a_lease_that_cannot_be_renewed_asks_the_command_to_stop(locks: Locks) -> None:
-    """The whole group gets SIGTERM while the lease still lasts, and the exit status says why it stopped."""
+def test_failed_renewal_sends_sigterm_before_the_lease_expires(locks: Locks) -> None:
     script = "trap 'echo $EPOCHREALTIME; exit 0' TERM; echo ready; sleep 60 & wait"
-    run = locks.start("bash", "-c", script, options=LATE)
+    run = locks.start("bash", "-c", script, options=KILLABLE)
     with contextlib.closing(sqlite3.connect(locks.path, isolation_level=None)) as db:
         db.execute("BEGIN IMMEDIATE")
         asked, said = run.communicate(timeout=DEADLINE)
@@ -503,16 +478,15 @@ def test_a_lease_that_cannot_be_renewed_asks_the_command_to_stop(locks: Locks) -
     assert "not renewed" in said
 
 
-@pytest.mark.parametrize("fate", ["unrenewed", "stopped", "killed"])
-def test_nothing_of_a_stubborn_command_outlives_the_lease(locks: Locks, fate: str) -> None:
-    """Parent and child ignore SIGTERM; both are gone in time, also if `politics lock` itself is stopped or killed."""
-    run = locks.start(sys.executable, "-c", STUBBORN, str(locks.folder), options=LATE)
-    beats = [locks.folder / name for name in ("parent", "child")]
+@pytest.mark.parametrize("fault", ["unrenewed", "stopped", "killed"])
+def test_command_that_ignores_sigterm_never_outlives_the_lease(locks: Locks, fault: str) -> None:
+    run = locks.start(sys.executable, "-c", STUBBORN, str(locks.directory), options=KILLABLE)
+    beats = [locks.directory / name for name in ("parent", "child")]
     until(lambda: all(beat.exists() for beat in beats), "both processes")
     with contextlib.closing(sqlite3.connect(locks.path, isolation_level=None)) as db:
-        if fate == "unrenewed":
+        if fault == "unrenewed":
             db.execute("BEGIN IMMEDIATE")
-        elif fate == "stopped":
+        elif fault == "stopped":
             suspend(run)
         else:
             run.kill()
@@ -521,16 +495,15 @@ def test_nothing_of_a_stubborn_command_outlives_the_lease(locks: Locks, fate: st
         until(lambda: time.time() > deadline + 0.1, "the deadline")
     assert max(beat.stat().st_mtime for beat in beats) < deadline
     run.send_signal(signal.SIGCONT)
-    assert run.wait(DEADLINE) == (-signal.SIGKILL if fate == "killed" else 124)
+    assert run.wait(DEADLINE) == (-signal.SIGKILL if fault == "killed" else 124)
 
 
-def test_a_holder_that_was_killed_is_replaced_by_one_that_tries_once(locks: Locks) -> None:
-    """Coming again and again, and never staying, is enough: a dead holder does not keep everybody out for ever."""
+def test_killed_holder_is_replaced_even_with_wait_0(locks: Locks) -> None:
     locks.start("sh", "-c", HELLO, options=SHORT).kill()
     tries = []
 
     def try_once() -> bool:
-        threading.Event().wait(0.2)  # as a cron does
+        threading.Event().wait(0.2)  # the cron interval
         tries.append(locks.run("true", options=("--wait", "0", *SHORT)).status)
         return tries[-1] == 0
 
@@ -538,16 +511,14 @@ def test_a_holder_that_was_killed_is_replaced_by_one_that_tries_once(locks: Lock
     assert set(tries[:-1]) <= {75}
 
 
-def test_a_holder_that_is_asked_to_hand_over_stops_its_command(locks: Locks) -> None:
-    """`politics resign` reaches the command as SIGTERM."""
+def test_resign_stops_the_command(locks: Locks) -> None:
     run = locks.start("sh", "-c", "trap 'exit 0' TERM; echo ready; while :; do sleep 0.01; done")
     assert politics("resign", "x", "--store", locks.url).status == 0
     assert run.wait(DEADLINE) == 124
 
 
-def test_a_store_that_does_not_answer_has_a_status_of_its_own(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who tries once can tell that nobody was asked from that somebody else runs."""
-    monkeypatch.setattr(lock, "BLIP", 0.1)
+def test_unreachable_store_exits_with_69(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lock, "MIN_STORE_WAIT_SECONDS", 0.1)
     locks.url = "memcached://127.0.0.1:1"
     run = locks.run("true", options=("--wait", "0"))
     assert (run.status, "127.0.0.1:1" in run.err) == (69, True)
@@ -556,30 +527,28 @@ def test_a_store_that_does_not_answer_has_a_status_of_its_own(locks: Locks, monk
 @pytest.mark.parametrize(
     "options", [("--store-timeout", "0.2s"), ("--once-per", "0.2s"), ("--wait", "0.2")], ids=" ".join
 )
-def test_a_store_that_stays_away_is_given_up(
+def test_store_timeout_gives_up_and_reports_despite_quiet(
     locks: Locks, monkeypatch: pytest.MonkeyPatch, options: tuple[str, ...]
 ) -> None:
-    """It is said at once that it is waited for, also with --quiet: cron would start one more each time."""
-    monkeypatch.setattr(lock, "BLIP", 0.1)
+    monkeypatch.setattr(lock, "MIN_STORE_WAIT_SECONDS", 0.1)
     locks.url = "memcached://127.0.0.1:1"
     run = locks.run("true", options=(*options, "--quiet"))
     first, last = run.err.splitlines()
     assert run.status == 69
-    assert first.startswith("politics: waiting for the store: memcached at 127.0.0.1:1 did not answer")
-    assert last.startswith("politics: memcached at 127.0.0.1:1 did not answer")
+    assert re.match("politics: Waiting for the store: .*127.0.0.1:1", first)
+    assert re.match("politics: (?!Waiting).*127.0.0.1:1", last)
 
 
-def test_a_store_that_is_just_restarted_is_waited_for(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also by those who try once. Otherwise the job of this hour would be left out on all machines."""
-    store, pause = Memcached(), SignalWaiting.pause
+def test_wait_0_waits_for_a_restarting_store(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
+    store, pause = Memcached(), InterruptibleWait.pause
 
-    def start_meanwhile(waiting: SignalWaiting, seconds: float) -> None:
+    def start_meanwhile(waiting: InterruptibleWait, seconds: float) -> None:
         if not store.runs:
             store.start()
         pause(waiting, seconds)
 
-    monkeypatch.setattr(SignalWaiting, "pause", start_meanwhile)
-    monkeypatch.setattr(MemcachedRegister, "remembers", lambda *_: True)  # or else the end of a lease is waited for
+    monkeypatch.setattr(InterruptibleWait, "pause", start_meanwhile)
+    monkeypatch.setattr(MemcachedRegister, "remembers", lambda *_: True)  # skip the start-up wait
     locks.url = f"{store.url}?timeout={SOON:g}"
     try:
         assert (locks.run("true", options=("--wait", "0")).status, store.runs) == (0, True)
@@ -587,8 +556,8 @@ def test_a_store_that_is_just_restarted_is_waited_for(locks: Locks, monkeypatch:
         store.stop()
 
 
-def test_a_lease_whose_answer_was_lost_is_used(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise all machines would take it for that of another one, and leave the job out."""
+def test_acquisition_whose_response_was_lost_is_used(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise every host would see the lease as held by another, and skip the job."""
     swap, lost = SQLiteRegister.swap, list[str]()
 
     def lose_first(register: SQLiteRegister, name: str, data: bytes, expected: Any) -> Any:
@@ -603,49 +572,56 @@ def test_a_lease_whose_answer_was_lost_is_used(locks: Locks, monkeypatch: pytest
     assert (locks.run("true", options=("--wait", "0")).status, lost) == (0, ["x"])
 
 
-def test_a_store_that_comes_back_is_used(locks: Locks) -> None:
-    """Who waits says once what is waited for, and runs the command when the store answers; Ctrl-C ends such a wait."""
+def test_command_runs_when_the_store_recovers(locks: Locks) -> None:
     store = Memcached()
     locks.url = f"{store.url}?timeout={SOON:g}"
-    interrupted, patient = (locks.start("echo", "at last", options=SHORT, ready=False) for _ in range(2))
-    for run in (interrupted, patient):
+    interrupted, waiter = (locks.start("echo", "at last", options=SHORT, ready=False) for _ in range(2))
+    for run in (interrupted, waiter):
         assert run.stderr is not None
-        assert "waiting for the store: memcached at 127.0.0.1" in run.stderr.readline()
+        assert "Waiting for the store" in run.stderr.readline()
     interrupted.send_signal(signal.SIGINT)
     assert interrupted.wait(DEADLINE) == 130
     with store:
-        said, complaints = patient.communicate(timeout=DEADLINE)
-    assert (patient.returncode, said) == (0, "at last\n")
-    assert complaints.count("waiting for the store") == 0
+        said, errors = waiter.communicate(timeout=DEADLINE)
+    assert (waiter.returncode, said) == (0, "at last\n")
+    assert errors.count("Waiting for the store") == 0
 
 
 @pytest.mark.parametrize(
     "option",
-    ["--wait=-1", "--wait=nan", "--permits=0", "--ttl=0", "--ttl=x", "--hold=x", "--once-per=0", "--store-timeout=0"],
+    [
+        "--wait=-1",
+        "--wait=nan",
+        "--wait=inf",
+        "--permits=0",
+        "--ttl=0",
+        "--ttl=x",
+        "--hold=x",
+        "--once-per=0",
+        "--store-timeout=0",
+    ],
 )
-def test_numbers_that_make_no_sense_are_wrong_usage(locks: Locks, option: str) -> None:
-    """Exit status 2, and the message names what it is about."""
+def test_invalid_number_is_a_usage_error(locks: Locks, option: str) -> None:
     run = locks.run("true", options=(option,))
     assert run.status == 2
     assert option.removeprefix("--").split("=")[0] in run.err
 
 
 class Terminal:
-    """An interactive shell on a terminal of its own."""
+    """An interactive bash on a pseudo-terminal."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.text = ""
         self.pid, self.file = pty.fork()
         if not self.pid:
-            os.chdir(folder)
+            os.chdir(directory)
             os.execvpe("bash", ["bash", "--norc", "--noediting", "-i"], os.environ | {"PS1": "$ ", "TERM": "dumb"})
 
     def type(self, text: str) -> None:
-        """Press keys."""
         os.write(self.file, text.encode())
 
     def see(self, pattern: str) -> re.Match[str]:
-        """Wait until it appears on the screen, after what was seen before."""
+        """Wait for `pattern` to appear after the previous match."""
 
         def seen() -> re.Match[str] | None:
             if select.select([self.file], [], [], 0)[0]:
@@ -657,7 +633,6 @@ class Terminal:
         return match
 
     def end(self) -> None:
-        """Hang up."""
         os.kill(self.pid, signal.SIGKILL)
         os.close(self.file)
         os.waitpid(self.pid, 0)
@@ -665,18 +640,16 @@ class Terminal:
 
 @pytest.fixture
 def terminal(tmp_path: Path) -> Iterator[Terminal]:
-    """A shell that is hung up after the test."""
     shell = Terminal(tmp_path)
     yield shell
     shell.end()
 
 
-def test_on_a_terminal_the_command_is_in_the_foreground(locks: Locks, terminal: Terminal) -> None:
-    """It reads what is typed, Ctrl-C goes to it, and the shell has its terminal back afterwards."""
-    script = locks.folder / "ask.sh"
-    # It waits in a builtin: dash loses a signal that comes while it starts a program.
+def test_command_runs_in_the_terminals_foreground(locks: Locks, terminal: Terminal) -> None:
+    script = locks.directory / "ask.sh"
+    # Wait in a builtin, because dash loses a signal that arrives while it starts a program.
     script.write_text('echo "name?"; read name; echo "hello $name"; read _\n')
-    # In parentheses the shell does not take the terminal back by itself.
+    # A subshell does not reclaim the terminal automatically.
     terminal.type(f"({' '.join(locks.command('sh', 'ask.sh'))}; echo status=$?; read line; echo $line | tr a-z A-Z)\n")
     terminal.see(r"name\?")
     terminal.type("Ada\n")
@@ -687,16 +660,14 @@ def test_on_a_terminal_the_command_is_in_the_foreground(locks: Locks, terminal: 
     terminal.see("BACK AGAIN")
 
 
-def test_who_tries_a_line_by_hand_hears_that_it_counts(locks: Locks, terminal: Terminal) -> None:
-    """Otherwise nobody would know why the first night is left out."""
+def test_manual_once_per_run_warns_that_it_counts(locks: Locks, terminal: Terminal) -> None:
     terminal.type(f"{' '.join(locks.command('true', options=('--quiet', '--once-per', '1d')))}\n")
-    terminal.see(r"x: this run counts, so there is no other one for 21 h 36 min")
+    terminal.see(r"x: this run counts.* 21 h 36 min")
 
 
 def test_ctrl_z_stops_the_job_and_fg_continues_it(locks: Locks, terminal: Terminal) -> None:
-    """As with any job of a shell."""
-    script = locks.folder / "ask.sh"
-    # What it reads first shows that it has the terminal: before that, a Ctrl-Z may be lost.
+    script = locks.directory / "ask.sh"
+    # The first read proves that the command owns the terminal. An earlier Ctrl-Z could be lost.
     script.write_text('read _; echo "name?"; read name; echo "hello $name"\n')
     terminal.type(" ".join(locks.command("sh", "ask.sh", options=("--ttl", "30"))) + "\ngo\n")
     terminal.see(r"name\?")
@@ -720,44 +691,42 @@ dog.communicate(watchdog.MESSAGE.pack(0, 0.0))
 """
 
 
-def test_a_command_that_ctrl_z_stops_before_it_begins_is_continued() -> None:
-    """By the watchdog, since whoever spawns it is held up until then; the Ctrl-Z is passed on afterwards."""
+def test_watchdog_continues_a_command_stopped_before_exec() -> None:
+    """The parent cannot do it, because it is blocked in the spawn until then."""
     with python(STOPPED_AT_BIRTH) as parent:
         assert parent.result() == (0, "continued")
 
 
-def test_ctrl_z_in_the_first_moments_is_not_lost(locks: Locks, terminal: Terminal) -> None:
-    """As soon as the watchdog is there, just before the command begins: the job stops, and goes on."""
+def test_ctrl_z_during_start_up_is_not_lost(locks: Locks, terminal: Terminal) -> None:
     terminal.type(" ".join(locks.command("sh", "-c", "'read _; echo hello'", options=("--ttl", "30"))) + "; echo =$?\n")
     (job,) = until(lambda: children(terminal.pid), "politics lock")
     until(lambda: children(job), "its watchdog")
     terminal.type("\x1a")
     terminal.see(r"\[1\]\+\s+Stopped")
     terminal.type("fg\n")
-    terminal.see("echo hello'")  # the shell says what goes on
+    terminal.see("echo hello'")  # bash prints the resumed command
     terminal.type("go\n")
     terminal.see(r"\nhello\r\n")
 
 
-def test_a_command_that_is_stopped_after_its_terminal_was_hung_up_goes_on(locks: Locks, terminal: Terminal) -> None:
-    """Nobody is left who could continue it, or `politics lock`, which would then stay there for ever."""
-    script = '\'trap "" HUP; trap "echo goes on" CONT; tail -f /dev/null & echo pid=$$; while :; do wait; done\''
+def test_stopped_command_is_continued_after_a_hangup(locks: Locks, terminal: Terminal) -> None:
+    """No shell is left to continue it, so `politics lock` would wait forever."""
+    script = '\'trap "" HUP; trap "echo continued" CONT; tail -f /dev/null & echo pid=$$; while :; do wait; done\''
     terminal.type(" ".join(locks.command("sh", "-c", script, options=("--ttl", "30"))) + "\n")
     pid = int(terminal.see(r"pid=(\d+)")[1])
     (holder,) = children(terminal.pid)
     os.kill(terminal.pid, signal.SIGKILL)
     until(lambda: not alive(terminal.pid), "the end of the shell")
     os.kill(pid, signal.SIGSTOP)
-    terminal.see("goes on")
+    terminal.see("continued")
     os.kill(holder, signal.SIGTERM)
     until(lambda: not alive(holder), "its end")
 
 
-def test_a_job_that_is_stopped_for_longer_than_its_lease_is_killed(locks: Locks, terminal: Terminal) -> None:
-    """A stopped command would come back to work without the lease."""
-    # What it reads first shows that it has the terminal: before that, a Ctrl-Z may be lost.
+def test_job_stopped_for_longer_than_its_lease_is_killed(locks: Locks, terminal: Terminal) -> None:
+    # The first read proves that the command owns the terminal. An earlier Ctrl-Z could be lost.
     terminal.type(
-        " ".join(locks.command("sh", "-c", "'read _; echo pid=$$; read _; echo never'", options=LATE)) + "\ngo\n"
+        " ".join(locks.command("sh", "-c", "'read _; echo pid=$$; read _; echo never'", options=KILLABLE)) + "\ngo\n"
     )
     pid = int(terminal.see(r"pid=(\d+)")[1])
     terminal.type("\x1a")

@@ -1,4 +1,4 @@
-"""`politics run --metrics-port`, scraped while workers race."""
+"""`politics run --metrics-port`, scraped during an election and a failover."""
 
 import contextlib
 import http.client
@@ -38,7 +38,7 @@ Run = Callable[..., "Server"]
 
 
 class Server:
-    """One worker and its port."""
+    """A worker process and its metrics port."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
@@ -50,15 +50,13 @@ class Server:
         raise AssertionError("it serves no metrics")
 
     def get(self, path: str) -> tuple[int, str]:
-        """Status and text."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=DEADLINE)
         with contextlib.closing(connection):
             connection.request("GET", path)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode()
+            response = connection.getresponse()
+            return response.status, response.read().decode()
 
     def metric(self, name: str) -> float:
-        """One sample."""
         found = re.search(rf"^politics_{name}\{{.*\}} (.*)$", self.get("/metrics")[1], re.MULTILINE)
         assert found, f"there is no {name}"
         return float(found[1])
@@ -66,7 +64,7 @@ class Server:
 
 @pytest.fixture
 def run(tmp_path: Path, old_store: str) -> Iterator[Run]:
-    """Run workers around one file, and end them after the test."""
+    """Start workers that share one store, and kill them after the test."""
     (tmp_path / "mailer.py").write_text(WORKER)
     processes = []
 
@@ -82,8 +80,7 @@ def run(tmp_path: Path, old_store: str) -> Iterator[Run]:
         process.communicate()
 
 
-def test_a_leader_and_a_standby_and_a_takeover(run: Run) -> None:
-    """One is the leader by its own account, the other is healthy too; when the first is killed, the other says so."""
+def test_metrics_and_health_checks_follow_a_failover(run: Run) -> None:
     first = run()
     until(lambda: first.get("/leader") == (200, "leading\n"), "a leader")
     second = run()
@@ -105,26 +102,24 @@ def test_a_leader_and_a_standby_and_a_takeover(run: Run) -> None:
     assert second.process.returncode == 0
 
 
-def refused(folder: Path, port: object) -> str:
-    """The error of a command that is wrong usage, as one line."""
-    (folder / "mailer.py").write_text(WORKER)
-    ended = politics("run", "mailer.py:Mailer", "--store", "memory://", "--metrics-port", port, cwd=folder)
-    assert ended.status == 2
-    return ended.said
+def usage_error(directory: Path, port: object) -> str:
+    """Return the usage error for this `--metrics-port`."""
+    (directory / "mailer.py").write_text(WORKER)
+    outcome = politics("run", "mailer.py:Mailer", "--store", "memory://", "--metrics-port", port, cwd=directory)
+    assert outcome.status == 2
+    return outcome.said
 
 
-def test_a_port_that_is_taken_is_named(tmp_path: Path) -> None:
-    """And so is one that cannot be."""
+def test_unusable_port_is_a_usage_error(tmp_path: Path) -> None:
     with socket.create_server(("", 0)) as taken:
         port = taken.getsockname()[1]
-        said = refused(tmp_path, port)
-        assert f"--metrics-port {port} of --metrics-host 127.0.0.1 cannot be used: Address already in use" in said
-        assert "Give each process a port of its own" in said
-    assert "--metrics-port" in refused(tmp_path, 65536)
+        said = usage_error(tmp_path, port)
+        assert f"--metrics-port {port}: Address already in use" in said
+        assert "process" in said
+    assert "--metrics-port" in usage_error(tmp_path, 65536)
 
 
-def test_without_the_extra_it_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only a command that serves metrics needs the library."""
+def test_missing_extra_error_has_the_install_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "politics.metrics", raising=False)
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
-    assert "pip install prometheus-client" in refused(tmp_path, 0)
+    assert "pip install prometheus-client" in usage_error(tmp_path, 0)

@@ -1,4 +1,4 @@
-"""`politics ring`; as a process of its own where it serves."""
+"""`politics ring`: serving and listing."""
 
 import json
 import re
@@ -30,8 +30,7 @@ def port_of(process: Process) -> int:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_it_serves_until_a_signal_comes(number: signal.Signals) -> None:
-    """Registrations and removals are printed when asked for, and the end is clean."""
+def test_ring_serves_until_a_signal(number: signal.Signals) -> None:
     with running(POLITICS, "ring", "--port", "0", "--host", HOST, "--verbose") as ring:
         finger = RingFinger([HOST], port_of(ring))
         with Registration(Clock(), description="ticks", finger=finger) as registration:
@@ -51,8 +50,7 @@ def test_it_serves_until_a_signal_comes(number: signal.Signals) -> None:
         ["share", "{folder}/inbox.py", "--store", "sqlite:///{folder}/store.db"],
     ],
 )
-def test_systemd_hears_that_it_is_ready_and_lives(command: list[str], tmp_path: Path) -> None:
-    """`politics@.service` is of a type whose programs say so, and systemd kills those that do not."""
+def test_systemd_is_notified(command: list[str], tmp_path: Path) -> None:
     (tmp_path / "inbox.py").write_text("def client(inbox): inbox.get()")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.settimeout(DEADLINE)
@@ -62,8 +60,7 @@ def test_systemd_hears_that_it_is_ready_and_lives(command: list[str], tmp_path: 
             assert [manager.recv(99), manager.recv(99)] == [b"READY=1", b"WATCHDOG=1"]
 
 
-def test_it_lists_by_host() -> None:
-    """Every service of every ring that is found, for people and for programs."""
+def test_list_groups_services_by_host() -> None:
     with (
         RingServer(port=0, host=HOST, announce=False) as one,
         RingServer(port=0, host=HOST, announce=False) as two,
@@ -82,8 +79,7 @@ def test_it_lists_by_host() -> None:
         assert {service["name"] for service in json.loads(listed.out)[HOST]} == {f"Plain{port}" for port in ports}
 
 
-def test_a_stranger_cannot_command_the_terminal() -> None:
-    """Control characters in names and descriptions are shown as something else, by --list and by --verbose."""
+def test_control_characters_from_clients_are_escaped() -> None:
     with running(POLITICS, "ring", "--port", "0", "--host", HOST, "--verbose") as one, Client() as client:
         ring = RingFinger([HOST], port_of(one), client=client).lookup_ring_any()
         ring.write(("name", "Evil", "no reference", "\x1b]0;owned\x07 [/b]\x9b2J\u202e"))
@@ -97,32 +93,29 @@ def test_a_stranger_cannot_command_the_terminal() -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "said"),
     [
-        (["--list", "--host", HOST, "--port", "1"], 1, f"no ring at {HOST}:1 within"),
+        (["--list", "--host", HOST, "--port", "1"], 1, f"{HOST}:1"),
         (["--port", "99999"], 2, "99999"),
         *((["--list", "--host", bad], 2, f"ring address {bad!r}") for bad in ("h:port", "h:99999", "[::1", "a b", "")),
-        (["--host", f"{HOST}:7"], 1, f"port 7647 of {HOST}:7 cannot be used"),
+        (["--host", f"{HOST}:7"], 1, f"port 7647 of {HOST}:7"),
         (["--port", "0", "--access", "permit all"], 2, "permit"),
         (["--host", "a", "--host", "b"], 2, "one interface"),
-        (["--port", "0", "--json"], 2, "--json: prints what --list finds"),
+        (["--port", "0", "--json"], 2, "--list"),
         (["--certificate", "/nowhere.pem"], 2, "nowhere"),
     ],
 )
-def test_what_goes_wrong(arguments: list[str], code: int, said: str) -> None:
-    """A message that names the trouble, and 1 for failure, 2 for wrong usage."""
-    ended = politics("ring", *arguments)
-    assert (ended.status, said in ended.said) == (code, True), ended
+def test_errors_and_exit_codes(arguments: list[str], code: int, said: str) -> None:
+    outcome = politics("ring", *arguments)
+    assert (outcome.status, said in outcome.said) == (code, True), outcome
 
 
-def test_a_port_that_is_taken() -> None:
-    """It fails, and says why."""
+def test_port_in_use_exits_with_1() -> None:
     with socket.create_server((HOST, 0)) as taken:
-        ended = politics("ring", "--host", HOST, "--port", taken.getsockname()[1])
-        sentence = f"port {taken.getsockname()[1]} of {HOST} cannot be used: Address already in use"
-    assert (ended.status, sentence in ended.said) == (1, True), ended
+        outcome = politics("ring", "--host", HOST, "--port", taken.getsockname()[1])
+        message = f"port {taken.getsockname()[1]} of {HOST}: Address already in use"
+    assert (outcome.status, message in outcome.said) == (1, True), outcome
 
 
-def test_services_of_registries_are_listed_too() -> None:
-    """A ring has services of registrations and of registries that use it: `--list` shows both."""
+def test_list_includes_registry_services() -> None:
     with RingServer(port=0, host=HOST, announce=False) as server:
         where = f"{HOST}:{server.port}"
         with Registry("listed", interfaces=[HOST], ring=where) as registry:

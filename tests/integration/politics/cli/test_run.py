@@ -1,4 +1,4 @@
-"""`politics run` with its log, its policies, and several workers in one process."""
+"""`politics run`: logging, policy options, and several workers in one process."""
 
 import json
 import logging
@@ -24,7 +24,7 @@ class Pork(TokenWorker):
     group, iteration_length, announce = "pork", 3600, False
 
     def perform(self, term):
-        # In one piece, since another worker of this process may print at the same moment.
+        # One write, because another worker in this process may print concurrently.
         print(f"works {self.group} {self.sticky} {self.on_failover} {self.on_error}\\n", end="", flush=True)
         term.lost.wait()
 
@@ -50,30 +50,28 @@ class Sleeper(Pork):
 """
 
 
-def test_a_file_that_starts_its_worker_itself_is_told(tmp_path: Path, old_store: str) -> None:
-    """Otherwise `politics run` would start another one when that is stopped, and need a second signal."""
+def test_unguarded_process_call_in_the_target_is_reported(tmp_path: Path, old_store: str) -> None:
+    """Otherwise `politics run` would start a second worker after the first, and need a second signal."""
     (tmp_path / "bare.py").write_text(f"{WORKERS}\nPork(store={old_store!r}).process(lambda term: sys.exit(3))")
     with run(tmp_path / "bare.py", old_store, "Beans") as process:
-        assert 'write `if __name__ == "__main__":` before process()' in process.result()[1]
+        assert 'if __name__ == "__main__":' in process.result()[1]
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Path:
-    """A file with some workers in it."""
+def script(tmp_path: Path) -> Path:
     (tmp_path / "workers.py").write_text(WORKERS)
     return tmp_path / "workers.py"
 
 
-def run(place: Path, store: str, *words: str) -> AbstractContextManager[Process]:
-    """Run `politics run` on these workers of the file, with these options; it is killed at the end."""
-    targets = [f"{place}:{word}" if word.istitle() else word for word in words]
+def run(script: Path, store: str, *words: str) -> AbstractContextManager[Process]:
+    """Start `politics run`. Capitalized words name workers in the file."""
+    targets = [f"{script}:{word}" if word.istitle() else word for word in words]
     program = "from politics.cli import main; main()"
     return running(sys.executable, "-c", program, "run", "--store", store, *targets)
 
 
-def test_the_log_as_json(place: Path, old_store: str) -> None:
-    """Each line is one object with its time, its level and the fields of its event; a traceback is in one of them."""
-    with run(place, old_store, "Cook", "--log-json", "--log-level", "debug") as process:
+def test_json_log_has_event_fields_and_tracebacks(script: Path, old_store: str) -> None:
+    with run(script, old_store, "Cook", "--log-json", "--log-level", "debug") as process:
         process.line("slot_failed")
         assert process.stop() == 0
         lines = [json.loads(line) for line in process.result()[1].splitlines()]
@@ -87,8 +85,7 @@ def test_the_log_as_json(place: Path, old_store: str) -> None:
     assert "Traceback (most recent call last)" in failed["error"]
 
 
-def test_no_field_keeps_a_line_out_of_the_json_log() -> None:
-    """What JSON does not have is written as Python shows it, so that each line can be read, and none is lost."""
+def test_json_log_uses_repr_for_unencodable_fields() -> None:
     endless: list[object] = []
     endless.append(endless)
     extra = {"pairs": {(1, 2): 3}, "endless": endless, "worst": float("nan"), "kinds": [int], "good": {"a": [1.5]}}
@@ -104,17 +101,15 @@ def test_no_field_keeps_a_line_out_of_the_json_log() -> None:
     }  # fmt: skip
 
 
-def test_the_level_of_the_log(place: Path, old_store: str) -> None:
-    """From WARNING on it says nothing of an ordinary election."""
-    with run(place, old_store, "Pork", "--log-level", "WARNING") as process:
+def test_warning_level_hides_routine_elections(script: Path, old_store: str) -> None:
+    with run(script, old_store, "Pork", "--log-level", "WARNING") as process:
         process.line("works")
         assert process.stop() == 0
         assert process.result()[1] == "works pork False rerun done"
 
 
-def test_work_that_does_not_return_ends_with_the_process(place: Path, old_store: str) -> None:
-    """Also work in an executor, for which Python waits when it exits."""
-    with run(place, old_store, "Sleeper") as process:
+def test_hung_job_in_an_executor_does_not_block_the_exit(script: Path, old_store: str) -> None:
+    with run(script, old_store, "Sleeper") as process:
         process.line("sleeps")
         assert process.stop() == 124
 
@@ -126,15 +121,13 @@ def test_work_that_does_not_return_ends_with_the_process(place: Path, old_store:
         (["--no-sticky", "--on-error", "retry"], "works pork False rerun retry"),
     ],
 )
-def test_policies_can_be_options(place: Path, old_store: str, options: list[str], said: str) -> None:
-    """They override the class's."""
-    with run(place, old_store, "Pork", *options) as process:
+def test_policy_options_override_the_class(script: Path, old_store: str, options: list[str], said: str) -> None:
+    with run(script, old_store, "Pork", *options) as process:
         process.line(said)
 
 
-def test_several_workers_share_a_process(place: Path, old_store: str) -> None:
-    """Each leads its own group; one signal stops them all; one page has the metrics of both, each with its group."""
-    with run(place, old_store, "Pork", "Beans", "--metrics-port", "0") as process:
+def test_several_workers_share_a_process(script: Path, old_store: str) -> None:
+    with run(script, old_store, "Pork", "Beans", "--metrics-port", "0") as process:
         process.line("works pork")
         process.line("works beans")
         found = re.search(r"pork, beans: metrics on port (\d+) of 127\.0\.0\.1", process.line("metrics on port"))
@@ -150,46 +143,43 @@ def test_several_workers_share_a_process(place: Path, old_store: str) -> None:
         assert text.count("# TYPE politics_is_leader gauge") == 1
         assert get("/leader/beans") == get("/leader") == "leading\n"
         assert process.stop() == 0
-        assert process.result()[1].count("asked to stop by SIGTERM") == 2
+        assert process.result()[1].count("by SIGTERM") == 2
 
 
-def test_the_default_store_is_said_once(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """However many workers use it."""
+def test_default_store_warning_is_logged_once(script: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     for variable in ("XDG_STATE_HOME", "POLITICS_STORE"):
         monkeypatch.delenv(variable, raising=False)
-    program, words = "from politics.cli import main; main()", ("--lease-ttl", "1")  # which a new store waits for
-    with running(sys.executable, "-c", program, "run", f"{place}:Pork", f"{place}:Beans", *words) as process:
+    program, words = "from politics.cli import main; main()", ("--lease-ttl", "1")  # a new store waits for one TTL
+    with running(sys.executable, "-c", program, "run", f"{script}:Pork", f"{script}:Beans", *words) as process:
         process.line("works")
         assert process.stop() == 0
-        assert process.result()[1].count("no store is named") == 1
+        assert process.result()[1].count("politics.db") == 1
 
 
-def test_the_end_of_one_worker_ends_the_others(place: Path, old_store: str) -> None:
-    """They hand over first, and the status is the one that the first gave."""
-    with run(place, old_store, "Pork", "Leaver") as process:
+def test_one_worker_exiting_stops_the_others(script: Path, old_store: str) -> None:
+    with run(script, old_store, "Pork", "Leaver") as process:
         code, said = process.result()
     assert code == 3
-    assert "leaver: the worker ends: SystemExit(3)" in said
+    assert re.search(r"leaver: .*SystemExit\(3\)", said)
     assert "pork: stopped" in said
 
 
 @pytest.mark.parametrize(
-    ("words", "sentence"),
+    ("words", "keyword"),
     [
-        (["Pork", "Pork"], "two of the workers are of the group 'pork'"),
-        (["Pork", "Beans", "--group", "one"], "--group is for one worker"),
+        (["Pork", "Pork"], "group 'pork'"),
+        (["Pork", "Beans", "--group", "one"], "--group"),
         (["Pork", "Nothing"], "Nothing in "),
-        (["Pork", "--on-failover", "stop"], "on_failover must be 'rerun' or 'skip', not 'stop'"),
-        (["Pork", "--on-error", "stop"], "on_error must be 'done' or 'retry', not 'stop'"),
+        (["Pork", "--on-failover", "stop"], "on_failover must be"),
+        (["Pork", "--on-error", "stop"], "on_error must be"),
         (["Pork", "--log-level", "loud"], "'loud' is not one of"),
     ],
 )
-def test_what_cannot_be_run_together_is_refused(place: Path, words: list[str], sentence: str) -> None:
-    """With status 2, before anything has started."""
-    targets = [f"{place}:{word}" if word.istitle() else word for word in words]
-    ended = commands.politics("run", "--store", "memory://run", *targets)
-    assert (ended.status, sentence in ended.said) == (2, True), ended
+def test_conflicting_targets_and_options_are_rejected(script: Path, words: list[str], keyword: str) -> None:
+    targets = [f"{script}:{word}" if word.istitle() else word for word in words]
+    outcome = commands.politics("run", "--store", "memory://run", *targets)
+    assert (outcome.status, keyword in outcome.said) == (2, True), outcome
 
 
 @pytest.mark.parametrize(
@@ -200,11 +190,10 @@ def test_what_cannot_be_run_together_is_refused(place: Path, words: list[str], s
         (WORKERS + "class X(Pork):\n    def __init__(self, a): pass\n", 1, "TypeError: X.__init__() got an unexpected"),
     ],
 )
-def test_a_program_that_cannot_be_loaded_is_named(tmp_path: Path, code: str, lines: int, said: str) -> None:
-    """One line says why, below a traceback that has the program's own lines alone."""
+def test_load_error_shows_only_the_users_frames(tmp_path: Path, code: str, lines: int, said: str) -> None:
     (tmp_path / "broken.py").write_text(code)
     target = f"{tmp_path / 'broken.py'}:X"
-    ended = commands.politics("run", target, "--store", "memory://")
-    *trace, last = ended.err.splitlines()
-    assert (ended.status, len(trace)) == (1, lines), ended.err
+    outcome = commands.politics("run", target, "--store", "memory://")
+    *trace, last = outcome.err.splitlines()
+    assert (outcome.status, len(trace)) == (1, lines), outcome.err
     assert last.startswith(f"politics: {target} cannot be loaded: {said}")

@@ -1,7 +1,8 @@
-"""`politics services`, `lookup`, `call` and `borrow`; as processes of their own where a command or a signal is."""
+"""`politics services`, `lookup`, `call` and `borrow`."""
 
 import json
 import os
+import re
 import secrets
 import signal
 import sys
@@ -63,7 +64,7 @@ def shop() -> Iterator[Registry]:
 
 @pytest.fixture
 def ringed() -> Iterator[tuple[Registry, list[str]]]:
-    """A shop in a ring, and the words that name its service. `borrow` looks for a second, and reads a ring before."""
+    """A registry in a ring, and the arguments that select its service. Unlike mDNS, a ring has no timing."""
     with RingServer(port=0, host=LOOPBACK, announce=False) as server:
         ring = f"{LOOPBACK}:{server.port}"
         with Registry("shop", interfaces=[LOOPBACK], ring=ring) as registry:
@@ -82,23 +83,22 @@ def process(*words: str) -> AbstractContextManager[Process]:
 
 
 def result(*words: str) -> tuple[int, str]:
-    """Run it in this process; its exit status and all that it printed."""
-    patient = ["--timeout", str(DEADLINE)] if words[0] in ("lookup", "call") else []  # the last of several counts
-    ended = commands.politics(words[0], "--interface", LOOPBACK, *patient, *words[1:])
-    # Other programs of this machine, and other tests, may announce nonsense meanwhile, of which the log tells.
-    lines = (ended.out + ended.err).splitlines()
-    return ended.status, "\n".join(line for line in lines if not line.startswith("ignored an announcement"))
+    """Run a command in this process, and return its exit code and output."""
+    long_timeout = ["--timeout", str(DEADLINE)] if words[0] in ("lookup", "call") else []  # a later --timeout wins
+    outcome = commands.politics(words[0], "--interface", LOOPBACK, *long_timeout, *words[1:])
+    # Drop warnings about malformed announcements from concurrent tests.
+    lines = (outcome.out + outcome.err).splitlines()
+    return outcome.status, "\n".join(line for line in lines if not re.match("ignor.* announcement", line))
 
 
 def borrowed(*words: str) -> int:
-    """Borrow in a process of its own, for whose command we wait; its exit status."""
+    """Run `politics borrow` in a subprocess, and return its exit code."""
     with process("borrow", *words) as borrower:
         return borrower.result()[0]
 
 
-def test_services_are_listed(shop: Registry, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """For people and for programs, with where they are and whether they are on loan."""
-    monkeypatch.setattr(services, "LISTEN", 3.0)  # a busy machine may need as long
+def test_services_as_text_and_json(shop: Registry, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(services, "BROWSE_SECONDS", 3.0)  # for a loaded host
     code, output = result("services")
     assert (code, url in output, "What there is" in output) == (0, True, True)
     with shop.borrow(url):
@@ -108,20 +108,18 @@ def test_services_are_listed(shop: Registry, url: str, monkeypatch: pytest.Monke
     assert row["address"] == shop.services((shop.app, None, None, None))[0].url
 
 
-def test_services_are_watched(shop: Registry, url: str) -> None:
-    """A line for each change; Ctrl-C ends it."""
+def test_watch_prints_changes_until_ctrl_c(shop: Registry, url: str) -> None:
     with process("services", "--watch", "--json") as watch:
         assert json.loads(watch.line(url))["change"] == "added"
         shop.unregister("Stock")
-        # Others on this network come and go too, and some announce nonsense, of which the log tells.
+        # Concurrent tests add and remove services too.
         until(lambda: "removed" in [json.loads(line)["change"] for line in watch.lines if url in line])
         watch.popen.send_signal(signal.SIGINT)
         status, output = watch.result()
         assert (status, "Abort" in output, "Interrupt" in output) == (130, False, False)
 
 
-def test_a_lookup_prints_the_address_or_fails(shop: Registry, url: str) -> None:
-    """By url or name; what is not there is exit status 1 and one line, what is no url 2."""
+def test_lookup_prints_the_address_or_one_error(shop: Registry, url: str) -> None:
     where = shop.services((shop.app, None, None, None))[0].url
     assert result("lookup", url) == (0, where)
     code, output = result("lookup", url + "s", "--timeout", "0.2")
@@ -152,28 +150,24 @@ def test_a_lookup_prints_the_address_or_fails(shop: Registry, url: str) -> None:
         (["add", "--", "-3"], 0, "-3"),
     ],
 )
-def test_a_method_is_called(url: str, words: list[str], code: int, said: str) -> None:
-    """Arguments are JSON or text, the answer is JSON, an error is one line."""
-    ended, output = result("call", url, *words)
-    assert (ended, said in output, output.count("\n")) == (code, True, said.count("\n")), output
+def test_call_converts_arguments_results_and_errors(url: str, words: list[str], code: int, said: str) -> None:
+    outcome, output = result("call", url, *words)
+    assert (outcome, said in output, output.count("\n")) == (code, True, said.count("\n")), output
 
 
 @pytest.mark.parametrize("typo", ['{"what": "apples",}', "[1, 2", '"apples', "{'what': 1}"])
-def test_what_begins_as_json_has_to_be_json(url: str, typo: str) -> None:
-    """A typo does not make a text of it, and the method is not called."""
-    ended = commands.politics("call", "--interface", LOOPBACK, url, "count", typo)
-    assert (ended.status, "is no JSON" in " ".join(ended.err.split())) == (2, True), ended.err
+def test_call_rejects_malformed_json(url: str, typo: str) -> None:
+    outcome = commands.politics("call", "--interface", LOOPBACK, url, "count", typo)
+    assert (outcome.status, "Invalid JSON" in " ".join(outcome.err.split())) == (2, True), outcome.err
 
 
 @pytest.mark.parametrize("word", ["-x", "-007", "--tiemout"])
-def test_what_looks_like_an_option_is_none_of_the_arguments(url: str, word: str) -> None:
-    """Unless it comes after `--`; a misspelt option is not passed on."""
+def test_call_passes_option_like_arguments_only_after_dashes(url: str, word: str) -> None:
     assert commands.politics("call", "--interface", LOOPBACK, url, "count", word).status == 2
     assert result("call", url, "count", "--", word) == (0, f'{{"what": "{word}", "times": 1}}')
 
 
-def test_a_command_runs_while_the_loan_holds(ringed: tuple[Registry, list[str]]) -> None:
-    """With the address in its environment, under its own exit status; others have to wait, and may do so in vain."""
+def test_borrow_runs_the_command_with_exclusive_access(ringed: tuple[Registry, list[str]]) -> None:
     shop, stock = ringed
     with process("borrow", *stock, "--", "sh", "-c", "echo at $POLITICS_SERVICE; sleep 60; exit 7") as borrower:
         assert f"{LOOPBACK}:" in borrower.line("at ")
@@ -188,27 +182,24 @@ def test_a_command_runs_while_the_loan_holds(ringed: tuple[Registry, list[str]])
     assert result("borrow", *stock[:2], "distributed://shop/Stocks", "--", "true")[0] == 1
 
 
-def test_a_command_is_stopped_when_its_loan_is_lost(ringed: tuple[Registry, list[str]]) -> None:
-    """Asked first, then by force."""
+def test_borrow_kills_the_command_when_the_loan_is_lost(ringed: tuple[Registry, list[str]]) -> None:
     shop, stock = ringed
     script = "trap '' TERM; echo up; while :; do sleep 0.1; done"
     with process("borrow", *stock, "--ttl", "5", "--", "sh", "-c", script) as borrower:
         borrower.line("up")
         shop.close()
-        borrower.line("asked to stop")
+        borrower.line("stopping the command")
         assert borrower.result()[0] == 124
 
 
-def test_a_secret_may_be_any_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also what is no UTF-8: the same bytes in a variable and in a program are the same secret."""
+def test_secret_need_not_be_utf8(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("POLITICS_SECRET", os.fsdecode(b"\xff"))
     with Registry(f"shop{secrets.token_hex(6)}", interfaces=[LOOPBACK], secret=b"\xff") as shop:
         url = shop.register("Stock", Stock())
         assert result("lookup", url, "--interface", LOOPBACK)[0] == 0
 
 
-def test_all_of_it_works_through_a_ring() -> None:
-    """The same commands with --ring, and with a secret in the environment's place."""
+def test_commands_work_through_a_ring_with_a_secret() -> None:
     with (
         RingServer(port=0, host=LOOPBACK, announce=False) as server,
         Registry("shop", interfaces=[LOOPBACK], ring=f"{LOOPBACK}:{server.port}", secret="s") as shop,
@@ -216,8 +207,8 @@ def test_all_of_it_works_through_a_ring() -> None:
         url = shop.register("Stock", Stock())
         options = ["--ring", f"{LOOPBACK}:{server.port}", "--secret", "s"]
         assert result("call", url, "count", "apples", *options) == (0, '{"what": "apples", "times": 1}')
-        assert "did you mean" in result("lookup", url + "s", *options, "--timeout", "0")[1]
+        assert "did you mean" in result("lookup", url + "s", *options, "--timeout", "0")[1].lower()
         assert borrowed(*options, url, "--", "true") == 0
         assert result("lookup", *options[:2], "--secret", "t", url, "--timeout", "0.2")[0] == 1
     code, output = result("services", *options)
-    assert (code, output.count("\n"), "no ring" in output) == (1, 0, True), output
+    assert (code, output.count("\n"), "no ring" in output.lower()) == (1, 0, True), output

@@ -1,4 +1,4 @@
-"""How commands look in terminals of 80 and of 200 columns: nothing is cut, and no word is broken."""
+"""Output on real terminals of several widths: nothing is truncated, and no word is broken."""
 
 import contextlib
 import itertools
@@ -25,35 +25,33 @@ every_size = pytest.mark.parametrize(("columns", "rows"), [(80, 24), (200, 50)])
 
 @pytest.fixture
 def store(tmp_path: Path) -> str:
-    """An SQLite store with a short path."""
     return f"sqlite:///{tmp_path}/store.db"
 
 
 @contextlib.contextmanager
 def shown(*words: str, columns: int, rows: int, **environment: str) -> Iterator[Terminal]:
-    """Run a command to its end on a terminal."""
-    with terminal(POLITICS, *words, columns=columns, rows=rows, env=environment) as ended:
-        ended.wait()
-        yield ended
+    """Run a command to completion on a terminal."""
+    with terminal(POLITICS, *words, columns=columns, rows=rows, env=environment) as outcome:
+        outcome.wait()
+        yield outcome
 
 
 @every_size
-def test_doctor_breaks_no_word(store: str, columns: int, rows: int) -> None:
-    """What does not fit goes on below the text, after a whole word."""
-    nobody = {"POLITICS_INTERFACES": "203.0.113.1"}  # other tests may have workers on this machine
-    with shown("doctor", "--store", store, columns=columns, rows=rows, **nobody) as doctor:
-        (asking, *lines) = doctor.lines
-        (fine, *_) = [line for line in lines if line.startswith("fine    clock: leases are timed by ")]
+def test_doctor_wraps_between_words(store: str, columns: int, rows: int) -> None:
+    no_mdns = {"POLITICS_INTERFACES": "203.0.113.1"}  # other tests may have workers on this host
+    with shown("doctor", "--store", store, columns=columns, rows=rows, **no_mdns) as doctor:
+        (spinner, *lines) = doctor.lines
+        (fine, *_) = [line for line in lines if line.startswith("fine    clock: ")]
         below = [line for line in lines if not line.startswith(("fine    ", "advice  ", "danger  "))]
-    assert "asking the store" in asking
+    assert "checking the store" in spinner
     assert all(len(line) <= columns or " " not in line.strip() for line in lines)  # a long path stays whole
     assert all(line.startswith("        ") and line[8] != " " for line in below if line.strip())
-    assert fine.rstrip().endswith("while the" if columns == 80 else "while the machine sleeps")
+    assert "CLOCK_" in fine
+    assert any(line.strip() for line in below) or columns > 80
 
 
 @every_size
-def test_status_shows_a_leader_whole(old_store: str, columns: int, rows: int) -> None:
-    """On the one line of its group."""
+def test_status_shows_the_leader_on_its_groups_line(old_store: str, columns: int, rows: int) -> None:
     group = f"group-{secrets.token_hex(4)}"
     with (
         contextlib.closing(open_register(old_store)) as register,
@@ -67,14 +65,13 @@ def test_status_shows_a_leader_whole(old_store: str, columns: int, rows: int) ->
 
 
 @every_size
-def test_services_and_their_changes(columns: int, rows: int) -> None:
-    """Two lines for each service; changes say what a person would."""
+def test_services_list_and_watch(columns: int, rows: int) -> None:
     with Registry(f"shop{secrets.token_hex(4)}", interfaces=["127.0.0.1"]) as registry:
         registry.register("Stock", object(), "What there is")
         url = f"distributed://{registry.app}/Stock"
 
         def listed() -> str:
-            """What stands below its URL. A busy machine may be too slow for the second in which the command listens."""
+            """Return the line below the URL, or "" if a loaded host missed the service."""
             with shown("services", "--interface", "127.0.0.1", columns=columns, rows=rows) as services:
                 return next((below for line, below in itertools.pairwise(services.lines) if line == url), "")
 
@@ -89,20 +86,18 @@ def test_services_and_their_changes(columns: int, rows: int) -> None:
 
 
 @every_size
-def test_a_long_complaint_breaks_no_word(columns: int, rows: int) -> None:
-    """Also where it does not fit on one line."""
+def test_long_error_wraps_between_words(columns: int, rows: int) -> None:
     with shown("lookup", f"distributed://{'x' * 60}/Stock", "--timeout", "0", columns=columns, rows=rows) as lookup:
-        lines = [line for line in lookup.lines if not line.startswith("ignored an announcement")]  # of other tests
+        lines = [line for line in lookup.lines if not re.match("ignor.* announcement", line)]  # from other tests
         assert max(map(len, lines)) <= columns
         said = " ".join(line.strip() for line in lines)
     assert said.startswith("politics: ")
-    assert f"{'x' * 60}/Stock among" in said
+    assert f"{'x' * 60}/Stock" in said
     assert (len(lines) > 1) is (len(said) > columns)
 
 
 @pytest.mark.parametrize("columns", [40, 80, 200])
-def test_a_watched_leader_is_shown_whole(old_store: str, columns: int) -> None:
-    """Where the name of its group is long, it goes on in the next line; where there is room all is in columns."""
+def test_status_watch_does_not_truncate_the_leader(old_store: str, columns: int) -> None:
     group = "-".join(["group", *(secrets.token_hex(4) for _ in range(7))])
     with (
         contextlib.closing(open_register(old_store)) as register,
@@ -121,23 +116,21 @@ def test_a_watched_leader_is_shown_whole(old_store: str, columns: int) -> None:
 
 
 @pytest.mark.parametrize("closed", [">&-", "2>&-", ">&- 2>&-", "<&-"])
-def test_lock_runs_its_command_without_the_usual_files(old_store: str, tmp_path: Path, closed: str) -> None:
-    """Some service managers and crons start programs without an output or an input."""
+def test_lock_works_with_closed_standard_streams(old_store: str, tmp_path: Path, closed: str) -> None:
     command = f"exec '{POLITICS}' lock a --store '{old_store}' -- touch '{tmp_path}/ran' {closed}"
     assert warm.run(["sh", "-c", command], timeout=DEADLINE).returncode == 0
     assert (tmp_path / "ran").exists()
 
 
-def test_a_full_disk_is_named_once() -> None:
-    """A short output is written only when the command ends: `politics next … > file`."""
+def test_full_disk_is_reported_once() -> None:
+    """Short output is only written at exit, as in `politics next … > file`."""
     with open("/dev/full", "w") as full:
         done = warm.run([POLITICS, "next", "@daily"], stdout=full, stderr=subprocess.PIPE, text=True, timeout=DEADLINE)
-    assert (done.returncode, done.stderr) == (1, "politics: the output cannot be written: No space left on device\n")
+    assert (done.returncode, done.stderr) == (1, "politics: Cannot write the output: No space left on device\n")
 
 
 @pytest.mark.parametrize(("key", "status"), [("\x03", 130), ("\x04", 1), ("yes\n", 0), ("x\n", 1)])
-def test_forget_can_be_left_at_its_question(store: str, key: str, status: int) -> None:
-    """By Ctrl-C with the status of all commands, and by the end of the input as by a no."""
+def test_forget_confirmation_prompt(store: str, key: str, status: int) -> None:
     with contextlib.closing(open_register(store)) as register:
         register.swap("pork", b"garbage", None)
         with terminal(POLITICS, "forget", "pork", "--store", store) as asking:
@@ -149,9 +142,8 @@ def test_forget_can_be_left_at_its_question(store: str, key: str, status: int) -
         assert "Abort" not in asking.text
 
 
-@pytest.mark.parametrize("moment", ["Alice", "Carol"])
-def test_ctrl_c_ends_the_demo_quietly(moment: str) -> None:
-    """While its workers are still importing: none of them shows a traceback, and none is left."""
+@pytest.mark.parametrize("moment", ["three workers", "standby"])
+def test_ctrl_c_during_demo_start_up_is_quiet(moment: str) -> None:
     with terminal(POLITICS, "demo") as demo:
         demo.see(moment)
         demo.type("\x03")

@@ -1,4 +1,4 @@
-"""What holds for the options and the help of every command."""
+"""Rules that apply to the options and help of every command."""
 
 import sys
 

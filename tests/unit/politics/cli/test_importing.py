@@ -9,10 +9,10 @@ from tests.support.processes import running
 JOBS = "added = []\n"
 LOAD = """
 import sys
-from politics.cli.importing import import_place
+from politics.cli.importing import import_application
 sys.path += sys.argv[2:]
-module = import_place(sys.argv[1])
-assert import_place(sys.argv[1]) is module
+module = import_application(sys.argv[1])
+assert import_application(sys.argv[1]) is module
 print(module.added)
 """
 

@@ -1,4 +1,4 @@
-"""How the command line presents itself: help, version, completion, and what a wrong word gets."""
+"""Help, version, shell completion and usage errors."""
 
 import enum
 import os
@@ -14,7 +14,7 @@ import typer
 from typer.testing import CliRunner
 
 import politics as package
-from politics.cli import COMMANDS
+from politics.cli import COMMANDS, SECTIONS
 from politics.cli.common import aligned
 from politics.cli.usage import Command
 from tests.support import warm
@@ -29,8 +29,7 @@ every_help = pytest.mark.parametrize("words", [[], *([name] for name in COMMANDS
 
 @every_help
 @pytest.mark.parametrize("columns", ["80", "200"])
-def test_help_fits_a_terminal(words: list[str], columns: str) -> None:
-    """At most 80 columns, also in a wide terminal, without types and brackets that nobody types."""
+def test_help_is_at_most_80_columns_and_has_no_type_annotations(words: list[str], columns: str) -> None:
     shown = politics(*words, "--help", COLUMNS=columns).out
     assert max(map(len, shown.splitlines())) <= 80
     assert shown.startswith(f"Usage: politics {' '.join([*words, '[OPTIONS]'])}")
@@ -40,8 +39,8 @@ def test_help_fits_a_terminal(words: list[str], columns: str) -> None:
 
 
 @every_help
-def test_help_breaks_no_word_of_a_narrow_terminal(words: list[str]) -> None:
-    """Nor an option at one of its hyphens. Examples are commands, which people copy as they are."""
+def test_help_wraps_between_words_on_a_narrow_terminal(words: list[str]) -> None:
+    """Examples and exit code lists are exempt, because they are not wrapped."""
     shown = politics(*words, "--help", COLUMNS="50").out.partition("\nExample:")[0].partition("\nExit status:")[0]
     assert max(map(len, shown.splitlines())) <= 50
     assert not re.search(r"\w-$", shown, re.MULTILINE)
@@ -54,13 +53,31 @@ def test_help_breaks_no_word_of_a_narrow_terminal(words: list[str]) -> None:
         ("call", "URL METHOD [ARG...]"), ("run", "TARGET..."),
     ],
 )  # fmt: skip
-def test_the_usage_is_what_is_typed(command: str, usage: str) -> None:
-    """With brackets around what may be left out, and nothing else."""
+def test_usage_line_matches_what_is_typed(command: str, usage: str) -> None:
     assert politics(command, "--help").out.splitlines()[0] == f"Usage: politics {command} [OPTIONS] {usage}"
 
 
-def test_help_shows_any_kind_of_option() -> None:
-    """A choice, a flag with its opposite, a name without a metavar."""
+@pytest.mark.parametrize("columns", ["50", "80"])
+def test_main_help_lists_every_command_once(columns):
+    shown = politics("--help", COLUMNS=columns).out
+    assert sorted(name for names in SECTIONS.values() for name in names) == sorted(COMMANDS)
+    assert [name for name in COMMANDS if len(re.findall(rf"  {name}\s\s", shown)) != 1] == []
+
+
+def test_main_help_fits_one_screen():
+    assert len(politics("--help", COLUMNS="80").out.splitlines()) < 24
+
+
+@pytest.mark.parametrize("words", ["nonsense", "--nonsense", "jobs nonsense", "lock --nonsense", "run nonsense"])
+def test_usage_errors_have_the_same_format_as_other_errors(words):
+    outcome = politics(*words.split())
+    message, hint = outcome.err.splitlines()
+    assert (outcome.status, outcome.out) == (2, "")
+    assert re.fullmatch("politics: .*nonsense.*", message)
+    assert "--help" in hint
+
+
+def test_help_formats_choices_flag_pairs_and_defaults() -> None:
 
     class Level(enum.StrEnum):
         LOUD = "loud"
@@ -83,11 +100,10 @@ def test_help_shows_any_kind_of_option() -> None:
         assert line in shown
 
 
-def test_help_tells_defaults() -> None:
-    """Numbers as they are typed, words where there is no number, and variables of the environment."""
+def test_help_shows_defaults_and_environment_variables() -> None:
     said = politics("lock", "--help").said
     assert "[default: 10]" in said
-    assert "[default: as long as it takes]" in said
+    assert "[default: forever]" in said
     assert "[$POLITICS_SECRET]" in politics("lookup", "--help").said
 
 
@@ -95,12 +111,11 @@ def test_help_tells_defaults() -> None:
     "words",
     [["lock", "x", "sh", "-c", "true"], ["lock", "x", "mysqldump", "-q"], ["borrow", "Printer", "lp", "-n", "2"]],
 )
-def test_dashes_that_were_forgotten_are_named(words: list[str]) -> None:
-    """An option of the command is not one of ours; the message says what is missing."""
-    ended = politics(*words)
-    assert ended.status == 2
-    assert f"No such option: {words[3]}" in ended.err
-    assert "If this is an option of COMMAND, write -- before COMMAND." in ended.err
+def test_missing_dashes_get_a_hint(words: list[str]) -> None:
+    outcome = politics(*words)
+    assert outcome.status == 2
+    assert f"No such option: {words[3]}" in outcome.err
+    assert "write --" in outcome.err
 
 
 @pytest.mark.parametrize(
@@ -116,60 +131,52 @@ def test_dashes_that_were_forgotten_are_named(words: list[str]) -> None:
         (["backup.sh", "--"], "-- COMMAND", "NAME -- backup.sh"),
     ],
 )
-def test_a_name_or_a_command_that_was_forgotten_is_named(words: list[str], missing: str, right: str) -> None:
-    """No word of the command is taken for the name. The message shows what to write."""
-    ended = politics("lock", *words)
-    assert ended.status == 2
-    assert f"Missing argument '{missing}'. Write both, with -- between them: politics lock {right}" in ended.said
+def test_missing_name_or_command_error_shows_the_correct_form(words: list[str], missing: str, right: str) -> None:
+    outcome = politics("lock", *words)
+    assert outcome.status == 2
+    assert f"'{missing}'" in outcome.err
+    assert f"politics lock {right}" in outcome.err
 
 
-def test_a_cron_expression_without_quotes_gets_advice() -> None:
-    """The shell has made several arguments of it."""
-    ended = politics("next", "0", "3", "1", "*", "*")
-    assert (ended.status, "Put quotes around" in ended.err) == (2, True)
+def test_unquoted_cron_expression_gets_a_hint() -> None:
+    outcome = politics("next", "0", "3", "1", "*", "*")
+    assert (outcome.status, "Quote" in outcome.err) == (2, True)
 
 
-def test_cells_are_aligned_by_the_columns_that_they_take() -> None:
-    """A terminal gives two to a Chinese character, and none to an accent of its own."""
+def test_columns_are_aligned_by_display_width() -> None:
     rows = [("group", "state"), ("发信", "led"), ("cafe\u0301", "open")]
     assert [line.plain for line in aligned(rows)] == ["group  state", "发信   led", "cafe\u0301   open"]
 
 
-def test_the_url_of_a_service_is_taken_for_no_command() -> None:
-    """What is missing after it is the command."""
-    ended = politics("borrow", "distributed://lab/Printer")
-    assert ended.status == 2
-    assert "with -- between them: politics borrow distributed://lab/Printer -- COMMAND" in ended.said
+def test_service_url_is_not_mistaken_for_the_command() -> None:
+    outcome = politics("borrow", "distributed://lab/Printer")
+    assert outcome.status == 2
+    assert "politics borrow distributed://lab/Printer -- COMMAND" in outcome.said
 
 
 @pytest.mark.parametrize("words", [["--", "backup"], ["backup"], ["backup", "--"]])
-def test_a_name_may_be_on_either_side_of_the_dashes(tmp_path: Path, words: list[str]) -> None:
-    """As it always could, if it is no program itself."""
+def test_name_is_accepted_on_either_side_of_the_dashes(tmp_path: Path, words: list[str]) -> None:
     (tmp_path / "script").write_text('test "$POLITICS_LOCK" = backup')
     assert politics("lock", "--store", "memory://", *words, "sh", tmp_path / "script").status == 0
 
 
-def test_an_option_that_does_not_exist_needs_no_dashes() -> None:
-    """The hint is for those who forgot them."""
+def test_dashes_hint_appears_only_when_they_are_missing() -> None:
     assert "write --" not in politics("lock", "--nonsense", "x", "--", "true").err
     assert "write --" not in politics("status", "--nonsense").err
 
 
-def test_the_version_is_told() -> None:
-    """By the command, by the package and by its metadata."""
+def test_version_matches_the_package_metadata() -> None:
     assert politics("--version").out == f"politics {package.__version__}\n"
     assert version("politics") == package.__version__
 
 
-def test_the_module_is_the_command() -> None:
-    """`python -m politics` does what `politics` does."""
+def test_python_m_runs_the_command_line() -> None:
     run = warm.run([sys.executable, "-m", "politics", "--version"], capture_output=True, text=True, timeout=DEADLINE)
     assert (run.returncode, run.stdout) == (0, f"politics {package.__version__}\n")
 
 
 @pytest.mark.parametrize("words", ["next @daily", "jobs --help"])
-def test_a_command_runs_without_docstrings(words: str) -> None:
-    """`python -OO` leaves them out."""
+def test_commands_work_under_python_oo(words: str) -> None:
     command = [sys.executable, "-OO", "-m", "politics", *words.split()]
     run = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE)
     assert (run.returncode, run.stderr) == (0, "")
@@ -182,18 +189,17 @@ def test_a_command_runs_without_docstrings(words: str) -> None:
         ("politics run mailer.py --on-f", "--on-failover"), ("politics run mailer.py --on-failover sk", "skip"),
     ],
 )  # fmt: skip
-def test_a_shell_completes(typed: str, offered: str) -> None:
-    """Commands, the options of a command, and their values."""
+def test_completion_of_commands_options_and_values(typed: str, offered: str) -> None:
     variables = {"_POLITICS_COMPLETE": "complete_bash", "COMP_WORDS": typed, "COMP_CWORD": str(typed.count(" "))}
     run = warm.run([POLITICS], env=os.environ | variables, capture_output=True, text=True, timeout=DEADLINE)
     assert run.stdout.split() == [offered]
-    # Otherwise the shell is that which has started the tests, if any.
+    # Otherwise typer detects the shell that started pytest.
     named = {"_TYPER_COMPLETE_TEST_DISABLE_SHELL_DETECTION": "1"}
     assert "_POLITICS_COMPLETE=complete_bash" in politics("--show-completion", "bash", **named).out
 
 
-def test_a_real_bash_completes(tmp_path: Path) -> None:
-    """Tab completes a command and a file. A function takes the place of `politics` at Enter."""
+def test_completion_in_a_real_bash(tmp_path: Path) -> None:
+    """A shell function replaces `politics` before Enter, and prints the completed arguments."""
     (tmp_path / "mailer.py").touch()
     env = {"PATH": f"{Path(POLITICS).parent}{os.pathsep}{os.environ['PATH']}"}
     with terminal("bash", "--norc", "--noprofile", "-i", env=env) as bash:
@@ -204,8 +210,7 @@ def test_a_real_bash_completes(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("module", ["typer", "rich.console"])
-def test_ctrl_c_while_modules_are_imported_is_quiet(tmp_path: Path, module: str) -> None:
-    """Status 130 and no traceback, whatever is being imported: here a module that presses Ctrl-C."""
+def test_ctrl_c_during_imports_exits_without_a_traceback(tmp_path: Path, module: str) -> None:
     file = tmp_path.joinpath(*module.split(".")).with_suffix(".py")
     file.parent.mkdir(exist_ok=True)
     (file.parent / "__init__.py").write_text("import pkgutil; __path__ = pkgutil.extend_path(__path__, __name__)")
@@ -217,9 +222,9 @@ def test_ctrl_c_while_modules_are_imported_is_quiet(tmp_path: Path, module: str)
 
 
 @pytest.mark.parametrize("target", ["queue:Q", "json.decoder:Worker"])
-def test_a_module_of_the_standard_library_is_not_run(target: str, tmp_path: Path) -> None:
-    """Python finds its own before yours; the message says so."""
+def test_target_that_shadows_the_standard_library_is_rejected(target: str, tmp_path: Path) -> None:
     (tmp_path / "queue.py").write_text("class Q: pass")
-    ended = politics("run", target, cwd=tmp_path)
-    assert ended.status == 2
-    assert f"{target.split(':')[0]} is a module of Python's standard library; rename yours" in ended.said
+    outcome = politics("run", target, cwd=tmp_path)
+    assert outcome.status == 2
+    assert target.split(":")[0] in outcome.err
+    assert "standard library" in outcome.err

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from politics.cli.status import picture
+from politics.cli.status import render_status
 from politics.ops.overview.health_check import MAX_REPORTED_INCIDENTS, Status, line, ours, verdict, verdict_on_runs
 from politics.ops.overview.timeline import HUNG_AFTER_SECONDS, LATE_AFTER_SECONDS, UNUSED_AFTER_SECONDS, History
 from politics.worker.slots import Failures, Slot, merge, next_turn, read_note
@@ -146,7 +146,7 @@ def test_group_name_cannot_inject_performance_data() -> None:
 def test_status_shows_the_same_incidents() -> None:
     history, found = History(), row(failures=4, **DEAD)
     history.see([found], NOON + 60)
-    shown = picture([found], troubles=history.wrong(NOON + 60)).plain.splitlines()
+    shown = render_status([found], troubles=history.wrong(NOON + 60)).plain.splitlines()
     assert shown[2:4] == [
         "  No leader: web:1 stopped responding. No members discovered.",
         "  The job has failed 4 times in a row.",
