@@ -59,9 +59,7 @@ def _show_discovery(cluster: Cluster) -> bool:
 
 def _show_peers(cluster: Cluster, worker: WorkerProcess, count: int) -> bool:
     if not cluster.wait_until(lambda: len(worker.peers) >= count, DISCOVERY_TIMEOUT_SECONDS):
-        cluster.narrate(
-            "no mDNS on loopback: skipping discovery, which elections do not need", "yellow"
-        )
+        cluster.narrate("no mDNS on loopback: skipping discovery, which elections do not need", "yellow")
         return False
     names = [other.name for other in cluster.workers if other.pid in worker.peers]
     cluster.narrate(f"{worker.name} discovers {' and '.join(names)} over mDNS")
