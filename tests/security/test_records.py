@@ -338,7 +338,7 @@ def test_forget_command_replaces_a_corrupt_record(data: bytes, store_url: str) -
         assert (found.state, found.forgotten) == (State.VACANT, True)
         again = politics("forget", group, "--newer", "--store", store_url, "--yes")
         assert again.status == 1
-        assert "can be read, and is left as it is" in again.err
+        assert "Cannot forget" in again.err
 
 
 @pytest.mark.parametrize(("answer", "status"), [("y\n", 0), ("n\n", 1), ("\n", 1)])

@@ -83,7 +83,7 @@ def use(python: str, wheel: Path, place: Path) -> None:
     missing = json.loads(run("python", "-c", IMPORT, site, "election", "discovery", "politics", cwd=home, env=env))
     assert set(missing.values()) <= optional(), f"not in the dependencies: {missing}"
     assert run("bash", "-c", COMPLETE, cwd=home, env=env) == "rerun skip\n"
-    assert "each once, and only ever by the leader" in run("politics", "demo", cwd=home, env=env)
+    assert "exactly once" in run("politics", "demo", cwd=home, env=env)
 
 
 def main() -> None:

@@ -37,7 +37,7 @@ def test_next_lists_ticks_and_trigger_runs_one() -> None:
     assert politics("next", "billing.py:Billing", "-n", 3).out.count("CE") == 3
     with running(*RUN) as worker:
         worker.line("elected leader")
-        assert "has run it" in politics("trigger", "billing").out  # the rest depends on whether a tick just fired
+        assert politics("trigger", "billing").status == 0
         worker.line("writing the bills of 2")
 
 

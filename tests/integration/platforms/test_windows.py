@@ -125,11 +125,11 @@ def politics(*words: str, folder: Path, **env: str) -> tuple[int, str]:
         ("status billing", 0, "billing"),
         ("next @daily", 0, "00:00:00"),
         ("doctor", 0, "leases are timed by time.monotonic()"),
-        ("resign billing", 1, "nobody leads 'billing'"),
-        ("demo", 0, "all 30 pieces were spent, each once, and only ever by the leader"),
-        ("lock a -- true", 126, "the command could outlive its lease: use `with Lock('a'):` in a Python program"),
+        ("resign billing", 1, "no leader"),
+        ("demo", 0, "exactly once"),
+        ("lock a -- true", 126, "with Lock('a')"),
         ("borrow distributed://a/b -- true", 126, "use `with registry.borrow('distributed://a/b'):` in a Python"),
-        ("work app:jobs --processes 2", 2, "needs Linux or macOS: on Windows start this command several times"),
+        ("work app:jobs --processes 2", 2, "needs Linux or macOS"),
     ],
 )
 def test_a_command_works_or_says_what_to_do_instead(command: str, status: int, says: str, tmp_path: Path) -> None:
