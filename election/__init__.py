@@ -6,7 +6,7 @@
             bill_next(fence=term.fence)
 
 **Guaranteed:** at most one candidate for a lease has a valid term at any moment, and its fencing token (`term.fence`)
-is larger than that of every earlier term. This holds under network faults and process pauses, and when the store
+is larger than every earlier token. This holds under network faults and process pauses, and when the store
 restarts, is flushed or evicts the record.
 
 **Assumed:** clock rates differ by at most `LeasePolicy.drift` (1%). All candidates for a lease use the same TTL, drift

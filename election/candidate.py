@@ -200,7 +200,7 @@ class Candidate:
             if not (self._on_event or log.isEnabledFor(logging.DEBUG)):
                 return
             event = Event(EventKind.LED, self.name, fence) if leader else Event(EventKind.LEADERLESS, self.name)
-            log.debug("%s: %s is the leader", self.name, leader or "nobody", extra=emit_event(self._on_event, event))
+            log.debug("%s: %s is the leader", self.name, leader or "no candidate", extra=emit_event(self._on_event, event))
 
     def _post_vacancy(self, fence: int) -> bool:
         posted = self._cell.post_vacancy(fence, ttl=self.policy.ttl, note={}, before=None)

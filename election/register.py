@@ -186,7 +186,7 @@ class FullRegister(Register, Protocol):
     def remove(self, cells: Sequence[tuple[str, Any]]) -> int | None:
         """Delete each `(name, version)` cell that still has that version, and return how many were deleted.
 
-        A store that expires unused cells by itself, such as memcached, does nothing and returns None. After
+        A store that expires unused cells automatically, such as memcached, does nothing and returns None. After
         `StoreUnavailable`, some deletions may have landed or may land later.
         """
         return None

@@ -59,7 +59,7 @@ def remove(register: Register, found: Sequence[Removable], clock: Clock | None =
     """Wait until all of these leases are free, then delete the records that have not changed.
 
     Returns:
-        The number of deleted records, or None if the store expires old records by itself.
+        The number of deleted records, or None if the store expires old records automatically.
 
     Raises:
         StoreUnavailable: the store is unreachable. Some records may have been deleted.

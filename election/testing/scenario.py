@@ -125,7 +125,7 @@ class Scenario:
                 self._run(float(seconds), until=lambda: False)
             case ("leader", "within", seconds):
                 self._run(float(seconds), until=lambda: bool(self._leaders()))
-                assert self._leaders(), "nobody leads"
+                assert self._leaders(), "there is no leader"
             case _:
                 self._inject(*words)
         self._verify()
