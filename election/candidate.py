@@ -21,7 +21,18 @@ from election.record import MAX_NUMBER, Record, State, check_name, fence_overflo
 from election.register import Register, with_default_methods
 from election.renewer import renew_in_background
 from election.retries import OutageTracker
-from election.rules import Adopt, Ask, PostVacancy, Take, View, Wait, after_hint, is_own_takeover, next_look, next_step
+from election.rules import (
+    Adopt,
+    Ask,
+    PostVacancy,
+    Take,
+    View,
+    Wait,
+    after_hint,
+    is_own_takeover,
+    next_poll_delay,
+    next_step,
+)
 from election.runtime.forks import fork_detector
 from election.runtime.lazy_imports import lazy_getattr
 from election.term import RESIGN_REQUESTED, LeaseTerm, Note, metadata_at
@@ -150,9 +161,9 @@ class Candidate:
         if resigned_record:
             self.view = self.view.see(*resigned_record)
         else:
-            self._look(polled=polled)
+            self._poll(polled=polled)
         if self.view.record and self._cell.restore_orders(self.view.record, self.view.version):
-            self._look(polled=False)
+            self._poll(polled=False)
         note = plan(self.view)
         remembers: bool | None = None
         while note is not None:
@@ -174,21 +185,21 @@ class Candidate:
                     return self._attempt(plan, polled=False) if resigned_record and not term else term
                 case Adopt(sent):
                     assert self.view.record is not None
-                    return self._lead(Lease(self.view.record, self.view.version, sent, self.policy), note)
+                    return self._start_term(Lease(self.view.record, self.view.version, sent, self.policy), note)
         return None
 
-    def _look(self, *, polled: bool) -> None:
+    def _poll(self, *, polled: bool) -> None:
         try:
             if not polled or self.view.record is None or self._register.version(self.name) != self.view.version:
                 record, version = self._cell.read()
-                self._see(record, version)
+                self._update_view(record, version)
         except BadRecord:
             self._report_leader(None)
             raise
         record = self.view.record
         self._report_leader(record if record is not None and self._has_leader(record) else None)
 
-    def _see(self, record: Record | None, version: Any) -> None:
+    def _update_view(self, record: Record | None, version: Any) -> None:
         self.view = self.view.see(record, version, self._clock.now(), self._cell.generation(version))
 
     def _report_leader(self, leader: Record | None) -> None:
@@ -200,12 +211,14 @@ class Candidate:
             if not (self._on_event or log.isEnabledFor(logging.DEBUG)):
                 return
             event = Event(EventKind.LED, self.name, fence) if leader else Event(EventKind.LEADERLESS, self.name)
-            log.debug("%s: %s is the leader", self.name, leader or "no candidate", extra=emit_event(self._on_event, event))
+            log.debug(
+                "%s: %s is the leader", self.name, leader or "no candidate", extra=emit_event(self._on_event, event)
+            )
 
     def _post_vacancy(self, fence: int) -> bool:
         posted = self._cell.post_vacancy(fence, ttl=self.policy.ttl, note={}, before=None)
         if posted:
-            self._see(*posted)
+            self._update_view(*posted)
         return posted is not None
 
     def _check_fence_limit(self, fence: int) -> None:
@@ -222,11 +235,11 @@ class Candidate:
         version = self._register.swap(self.name, data, over)
         if version is None:
             return None
-        self._see(record, version)
+        self._update_view(record, version)
         takeover = before is not None and before.state is State.HELD
-        return self._lead(Lease(record, version, sent, self.policy), note, takeover)
+        return self._start_term(Lease(record, version, sent, self.policy), note, takeover)
 
-    def _lead(self, lease: Lease, note: Note, takeover: bool | None = None) -> LeaseTerm | None:
+    def _start_term(self, lease: Lease, note: Note, takeover: bool | None = None) -> LeaseTerm | None:
         term = self.term_type(
             self._cell, lease, note=note, clock=self._clock, on_open=self._remember_resignation, on_event=self._on_event
         )
@@ -344,7 +357,7 @@ class Candidate:
                 if remaining() <= 0:
                     return
                 live = hints is not None and hints.live and not forked()
-                pause = next_look(self.view, self.policy, self._clock.now() if live else math.inf, live)
+                pause = next_poll_delay(self.view, self.policy, self._clock.now() if live else math.inf, live)
                 nudged = self._clock.wait(self._wake, min(pause, remaining()))
         finally:
             if hints and not forked():
@@ -362,7 +375,7 @@ class Candidate:
             StoreUnusable, BadRecord: as for `campaign`.
         """
         seen: Leader | str | None = "nothing yet"
-        with contextlib.closing(self._poll_loop(lambda nudged: self._look(polled=not nudged), stop)) as polls:
+        with contextlib.closing(self._poll_loop(lambda nudged: self._poll(polled=not nudged), stop)) as polls:
             for _ in polls:
                 leader = self._leader()
                 if leader != seen:

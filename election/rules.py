@@ -107,7 +107,7 @@ HINTED_POLL_FACTOR = 10
 burst size of `after_hint`."""
 
 
-def next_look(view: View, policy: LeasePolicy, now: float, live: bool) -> float:
+def next_poll_delay(view: View, policy: LeasePolicy, now: float, live: bool) -> float:
     """Return the seconds until a standby polls again, unless a hint or nudge comes first.
 
     While hints are `live`, a held lease is polled ten times less often, and again when it expires. A lost hint

@@ -77,7 +77,7 @@ class LeaseTerm:
         self._encoder_generation = ""  # the store generation that `_encoder` writes
         self._forked = fork_detector()
         self._asked = ""
-        self._ended = ""
+        self._end_reason = ""
         self.resigned = False
         """Whether `resign` was called. After that the store may be closed, so no more requests may be sent."""
         self._writing = threading.Lock()  # held for the whole round trip of a write
@@ -98,12 +98,12 @@ class LeaseTerm:
     @property
     def valid(self) -> bool:
         """Whether this process provably holds the lease right now. Once false, it stays false."""
-        if self._ended or self._forked():
+        if self._end_reason or self._forked():
             return False
         if self._clock.now() < self._lease.deadline:
             return True
         # Latch the expiry, or a renewal that another thread is accepting could make the term valid again.
-        self._ended = self._asked or expired(self._lease)
+        self._end_reason = self._asked or expired(self._lease)
         return False
 
     def remaining(self) -> float:
@@ -115,8 +115,8 @@ class LeaseTerm:
         """Why `lost` is set; empty while it is not."""
         if self._forked():
             return "this process is a fork of the leader"
-        if self._ended:
-            return self._ended
+        if self._end_reason:
+            return self._end_reason
         return self._asked if self.valid else expired(self._lease)
 
     def check(self) -> None:
@@ -172,7 +172,7 @@ class LeaseTerm:
             self._end("resigned")
             try:
                 if was_leading:
-                    self._open(lease)
+                    self._release(lease)
             except (StoreUnavailable, BadRecord) as exc:
                 log.warning(
                     "%s: could not release the lease, so standbys must wait for it to expire: %s", self.name, exc
@@ -183,10 +183,10 @@ class LeaseTerm:
             with self.renewal_lock:
                 pass
         if not already_resigned:
-            emit_event(self._on_event, Event(EventKind.ENDED, self.name, self.fence, reason=self._ended))
+            emit_event(self._on_event, Event(EventKind.ENDED, self.name, self.fence, reason=self._end_reason))
         return responded
 
-    def _open(self, lease: Lease) -> None:
+    def _release(self, lease: Lease) -> None:
         """Replace this term's record, or the vacant record that replaced it after a loss, with an open one."""
         metadata, expected = metadata_at(self._metadata, self._clock.now()), lease.version
         record = self._cell.record(
@@ -356,7 +356,7 @@ class LeaseTerm:
             if verdict.asked:
                 self.ask_to_stop(RESIGN_REQUESTED)
             if found is None:
-                expected = self._post(written)
+                expected = self._post_vacancy(written)
             elif (record := merge_orders(self._record, found)) != self._record:
                 self._record, self._encoder = record, None
         return None
@@ -380,7 +380,7 @@ class LeaseTerm:
         if isinstance(outcome, Lost):
             self._end(outcome.reason)
 
-    def _post(self, metadata: Mapping[str, Any]) -> Any | None:
+    def _post_vacancy(self, metadata: Mapping[str, Any]) -> Any | None:
         """Write a vacant record to the empty cell and return its version, or None if another writer was first."""
         posted = self._cell.post_vacancy(self.fence, ttl=self.policy.ttl, note=metadata, before=self._record)
         return posted[1] if posted else None
@@ -394,7 +394,7 @@ class LeaseTerm:
         emit_event(self._on_event, Event(EventKind.RENEWAL_FAILED, self.name, self.fence, reason=str(exc)))
 
     def _end(self, reason: str) -> None:
-        self._ended = self._ended or self._asked or reason
+        self._end_reason = self._end_reason or self._asked or reason
         self.lost.wake()
 
     def __enter__(self) -> "LeaseTerm":

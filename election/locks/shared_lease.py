@@ -142,7 +142,7 @@ class SharedTerm(LockTerm):
         self._lease = replace(self._lease, version=version)
         return True
 
-    def _open(self, lease: Lease) -> None:
+    def _release(self, lease: Lease) -> None:
         retry_until_settled(lambda: self._shared.leave(lease.policy.ttl), self._clock)
 
 
@@ -166,7 +166,7 @@ class SharedCandidate(LockCandidate):
         turn = View(read_record(self._register, writer_lease_name(self.name))[0])
         self._waiting_writer = turn.record if seems_held(turn, turn, wall_ms()) else None
         if self._waiting_writer:  # let the writer go first
-            self._look(polled=polled)
+            self._poll(polled=polled)
             return None
 
         def share(view: View) -> Note | None:
@@ -193,7 +193,7 @@ class SharedCandidate(LockCandidate):
         )
         version = cell.swap(ours, over)
         if version is None:
-            self._look(polled=False)
+            self._poll(polled=False)
             return False, None
-        self._see(ours, version)
-        return True, self._lead(Lease(ours, version, sent, self.policy), ours.note)
+        self._update_view(ours, version)
+        return True, self._start_term(Lease(ours, version, sent, self.policy), ours.note)

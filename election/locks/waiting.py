@@ -18,7 +18,7 @@ from election.record import State
 from election.register import Hints, Register
 from election.renewer import renew_in_background
 from election.retries import LogThrottle, backoff
-from election.rules import View, after_hint, next_look
+from election.rules import View, after_hint, next_poll_delay
 from election.runtime.greenlets import in_event_loop
 from election.term import LeaseTerm, Note
 
@@ -233,7 +233,7 @@ class Acquisition:
         for candidate in self._candidates:
             hints = self._watches[candidate.name]
             live = hints is not None and hints.live
-            delay = min(delay, next_look(candidate.view, self._policy, now if live else math.inf, live))
+            delay = min(delay, next_poll_delay(candidate.view, self._policy, now if live else math.inf, live))
         return delay
 
 

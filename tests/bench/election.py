@@ -164,7 +164,7 @@ def lease_rows(where: str, port: int) -> Iterator[Row]:
     for _ in range(ROUNDS):
         begun = time.process_time()
         for _ in range(BATCH):
-            standby._look(polled=True)
+            standby._poll(polled=True)
         looks.append((time.process_time() - begun) / BATCH * 1e6)
     look = statistics.median(looks)
     yield f"{where}: CPU of a look that finds nothing new / 18 us", f"{look:.1f} us", f"{look / 18:.2f}", "<= 1"

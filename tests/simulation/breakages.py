@@ -29,7 +29,7 @@ from tests.simulation.world import KINDS, REMOVALS, World
 
 _next_step, _reconcile, _renewed = election.rules.next_step, election.rules.reconcile, election.rules.renewed
 _swap, _resign, _free_at, _see, _fork = Store.swap, LeaseTerm.resign, View.free_at, View.see, World.fork
-_lead, _look, _nudge = Candidate._lead, Candidate._look, Candidate.nudge
+_lead, _look, _nudge = Candidate._start_term, Candidate._poll, Candidate.nudge
 _end_renewal, _is_unchanged = LeaseTerm.end_renewal, LeaseTerm.is_unchanged
 
 LONG, SHORT = 75.0, 12.0
@@ -124,7 +124,7 @@ def hand_over_while_valid(self: LeaseTerm) -> None:
     with self._writing:
         with contextlib.suppress(StoreUnavailable):
             if self.valid:
-                self._open(self._lease)
+                self._release(self._lease)
         self.lost.wait(0.3)
     _resign(self)
 
@@ -231,7 +231,7 @@ CAUGHT = (
         "2",
         "the deadline counts from the answer, not from the request",
         100_000,
-        ((_term, "renewed", deadline_from_answer), (Candidate, "_lead", lead_from_answer)),
+        ((_term, "renewed", deadline_from_answer), (Candidate, "_start_term", lead_from_answer)),
         ("late", "cut", "pause"),
         first=9,
     ),
@@ -264,7 +264,7 @@ CAUGHT = (
         "3",
         "a look takes over a new version without its record",
         2_000,
-        ((Candidate, "_look", version_without_its_record),),
+        ((Candidate, "_poll", version_without_its_record),),
     ),
     Breakage(
         "3", "a challenger waits for 0.7 of a lease", 100_000, ((View, "free_at", free_before_its_time),), first=5
@@ -279,7 +279,7 @@ CAUGHT = (
         "5",
         "a candidate waits while the cell is empty, instead of writing a vacant record first",
         100_000,
-        ((_step, "next_step", WaitOverAbsence()), (LeaseTerm, "_post", put_back_at_once)),
+        ((_step, "next_step", WaitOverAbsence()), (LeaseTerm, "_post_vacancy", put_back_at_once)),
         # A candidate that sees nothing for a while, during which the record is lost, put back and lost again.
         ("flush", "flush", "flush", "cut", "pause"),
         first=100,
@@ -333,7 +333,7 @@ CAUGHT = (
         "hints",
         "a standby that relies on hints does not look when the lease is free",
         100_000,
-        ((_step, "next_look", waits_past_the_end),),
+        ((_step, "next_poll_delay", waits_past_the_end),),
         CALM,
         first=42,
         world=HintWorld,

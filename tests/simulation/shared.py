@@ -44,7 +44,7 @@ class SharedWorld(World):
         """Read or write for a while, again and again."""
         while True:
             kind = SharedCandidate if self.rng.random() < 0.7 else LockCandidate
-            more = {"renew_with": candidate._renew_with, "chance": candidate._rng}
+            more = {"renew_with": candidate._renew_with, "rng": candidate._rng}
             term = kind(candidate._register, "side", candidate.policy, clock=candidate._clock, **more).campaign()
             term.lost.wait(self.rng.choice([0.1, 1.0, 3.0]) * self.rng.random() * TTL)
             term.resign()

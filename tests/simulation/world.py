@@ -282,14 +282,14 @@ class World:
                 renewer.start()
 
             worker._clock, worker._jitter_source = clock, chance
-            worker._candidate = Candidate(link, "job", worker.policy, clock=clock, renew_with=renew_with, chance=chance)
+            worker._candidate = Candidate(link, "job", worker.policy, clock=clock, renew_with=renew_with, rng=chance)
             self.prepare(process, worker)
             worker._start_run(None, lambda: None)
             # A second lease, which is renewed together with the first.
-            side = Candidate(link, "side", worker.policy, clock=clock, renew_with=renew_with, chance=chance)
+            side = Candidate(link, "side", worker.policy, clock=clock, renew_with=renew_with, rng=chance)
             Thread(self.hold, (side,)).start()
             # Somebody else in the process uses the same connection, and may be the one who replaces it.
-            Thread(self.watch, (Candidate(link, "other", worker.policy, clock=clock, chance=chance),)).start()
+            Thread(self.watch, (Candidate(link, "other", worker.policy, clock=clock, rng=chance),)).start()
         self.workers.append((process, worker))
 
     def prepare(self, process: Process, worker: Worker) -> None:
@@ -388,7 +388,7 @@ class World:
 
     def verify_kept(self, process: Process, term: LeaseTerm, strikes: int) -> None:
         """A lease after its record was lost, the term goes on or was ended by its holder."""
-        kept = self.valid(process, term) or term._ended in ("resigned", "asked to hand over") or not process.alive
+        kept = self.valid(process, term) or term._end_reason in ("resigned", "asked to hand over") or not process.alive
         if strikes == self.strikes and not kept:
             self.broken = Broken(f"a healthy leader (fence {term.fence}) lost its term by {self.now:.3f}")
 
@@ -475,7 +475,7 @@ class World:
         valid = []
         for claim in self.claims:  # not with `valid`: a tenth of a run is spent here
             self._process, term = claim
-            if self._process.alive and not term._ended and term.valid:  # most are over, which is quick to see
+            if self._process.alive and not term._end_reason and term.valid:  # most are over, which is quick to see
                 valid.append(claim)
         self._process = None
         if len(valid) > 1:

@@ -22,7 +22,7 @@ from election.rules import (
     Wait,
     after_hint,
     is_own_takeover,
-    next_look,
+    next_poll_delay,
     next_step,
     reconcile,
     renewed,
@@ -215,8 +215,8 @@ POLL_DELAYS: list[tuple[str, View, float, bool, float]] = [
 @pytest.mark.parametrize(
     ("seen", "now", "live", "seconds"), [case[1:] for case in POLL_DELAYS], ids=[case[0] for case in POLL_DELAYS]
 )
-def test_next_look(seen: View, now: float, live: bool, seconds: float) -> None:
-    assert next_look(seen, POLICY, now, live) == pytest.approx(seconds)
+def test_next_poll_delay(seen: View, now: float, live: bool, seconds: float) -> None:
+    assert next_poll_delay(seen, POLICY, now, live) == pytest.approx(seconds)
 
 
 def test_hint_storm_is_rate_limited() -> None:
