@@ -1,1 +1,4 @@
-"""Shards: numbered parts of the work, each with one owner, spread evenly over all members."""
+"""Sharding: numbered partitions of the work, each with one owner, balanced across the members of a group.
+
+Start reading at `shard_worker`. `run` holds the leases, and `balance` has the pure rebalancing rules.
+"""

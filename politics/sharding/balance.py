@@ -1,10 +1,9 @@
-"""How many shards each member is to have, and what one member does next to bring that about. Pure.
+"""Pure rebalancing rules: each member's fair share of the shards, and its next move towards that share.
 
-Nothing here is needed for safety. Whatever a member believes of the others, a shard that is held is nobody else's.
+Safety does not depend on this module. Each shard is a lease, so it has one owner whatever the members believe.
 
-While the members stay the same and all see them, the share of each is fixed. A member that has more only hands over,
-and one that has less only takes, so they come to rest. A member that sees the others late or wrongly may move a shard
-too many, until it sees them right.
+While membership is stable and known to all, shares are fixed. Members above their share only hand over, and members
+below it only take, so they converge. A member with a stale view may move extra shards until its view catches up.
 """
 
 import heapq
@@ -18,7 +17,7 @@ from typing import Any
 from election.record import Record
 
 NOBODY = ""
-"""The owner of a shard that is free, and is left to others for the moment."""
+"""Stands in for the owner of a free shard that is currently left to other members."""
 
 
 def shard_lease_name(group: str, shard: int) -> str:
@@ -28,7 +27,7 @@ def shard_lease_name(group: str, shard: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """Who has a shard, as its record says it: the member, its weight, and into how many shards it divides the work."""
+    """A shard's owner as its record describes it: the member ID, its weight, and its total shard count."""
 
     member: str
     weight: float = 1.0
@@ -36,12 +35,12 @@ class Owner:
 
     @property
     def note(self) -> dict[str, Any]:
-        """What the record says; `read_owner` reads it."""
+        """The metadata to store; `read_owner` is the inverse."""
         return {"member": self.member, "weight": self.weight, "shards": self.shards}
 
 
 def read_owner(record: Record) -> Owner:
-    """Return the owner that a record names. If its metadata is not that of a shard, return the holder."""
+    """Return the owner in a record. Falls back to the lease holder if the metadata is not a shard's."""
     member, weight, shards = (record.note.get(name) for name in ("member", "weight", "shards"))
     usable = type(weight) in (int, float) and 0 < weight < math.inf and type(shards) is int  # type: ignore[operator]
     if usable and isinstance(member, str) and member:
@@ -51,21 +50,21 @@ def read_owner(record: Record) -> Owner:
 
 @dataclass(frozen=True, slots=True)
 class TakeShard:
-    """Take this shard, which is free."""
+    """Take a free shard."""
 
     shard: int
 
 
 @dataclass(frozen=True, slots=True)
 class HandOver:
-    """Hand over this shard, which is ours."""
+    """Release one of this member's shards."""
 
     shard: int
 
 
 @dataclass(frozen=True, slots=True)
 class AskFor:
-    """Ask the owner of this shard for it: nobody knows of us, since we have none."""
+    """Ask a shard's owner to release it. A member without shards is invisible to the others, so it has to ask."""
 
     shard: int
 
@@ -74,20 +73,19 @@ Move = TakeShard | HandOver | AskFor
 
 
 def shares(count: int, weights: Mapping[str, float], held: Mapping[str, int]) -> dict[str, int]:
-    """Return how many of `count` shards each member is to have.
+    """Return each member's share of `count` shards.
 
-    The shards are given away one by one. Each goes to the member that has the highest weight per shard, if this shard
-    is counted as its own (the method of D'Hondt). So the largest load is as small as it can be, and members of equal
-    weight differ by one shard at most. If a member joins or leaves, no shard moves between the others. To round each
-    share by itself would promise none of this.
+    Uses the D'Hondt method: each shard in turn goes to the member with the highest weight per shard, counting that
+    shard. Unlike rounding each share, this minimizes the largest load, keeps members of equal weight within one shard
+    of each other, and moves no shard between the others when a member joins or leaves.
 
     Args:
-        count: how many shards there are.
-        weights: of all members; above 0.
-        held: how many shards each has now. Of two members that could get the next shard, the one that has it keeps it.
+        count: the number of shards.
+        weights: the positive weight of every member.
+        held: how many shards each member holds. Ties go to the current holder.
     """
     total = math.fsum(weights.values())
-    # Nobody gets less than this, so that only a few shards are left to be given away one by one.
+    # Start from a lower bound, so that only a few shards are allocated one by one.
     found = {member: math.floor(count * weight / total) for member, weight in weights.items()}
 
     def place(member: str) -> tuple[float, bool, str]:
@@ -104,13 +102,13 @@ def shares(count: int, weights: Mapping[str, float], held: Mapping[str, int]) ->
 
 
 def next_move(owners: Sequence[str | None], weights: Mapping[str, float], me: str, chance: float) -> Move | None:
-    """Return what the member `me` does next; None if it has what it is to have, or can only wait.
+    """Return the next move of member `me`, or None if it has its share or must wait.
 
     Args:
-        owners: of each shard; None if it is free, `NOBODY` if we leave it to others.
-        weights: of all owners, and our own.
-        me: who we are.
-        chance: a random number, at least 0 and less than 1, so that members choose different shards.
+        owners: the owner of each shard; None if it is free, `NOBODY` if it is left to others.
+        weights: the weights of all owners and of `me`.
+        me: this member's ID.
+        draw: a random number in [0, 1), so that members pick different shards.
     """
     held = Counter(owner for owner in owners if owner)
     share = shares(len(owners), weights, held)
@@ -131,6 +129,6 @@ def next_move(owners: Sequence[str | None], weights: Mapping[str, float], me: st
 
 
 def spans(numbers: Iterable[int]) -> str:
-    """Return numbers in their order, in short: 0-15,20."""
+    """Format numbers as sorted ranges, such as `0-15,20`."""
     runs = [[number for _, number in run] for _, run in groupby(enumerate(sorted(numbers)), lambda p: p[1] - p[0])]
     return ",".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)

@@ -1,4 +1,4 @@
-"""Which member has which shard, read from the store, for the command line and the dashboard."""
+"""Reads shard ownership from the store, for the CLI and the dashboard."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
@@ -9,32 +9,32 @@ from election.record import Record, State
 from politics.sharding.balance import read_owner, shard_lease_name, spans
 
 Look = Callable[[str], Record | None]
-"""A function that returns the record of a lease, as `election.look` does."""
+"""Returns a lease's record, like `election.look`."""
 
 TRIES = 3
-"""From how many shards we read the number of all shards. The store may have lost the record of the first one."""
+"""How many records to try for the shard count, since the store may have lost the first."""
 
 
 def count_shards(look: Look, group: str) -> int:
-    """Return into how many shards the members of a group divide their work; 0 if they do not, as far as is known.
+    """Return a group's shard count, or 0 if it is not known to be sharded.
 
     Raises:
-        StoreUnavailable: the store did not answer.
+        StoreUnavailable: the store is unreachable.
     """
     return next((count for shard in range(TRIES) if (count := _count(_try(look, shard_lease_name(group, shard))))), 0)
 
 
 def read_shard_records(look: Look, group: str) -> list[Record | None]:
-    """Return the records of all shards of a group, in their order; None where there is none that can be read.
+    """Return the record of each shard in order, with None for missing or unreadable ones.
 
     Raises:
-        StoreUnavailable: the store did not answer.
+        StoreUnavailable: the store is unreachable.
     """
     return [_try(look, shard_lease_name(group, shard)) for shard in range(count_shards(look, group))]
 
 
 def describe_ownership(records: Sequence[Record | None], now: float) -> dict[str, Any]:
-    """Return how the shards are divided, as `politics status --json` prints it; `now` is the wall clock in seconds."""
+    """Summarize ownership as `politics status --json` prints it. `now` is wall-clock time in seconds."""
     owners: dict[str, list[tuple[int, Record]]] = {}
     free = []
     for shard, record in enumerate(records):
@@ -60,10 +60,10 @@ def describe_ownership(records: Sequence[Record | None], now: float) -> dict[str
 
 
 def groups_of(look: Look, names: Iterable[str]) -> set[str]:
-    """Return the groups to which leases of these names belong: the leases of shards belong to one group.
+    """Return the groups that own these leases, collapsing the leases of shards into their group.
 
     Raises:
-        StoreUnavailable: the store did not answer.
+        StoreUnavailable: the store is unreachable.
     """
     known, found = dict[str, bool](), set[str]()
     for name in names:
@@ -77,7 +77,7 @@ def groups_of(look: Look, names: Iterable[str]) -> set[str]:
 def _try(look: Look, name: str) -> Record | None:
     try:
         return look(name)
-    except (BadRecord, BadPolicy):  # the latter: a store may list what is no name of a group
+    except (BadRecord, BadPolicy):  # a store may also list keys that are not valid group names
         return None
 
 

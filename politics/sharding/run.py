@@ -1,16 +1,15 @@
-"""One run of a shard worker: which shards to take, to hand over and to ask for, and the work under each.
+"""A running `ShardWorker`: takes, hands over and requests shards, and runs the job for each one it owns.
 
-Each shard is a lease, so it has one owner at most, whatever is decided here. Each member decides for itself which
-shards it wants. It knows the other members from the store alone: a member is a process that has a shard, and the
-metadata in the shard's record says its name, its weight and its number of shards. So no list of members can contradict
-the leases, and shards are shared also where multicast does not reach. Multicast is only used to find members that use
-another store.
+Each shard is a lease, so it has at most one owner whatever this module decides. Members decide independently and learn
+about each other only from the store: a member is any process that holds a shard, and the shard's record has its ID,
+weight and shard count. So no membership list can contradict the leases, and sharding works without multicast. mDNS is
+used only to detect members configured with a different store.
 
-A newcomer has no shard, so nobody knows of it. It asks for one, with the mark that `politics resign` uses. From then on
-all members count it, and each hands over what it has too much.
+A new member holds no shard and is invisible. It requests one with the flag that `politics resign` uses. From then on
+the others count it and hand over their surplus.
 
-A member that dies counts until its leases end. The others see that at about the same time. Each then takes as many
-shards as it lacks, in a random order, so that they do not all try to get the same one.
+A dead member counts until its leases expire, which the others notice at about the same time. Each takes the shards it
+lacks in random order, to avoid contention.
 """
 
 import functools
@@ -52,18 +51,18 @@ log = logging.getLogger("politics")
 ShardWork = Callable[[int, Term], object]
 
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
-"""Seconds between a failure of a shard's work and its next run: after the first, and at most."""
+"""The backoff before a shard's failed job is restarted."""
 RESERVED_POLLS = 5
-"""Polls for which a shard that somebody asked for is reserved for members that have none.
+"""How long a requested shard is reserved for members that have none.
 
-Its last owner is the first to see that it is free, and would take it back.
+Otherwise its last owner, which is the first to see it free, would take it back.
 """
 UNWANTED_POLLS = 10
-"""Polls after which a free shard is taken by any member. The one that is to have it cannot: its work hangs there."""
+"""Any member takes a shard that has been free this long: its rightful owner may be stuck in a hung job."""
 
 
 class ShardMember(Protocol):
-    """What a run asks of its `ShardWorker`: settings, and the methods that subclasses override."""
+    """The settings and hooks that a run uses from its `ShardWorker`."""
 
     group: str
     shards: int
@@ -79,7 +78,7 @@ class ShardMember(Protocol):
 
 
 class ShardWatch(LeaseWatch):
-    """What this process knows of one shard."""
+    """This process's state for one shard."""
 
     def __init__(
         self, group: str, shard: int, register: Register, policy: LeasePolicy, clock: Clock, on_event: OnEvent
@@ -87,20 +86,20 @@ class ShardWatch(LeaseWatch):
         super().__init__(shard_lease_name(group, shard), register, policy, clock, on_event)
         self.shard = shard
         self.takeover = False
-        """Whether an earlier owner may have been interrupted in the middle of its work."""
+        """Whether the previous owner may have been interrupted mid-job."""
         self.asked = False
-        """Whether we hand it over because somebody asked for it."""
+        """Whether the shard is being handed over on request."""
         self.try_at = 0.0
-        """When to try again to take it, on the clock."""
+        """The clock time of the next attempt to take the shard."""
         self.hook_failures = 0
         """How many times in a row `on_assigned` has raised for this shard."""
         self.offered = False
         """Whether the shard was released because of that, and no other member has kept it since."""
         self.end_by = math.inf
-        """When its work must have returned, since it was asked to stop."""
+        """The deadline for the job to return, once it has been asked to stop."""
 
     def owner(self, now: float) -> Owner | None:
-        """Return the owner, as far as we have seen; None if the shard is free, or was not renewed for a lease."""
+        """Return the last known owner, or None if the shard is free or its lease has expired."""
         view = self.candidate.view
         if view.record is None or view.record.state is not State.HELD or now >= view.free_at(self.candidate.policy):
             return None
@@ -108,11 +107,11 @@ class ShardWatch(LeaseWatch):
 
     @property
     def is_asked_for(self) -> bool:
-        """Whether somebody has asked the owner for this shard, and the owner has not written the record since."""
+        """Whether a handover request for this shard is pending."""
         return self.candidate.view.record is not None and self.candidate.view.record.asked
 
     def may_take(self, now: float, me: str, idle: bool) -> bool:
-        """Return whether we may try to take it, if it is free; `idle`: we have no shard."""
+        """Return whether this member may try to take the shard once it is free. `idle` means that it holds none."""
         if now < max(self.try_at, self.pause_until) or self.abandoned or self.bad_record.trouble:
             return False
         view, policy = self.candidate.view, self.candidate.policy
@@ -121,9 +120,9 @@ class ShardWatch(LeaseWatch):
         return idle and view.record.note.get("member") != me
 
     def plan(self, view: View, wanted: bool, now: float, owner: Owner) -> Note | None:
-        """Return what we write if we take the lease now; None if we do not want it.
+        """Return the metadata to take the lease with, or None to leave it.
 
-        If the store did not confirm an earlier takeover of ours, we want it in any case: others see that we have it.
+        An unconfirmed takeover by this member is always completed, because the others already see it as the owner.
         """
         if not is_own_takeover(view, self.candidate.id):
             if not wanted:
@@ -134,23 +133,24 @@ class ShardWatch(LeaseWatch):
         return lambda _now: {**owner.note, "asked": True} if self.asked else owner.note
 
     def end(self) -> None:
-        """Note that the work has ended."""
+        """Record that the job has ended."""
         super().end()
         self.end_by = math.inf
 
 
 class ShardPool(MultiLeaseRun[ShardWatch]):
-    """Owns a fair part of the shards of a group.
+    """Owns a fair share of a group's shards.
 
     Args:
-        worker: whose run this is.
-        work: called with each shard that we own, and its term.
-        member: the name of this member in the records.
-        register: keeps the leases of the shards.
-        clock: of the candidates.
-        announcer: tells the others of us; None: nobody does.
-        rng: returns a random number, at least 0 and less than 1.
-        limit: seconds that a call of the work may take; None: there is no limit.
+        worker: the owner of this run.
+        work: called with each owned shard and its term.
+        member: this member's ID in the records.
+        register: the store of the shard leases.
+        clock: the candidates' clock.
+        announcer: advertises this member over mDNS, if given.
+        rng: returns a random number in [0, 1).
+        foreground: print the first set of shards to stderr if logging is not configured.
+        limit: the time limit of one call of `work` in seconds, or None.
     """
 
     def __init__(
@@ -190,10 +190,10 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
 
     @property
     def owned(self) -> tuple[int, ...]:
-        """The shards that we can prove to own now."""
+        """The shards whose leases are valid right now."""
         return tuple(watch.shard for watch in self._watches if (lead := watch.lead) and lead.valid)
 
-    # What follows is called on the pool's own thread.
+    # Polling thread.
 
     def _log_start(self) -> None:
         log.info("%s: waiting for shards", self.group)
@@ -212,7 +212,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             match self._next_move(store):
                 case TakeShard(place):
                     self._look(store.watches[place], wanted=True)
-                # One at a time: the next one when this lease is handed over, whether or not somebody has taken it.
+                # One handover at a time: the next starts once this lease is released, taken by another member or not.
                 case HandOver(place) if not leaving and (lead := store.watches[place].lead):
                     lead.ask_to_stop("another member is to have this shard")
                     return
@@ -227,7 +227,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         return max(0.0, store.next_poll_at - self._clock.now())
 
     def _is_leaving(self, watch: ShardWatch, lead: LeaseTerm, now: float) -> bool:
-        """Return whether the work of a shard is to stop; give the lease up if it was to have stopped by now."""
+        """Return whether a shard's job has to stop, and abandon the lease if its grace period is over."""
         if not lead.lost.is_set():
             return False
         watch.end_by = min(watch.end_by, now + self.grace)
@@ -235,20 +235,20 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             if lead.reason == TIME_LIMIT_EXCEEDED:
                 self._kill_children(lead)
             self._give_up(lead)
-            self._held.discard(lead)  # the end of the run does not wait for this work a second time
+            self._held.discard(lead)  # shutdown must not wait for this job a second time
             watch.mark_abandoned()
             if self.foreground and lead.reason == TIME_LIMIT_EXCEEDED:
                 self._end_process()
         return True
 
     def _next_move(self, store: PolledStore[ShardWatch]) -> Move | None:
-        """Return what to do next about the shards of one server. A shard is named by its place in `store.watches`.
+        """Return the next move for the shards on one server, identified by their index in `store.watches`.
 
-        Each server is balanced by itself: a member that does not reach one of them has no share there.
+        Each server is balanced separately, because a member that cannot reach a server has no share there.
 
-        A shard that somebody has asked for counts as gone from its owner, so that several newcomers do not ask for more
-        than they need. Members with different numbers of shards do not share, since the same key would be in two
-        shards. Two that start at the same moment may not see each other's number: to change it, stop all members first.
+        A requested shard no longer counts for its owner, so that several new members do not request too many. Members
+        with different shard counts do not cooperate, because one key could map to two shards. Two that start
+        simultaneously may miss the mismatch, so stop all members before changing the count.
         """
         now, me, idle = self._clock.now(), self._owner.member, not any(watch.lead for watch in store.watches)
         weights = {me: self._owner.weight}
@@ -268,13 +268,13 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             return next_move(owners, weights, me, self._rng()) or self._next_unwanted(store, owners, now)
         if self._other_count.due(str(other_count)):
             log.error(
-                "%s: another member has shards=%d and this one has %d, so they would do the same work: this one waits "
-                "until the others have stopped", self.group, other_count, self._owner.shards,
+                "%s: another member has shards=%d but this one has %d; waiting until the others stop, to avoid "
+                "duplicate work", self.group, other_count, self._owner.shards,
             )  # fmt: skip
         return None
 
     def _next_unwanted(self, store: PolledStore[ShardWatch], owners: list[str | None], now: float) -> TakeShard | None:
-        """Return a shard that nobody has taken for long. We then have too many, and hand over another one."""
+        """Take a shard that has been free for too long. The resulting surplus is handed over later."""
         wait = UNWANTED_POLLS * self._policy.poll
         for place, (owner, watch) in enumerate(zip(owners, store.watches, strict=True)):
             if owner is None and now >= watch.candidate.view.free_at(self._policy) + wait:
@@ -282,20 +282,20 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         return None
 
     def _look(self, watch: ShardWatch, *, wanted: bool) -> None:
-        """Look at the lease of a shard, and own the shard if it is free and wanted."""
+        """Read a shard's lease, and take it if it is free and wanted."""
         now = self._clock.now()
         lead = self._attempt(watch, functools.partial(watch.plan, wanted=wanted, now=now, owner=self._owner))
         if not lead and now >= watch.pause_until and watch.owner(now):
             watch.offered = False
         if lead:
             self._take(watch, lead)
-        elif wanted and not watch.owner(now):  # somebody is just taking it, or nobody can know yet whether it is free
+        elif wanted and not watch.owner(now):  # another member is taking it, or it is not provably free yet
             watch.try_at = max(now + self._poll_interval, watch.candidate.view.free_at(self._policy))
-        else:  # its record has changed since, so what we waited for is over
+        else:  # the record has changed, so the wait is over
             watch.try_at = 0.0
 
     def _ask(self, store: PolledStore[ShardWatch], watch: ShardWatch) -> None:
-        """Ask the owner of a shard for it, unless the owner whom we asked last has not answered yet."""
+        """Request a shard from its owner, unless the previous request is still pending."""
         asked, fence = self._asked.get(store, (watch, 0))
         record = asked.candidate.view.record
         if asked.owner(self._clock.now()) and record and record.fence == fence:
@@ -305,7 +305,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             self._asked[store] = watch, found.fence
 
     def _tell(self) -> None:
-        """Log which shards are ours, if that has changed."""
+        """Log the owned shards if they have changed."""
         ours = tuple(watch.shard for watch in self._watches if watch.lead)
         if ours != self._told:
             self._told = ours
@@ -313,10 +313,10 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             log.info("%s: %s", self.group, text)
             self._print_if_no_logging(text)
 
-    # What follows is called on the threads of shards.
+    # Shard threads.
 
     def _serve(self, watch: ShardWatch, lead: LeaseTerm) -> None:
-        """Do the work of a shard for as long as it is ours, and hand its lease over."""
+        """Run a shard's job while it is owned, then release its lease."""
         shard = watch.shard
         term = Term(lead, _assignment(shard, watch.takeover))
         try:
@@ -325,7 +325,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
                 try:
                     if not self._leaves_to_others(watch, term, error):
                         self._work_while_ours(shard, term)
-                    if lead.reason == TIME_LIMIT_EXCEEDED:  # others may be able to do it
+                    if lead.reason == TIME_LIMIT_EXCEEDED:  # another member may do better
                         watch.pause_until = self._clock.now() + 2 * UNWANTED_POLLS * self._policy.poll
                 finally:
                     self._call(self._worker.on_revoked, shard)
@@ -350,15 +350,15 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         return True
 
     def _work_while_ours(self, shard: int, term: Term) -> None:
-        """Run the work, again after a pause if it fails, and return when the shard is not ours any more.
+        """Run the job until the shard is lost, restarting it with backoff after a failure.
 
-        A failure does not move the shard to another member. That member would give us a healthy shard in exchange, and
-        if the fault is in the data, this would go on for ever.
+        A failure does not move the shard. The other member would hand over a healthy shard in exchange, and with a
+        fault in the data the swapping would never end.
         """
         failures = 0
         while not term.lost.is_set():
             begun = self._clock.now()
-            # What has not returned in time is given up by `_is_leaving`, as if the shard were to go for another reason.
+            # `_is_leaving` abandons a job that overruns, just as it does during a handover.
             watch = WorkDeadline(self._watchdog, term._lease, limit=self._limit, grace=math.inf)
             try:
                 with watch:
@@ -366,7 +366,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
                 term.lost.wait()
             except (WorkNeverRan, MainThreadEnded, SystemExit, KeyboardInterrupt):
                 raise
-            except BaseException as exc:  # some errors are no Exception: a panic in Rust, a timeout of gevent
+            except BaseException as exc:  # Rust panics and gevent timeouts do not derive from Exception
                 if isinstance(exc, LeadershipLost) and term.lost.is_set():
                     return
                 seconds = self._clock.now() - begun
@@ -379,13 +379,13 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
                     seconds=seconds,
                     reason=repr(exc),
                 )
-                then = "its shard is handed over" if term.lost.is_set() else f"is begun again in {pause:.1f} s"
-                text = "%s: the work of shard %d failed, and %s"
+                then = "handing it over" if term.lost.is_set() else f"restarting in {pause:.1f} s"
+                text = "%s: shard %d failed; %s"
                 log.exception(text, self.group, shard, then, extra=emit_event(self._on_event, event))
                 term.lost.wait(pause)
 
     def _call(self, hook: Callable[..., object], *arguments: object) -> str:
-        """Call a subclass's hook. Log and return the error that it raises, or an empty string."""
+        """Call a subclass hook. Log any error and return its description, or return an empty string."""
         close_stale_django_connections()
         try:
             hook(*arguments)

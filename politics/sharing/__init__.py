@@ -1,39 +1,36 @@
-"""Everybody works: a leader assigns numbered items to all processes of its group, until all items are done.
+"""Work distribution: the leader assigns numbered items to every process in its group until all items are done.
 
-The buckets of a `StaticQueueWorker` are such items, and so is what a `feed` reads from its source. The leader has a
-*coordinator*. Each process that works has a *consumer*, which renews a *session* with the coordinator. The record of
-the lease says where the coordinator is. Every worker reads that record anyway, as a candidate, so this needs no
-multicast.
+An item is a bucket of a `StaticQueueWorker` or an entry read by a `feed`. The leader runs a *coordinator*. Every worker
+runs a *consumer*, which renews a *session* with the coordinator. The lease record holds the coordinator's address, so
+no multicast is needed. Start reading at `static_queue`, then `run`, `coordinator` and `consumer`.
 
-**No item is ever with two consumers.** These rules ensure it. The module in brackets decides, and has the details.
+**No two consumers ever hold the same item.** These rules guarantee it; the module in brackets implements each one.
 
-1. A consumer stops trusting its session before the coordinator gives it up (`term`).
-2. A coordinator prolongs a session only while its lease is valid. It checks that after it was asked (`coordinator`).
-3. A coordinator answers only when the record says what it has assigned, and what is done (`coordinator`).
-4. What an earlier leader had assigned is in doubt. Its consumer can claim it. What nobody claims is assigned again when
-   the sessions with the earlier leader have run out (`table`). If the record may have been lost, every item is in doubt
-   that is not known to be done (`agenda`).
-5. What a leader works on itself ends with its lease. It is free for the next leader (`table`).
-6. A session outlives its connection, unless the consumer has closed the connection itself (`coordinator`).
-7. What a consumer asked in an earlier session, or claims from an earlier slot, does not count (`coordinator`).
+1. A consumer stops trusting its session before the coordinator expires it (`item_term`).
+2. A coordinator extends a session only if its lease is still valid after the request arrived (`coordinator`).
+3. A coordinator responds only after recording what it has assigned and what is done (`coordinator`).
+4. Items assigned by a previous leader are *in doubt*. Their consumers can claim them. Unclaimed items are reassigned
+   once all sessions with the previous leader have expired (`assignment_table`). If the record may have been lost,
+   every item not known to be done is in doubt (`agenda`).
+5. The leader's own items expire with its lease, so they are free for the next leader (`assignment_table`).
+6. A session outlives its connection, unless the consumer itself closed the connection (`coordinator`).
+7. Requests from an earlier session and claims from an earlier round are ignored (`coordinator`).
 
-Assume that a leader assigns an item. Then nobody else has it, for one of these reasons:
+When a leader assigns an item, no other consumer holds it, because one of these cases applies:
 
-- It was never assigned. Otherwise the record would say so (3), since an election replaces exactly the record that was
-  read.
-- Its consumer has given it back, has left (6), or trusts its session no longer (1).
-- It was free when this leader was elected. Only the earlier leader can have worked on it, and its lease has ended (5).
-- It was in doubt, and nobody has claimed it. The earlier leader prolonged no session after its lease (2), and this
-  leader has waited for as long as a session lasts (4).
+- It was never assigned. Otherwise the record would show it (3), since an election replaces exactly the record it read.
+- Its consumer has returned it, has left (6), or no longer trusts its session (1).
+- It was free when this leader was elected. Only the previous leader could hold it, and that lease has ended (5).
+- It was in doubt and unclaimed. The previous leader extended no session after its lease ended (2), and this leader has
+  waited for a full session timeout (4).
 
-A late message changes none of this (7).
+Delayed messages do not affect any of these cases (7).
 
-Now assume that a consumer claims an item. If it has the item from this leader, it keeps it. Otherwise the item must be
-in doubt, so this leader has assigned it to nobody. The consumer still trusted its session with the earlier leader when
-it asked, which was after the election. So the earlier leader had not given the item to anybody else (1), and nobody
-else can claim it.
+When a consumer claims an item, either this leader assigned it to that consumer, or the item is in doubt and this leader
+has not assigned it at all. In the second case the consumer still trusted its previous session when it sent the claim,
+after the election. So the previous leader had not reassigned the item (1), and no other consumer can claim it.
 
-This needs one assumption more than leases do: a connection that ends in order was ended by the process at its other
-end. TCP promises that. A proxy between the workers that closes connections for reasons of its own breaks it. Then only
-the fence protects what the work changes.
+This relies on one assumption beyond those of leases: a clean connection close comes from the process at the other end.
+TCP guarantees that, but a proxy that closes connections by itself does not. Behind such a proxy, only the fencing token
+protects the job's writes.
 """

@@ -1,4 +1,4 @@
-"""The slots or ticks of a worker, each with items: what a leader writes of them into the record, and reads there."""
+"""Adds items to a worker's iterations or ticks, and keeps their progress in the lease record."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import CRASHES
 from politics.worker.slots import ERROR, FAILURES, SUCCEEDED
 
-# Keys in the metadata of the record, beside the slot or the tick.
+# Metadata keys in the lease record. They are shared with older versions and must not change.
 COORDINATOR_KEY = "dealer"
-"""The address of the coordinator. It has an id that nobody can guess."""
+"""The coordinator's address, which includes an unguessable ID."""
 PROGRESS = "dealt"
-"""How far the items are: see `Progress.note`."""
+"""The encoded `Progress`."""
 ITEMS = "n"
-"""How many items there are; version 0.2.0 does not write it. The name is short, since a record has little room."""
+"""The number of items. Version 0.2.0 does not write it."""
 ROOM = 590
-"""Characters of metadata that fit into any record."""
+"""Metadata of this length fits into any record."""
 
 
 class ItemNote:
-    """The metadata of a slot or tick with items. The lease renewer calls it whenever it writes the record.
+    """The metadata of a round, evaluated by the lease renewer on every write.
 
-    If there is not enough room, it leaves out which items are free, and which ticks were skipped and are not reported
-    yet. Then the next leader has to wait before it assigns the free items, and does not report these ticks.
+    When space is short, it omits the free items and the unreported skipped ticks first. The next leader then waits
+    before assigning those items, and does not report those ticks.
     """
 
     def __init__(
@@ -39,9 +39,9 @@ class ItemNote:
     ) -> None:
         self._inner, self._address, self._size = inner, address, size
         self.start, self.lost = progress, lost
-        """How far the items were when this leader began with them, and whether the last assignments may be unknown."""
+        """The progress when this leader started the round, and whether the latest assignments may be unknown."""
         self.progress: Callable[[], list[Any]] = progress.note
-        """Returns how far the items are now: replace it when there is a coordinator."""
+        """Returns the current encoded progress. Replaced once the coordinator exists."""
 
     def __call__(self, now: float) -> Mapping[str, Any]:
         progress = self.progress()
@@ -59,21 +59,20 @@ class ItemNote:
 
 
 class ItemAgenda:
-    """The slots or ticks of another agenda, each with `size` items. A new leader goes on where the last one was.
+    """An `Agenda` whose rounds (iterations or ticks) have `size` items each. A new leader resumes the current round.
 
-    If the record may have been lost, the last assignments are unknown. Then every item is in doubt that is not known to
-    be done. If there is no record at all, we ask the store. Nothing was lost if it remembers everything since the
-    last moment at which a session with an earlier leader could have begun.
+    If the record may have been lost, every item not known to be done is in doubt. A missing record counts as lost
+    unless the store has kept all its data since the last moment at which an older session could have started.
 
-    If the last leader had another number of items, the same numbers stand for other work. Then all our items are to be
-    done, and are in doubt too.
+    If the previous leader had a different item count, its item numbers meant different work. All items are then
+    pending and in doubt.
 
     Args:
-        inner: which slot or tick is due.
-        size: the number of items in each.
-        address: returns where our coordinator is now.
-        remembers: returns whether the store remembers everything since that moment.
-        heard: called at each look at the record of a leader, with where its coordinator is, if it has one.
+        inner: decides which round is due.
+        size: the number of items per round.
+        address: returns the current address of this process's coordinator.
+        remembers: returns whether the store has kept all its data for long enough.
+        on_leader: called on every read of a leader's record.
     """
 
     def __init__(
@@ -90,15 +89,15 @@ class ItemAgenda:
         self._known: tuple[int, Progress] | None = None
         self._certain = False
         self.note: ItemNote | None = None
-        """The metadata of the slot or tick that has begun; None if its items are not to be done."""
+        """The metadata of the current round, or None if the round is skipped."""
 
     def learn(self, view: View, me: str) -> None:
-        """Take note of what was seen: see `Agenda`."""
+        """See `Agenda.learn`."""
         self._inner.learn(view, me)
         if is_own_takeover(view, me):
             return
         record = view.record
-        # A vacant record may be older than the last assignment. One that the store has brought back counts as vacant.
+        # A vacant record may predate the last assignment. A record restored by the store counts as vacant.
         self._certain = record is not None and record.state is not State.VACANT
         if record is None:
             return
@@ -111,48 +110,43 @@ class ItemAgenda:
             self._heard(Notice(address_in(record.note, COORDINATOR_KEY), record.fence, _number(record), items))
 
     def take(self, view: View) -> Assignment:
-        """Return the slot or tick to begin with.
+        """Return the round to start with.
 
         Raises:
-            StoreUnavailable: the store had to be asked, and did not answer.
+            StoreUnavailable: the store had to be queried and is unreachable.
         """
         inner = self._inner.take(view)
         lost = not self._certain and inner.run and (inner.takeover or not self._remembers())
         return self._with_items(inner, lost=lost)
 
     def next(self, orders: Mapping[str, Any]) -> Assignment:
-        """Return the slot or tick that is due."""
+        """Return the round that is due."""
         return self._with_items(self._inner.next(orders), lost=False)
 
     def begin(self, assignment: Assignment) -> None:
-        """Take note that it has begun."""
+        """Record that the round has started."""
         self._inner.begin(assignment.state)
         self.note = assignment.note if isinstance(assignment.note, ItemNote) else None
 
     def end(self, assignment: Assignment, error: str = "") -> Assignment:
-        """Take note that all of its items are done."""
+        """Record that all items of the round are done."""
         ended = self._inner.end(assignment.state, error)
         return replace(ended, state=ended)
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
-        """Return what is written already: items fail one by one, and it says which are left."""
+        """Return the round unchanged: items are retried individually, and its metadata lists the remaining ones."""
         return assignment
 
     def seconds_until_next(self) -> float:
-        """Return the seconds after which to ask for the `next`."""
+        """Return the seconds to wait before calling `next`."""
         return self._inner.seconds_until_next()
 
     def until_due(self) -> float:
-        """Return the seconds until the next slot or tick comes due."""
+        """Return the seconds until the next round is due."""
         return self._inner.until_due()
 
     def _with_items(self, inner: Assignment, *, lost: bool) -> Assignment:
-        """Return the slot or tick with the metadata of its items.
-
-        Args:
-            inner: the slot or tick.
-            lost: whether the last assignments may be unknown.
-        """
+        """Attach item metadata to a round. `lost` means that the latest assignments may be unknown."""
         if not inner.run:
             return replace(inner, state=inner)
         known = self._known[1] if self._known and self._known[0] == inner.number else None
@@ -166,6 +160,6 @@ class ItemAgenda:
 
 
 def _number(record: Record) -> int:
-    """Return the number of the slot or tick in a record; -1 if there is none."""
+    """Return the iteration or tick number in a record, or -1."""
     number = record.note.get("slot", record.note.get("tick"))
     return number if type(number) is int else -1

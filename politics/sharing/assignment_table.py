@@ -1,13 +1,11 @@
-"""Which numbered item is assigned to which consumer next, and when it is assigned again. Pure.
+"""Pure rules for assigning and reassigning numbered items.
 
-Each consumer has a session, and the items that it has in it. They are assigned again if the consumer gives them back,
-if it leaves, or if it does not renew its session in time.
+Each consumer holds its items in a session. They are reassigned when the consumer returns them, leaves, or fails to
+renew the session in time.
 
-After a failover, the items that an earlier leader had assigned are *in doubt*: their consumers may still work on them.
-A consumer goes on with an item that it claims. The items that nobody claims are assigned again when all sessions with
-the earlier leader have run out. What is free, and what was never assigned, need not wait.
-
-The table knows nothing of slots. It can be used for all work that has numbers.
+After a failover, items assigned by the previous leader are *in doubt*: their consumers may still be working on them.
+A consumer keeps the items that it claims. Unclaimed items are reassigned once all sessions with the previous leader
+have expired. Free and never-assigned items are available immediately.
 """
 
 import enum
@@ -19,43 +17,41 @@ from typing import Any, NamedTuple
 from politics.sharing.progress import WINDOW, Progress
 
 FENCES = 2**20
-"""How many fences a leader has for its assignments. Then another leader is elected, since fences must go on growing."""
+"""Fencing tokens available to one leader. When they run out it resigns, so that tokens keep increasing."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.5, 60.0
-"""Seconds after which an item whose work has failed is assigned again: the first time, and at most. They double."""
+"""The backoff before a failed item is reassigned. It doubles with each failure."""
 
 AT_ONCE = 0.05
-"""Seconds of work for which a consumer asks at a time, if its items are that quick. It reports within twice that."""
+"""How much work a consumer requests per batch when items are fast. It reports back within twice this time."""
 
 
 def batch(done: int, seconds: float, most: int) -> int:
-    """Return how many items to ask for next, when the last ones took so many seconds."""
+    """Return the size of the next batch, given that the last `done` items took `seconds`."""
     return max(1, min(most, 2 * done, int(done * AT_ONCE / max(seconds, 1e-6))))
 
 
 def first_fence(leader: int) -> int:
-    """Return a number that is below the fences of all assignments of a leader, and above those of its predecessors.
+    """Return a number below all fencing tokens of this leader's items and above those of its predecessors.
 
-    Args:
-        leader: the fence of the leader's lease. With that of today, the result has 61 bits, and fits into the `BIGINT`
-            of a database.
+    `leader` is the fencing token of the leader's lease. With current tokens the result has 61 bits and fits a `BIGINT`.
     """
     return leader * FENCES
 
 
 class ItemOutcome(enum.StrEnum):
-    """How the work on an item ended, and what happens then."""
+    """How the work on an item ended."""
 
     DONE = "done"
     INTERRUPTED = "interrupted"
-    """The item is assigned again at once."""
+    """Reassigned immediately."""
     FAILED = "failed"
-    """The item is assigned again after a pause."""
+    """Reassigned after a backoff."""
     UNTOUCHED = "untouched"
-    """The work has not begun. The item is assigned again at once, and nothing is logged."""
+    """Never started. Reassigned immediately, without a log line."""
 
 
 class ItemAssignment(NamedTuple):
-    """One item for one consumer. `takeover`: somebody may have begun it before. `data`: what the number stands for."""
+    """An item given to a consumer. `takeover` means that it may have been started before; `data` is its payload."""
 
     number: int
     fence: int
@@ -64,7 +60,7 @@ class ItemAssignment(NamedTuple):
 
 
 class Return(NamedTuple):
-    """An item that came back undone. `why`: for people; empty if it had not begun. `again`: it is assigned again."""
+    """An unfinished item. `reason` is empty if it never started, and appears in events, so its wording is stable."""
 
     number: int
     why: str
@@ -72,10 +68,7 @@ class Return(NamedTuple):
 
 
 class Free(NamedTuple):
-    """When an item that nobody has can be assigned.
-
-    `after`: to all consumers but `failed`. `failed_after`: to the consumer `failed`, whose work on the item has failed.
-    """
+    """When a free item can be assigned: at `failed_after` to the consumer it `failed` on, at `after` to the others."""
 
     after: float
     failed: str = ""
@@ -88,10 +81,13 @@ class Free(NamedTuple):
 
 @dataclass(slots=True)
 class Session:
-    """The session of one consumer.
+    """A consumer's session, as the coordinator sees it.
 
-    `who`: the host and process of the consumer, for people. `until`: when the session ends if it is not renewed.
-    `number`: how many sessions this consumer has asked for. `fences`: the items that it has, each with its fence.
+    Attributes:
+        worker: the consumer's `host:pid`, for display.
+        until: when the session expires unless it is renewed.
+        number: the consumer's session counter.
+        fences: the fencing token of each item that it holds.
     """
 
     who: str
@@ -101,17 +97,17 @@ class Session:
 
 
 class AssignmentTable:
-    """Assigns the items from 0 up to `size`, each until it is done.
+    """Assigns the items in `range(size)` until each is done.
 
-    Times are seconds on the coordinator's clock. When a message arrives, `now` is read after that.
+    Times are seconds on the coordinator's clock. Callers must read `now` after the request has arrived.
 
     Args:
-        progress: how far the items are.
+        progress: the progress to resume from.
         size: the number of items.
-        fence: the last fence that was used; at first what `first_fence` returns.
-        timeout: seconds after which a session ends that is not renewed; see `session_distrusted`.
-        now: a moment after the election of this leader.
-        again: whether an item that may have been begun is assigned again. Otherwise it counts as done.
+        fence: the last fencing token used, initially `first_fence(...)`.
+        timeout: seconds until an unrenewed session expires; see `session_distrusted`.
+        now: any time after this leader's election.
+        reassign: whether to reassign an item that may have been started. Otherwise it counts as done.
     """
 
     def __init__(
@@ -119,13 +115,13 @@ class AssignmentTable:
     ) -> None:
         self.size, self.sessions = size, dict[str, Session]()
         self.returns: list[Return] = []
-        """The items that came back. The reader of this list clears it."""
+        """Items that came back unfinished. The reader clears the list."""
         self.fence, self._timeout, self._again = fence, timeout, again
         self._mark, self._done, self._assigned = progress.mark, progress.done, progress.assigned
         self._free: dict[int, Free] = {}
         self._failures: dict[int, int] = {}
         self._in_doubt = dict.fromkeys(set(progress.unfinished()) - set(progress.free), False)
-        """The items in doubt, and whether a consumer that did not claim them has said that they are done."""
+        """The items in doubt. True if a consumer reported the item as done without claiming it."""
         self._doubt_ends = now + timeout
         for number in progress.free:
             self._give_back(number, "an earlier leader has ended with it", Free(now))
@@ -137,21 +133,16 @@ class AssignmentTable:
 
     @property
     def in_doubt(self) -> int:
-        """How many items are in doubt."""
+        """The number of items in doubt."""
         return len(self._in_doubt)
 
     @property
     def spent(self) -> bool:
-        """Whether this leader has used all its fences."""
+        """Whether this leader has run out of fencing tokens."""
         return self.fence % FENCES == FENCES - 1
 
     def progress(self, own: str = "") -> Progress:
-        """Return how far the items are, for the next leader.
-
-        Args:
-            own: the consumer of the leader itself. Its items are free for the next leader, since they end with the
-                lease.
-        """
+        """Return the progress to record. Items of the leader's `own` consumer expire with the lease, so are free."""
         session = self.sessions.get(own)
         return Progress(self._mark, self._assigned, self._done, (*(session.fences if session else ()), *self._free))
 
@@ -165,26 +156,25 @@ class AssignmentTable:
         *,
         own: bool = False,
     ) -> list[int]:
-        """Give a consumer a new session, which replaces its last one; return which of its claims hold.
+        """Start a session, replacing the consumer's previous one, and return the claims that were accepted.
 
-        An item that it has claimed keeps its fence.
+        A claimed item keeps its fencing token.
 
         Args:
-            consumer: its id, the same with each coordinator.
-            who: its host and process, for people.
-            claims: the items that it has, each with its fence.
-            now: the time.
-            session_number: how many sessions it has asked for, with this coordinator or another.
-            own: whether it is the leader itself, whose session lasts as long as its lease.
+            consumer: the consumer's ID, which is the same for every coordinator.
+            worker: its `host:pid`, for display.
+            claims: the fencing token of each item that it holds.
+            now: the current time.
+            session_number: how many sessions it has requested, from any coordinator.
+            own: whether it runs in the leader, where the session lasts as long as the lease.
 
         Raises:
-            LookupError: the consumer has a later session. So it has given up waiting for this one, and its claims are
-                old.
+            LookupError: the consumer has a newer session, so this request is stale.
         """
         self.expire(now)
         before = self.sessions.get(consumer)
         if before and before.number > session_number:
-            raise LookupError("this consumer has a later session here")
+            raise LookupError("This consumer has a newer session")
         made = self.sessions[consumer] = Session(who, math.inf if own else now + self._timeout, session_number)
         for number, fence in claims.items():
             if number in self._in_doubt or (before and before.fences.get(number) == fence):
@@ -196,7 +186,7 @@ class AssignmentTable:
         return list(made.fences)
 
     def renew(self, consumer: str, now: float) -> bool:
-        """Prolong a session; return False if it has ended."""
+        """Extend a session. Return False if it has already ended."""
         self.expire(now)
         session = self.sessions.get(consumer)
         if session:
@@ -204,16 +194,16 @@ class AssignmentTable:
         return session is not None
 
     def leave(self, consumer: str, now: float, why: str = "has ended") -> None:
-        """End a session at once. Its consumer must have stopped working: its items are assigned again."""
+        """End a session immediately and reassign its items. The consumer must have stopped working."""
         if session := self.sessions.pop(consumer, None):
             for number in session.fences:
                 self._give_back(number, f"{session.who} {why}", Free(now))
 
     def end(self, consumer: str, number: int, fence: int, outcome: ItemOutcome, now: float) -> None:
-        """Take note of how the work on an item ended. It does no harm to call this twice.
+        """Record the outcome of an item. Idempotent.
 
-        Work that is done counts, even if the session ended before, unless another consumer has the item now. If the
-        item is in doubt, another consumer may still claim it. So the work counts when the doubt has ended.
+        Completed work counts even after its session has ended, unless another consumer now holds the item. For an item
+        in doubt it counts only when the doubt ends, because another consumer may still claim the item.
         """
         session = self.sessions.get(consumer)
         held = session is not None and session.fences.get(number) == fence
@@ -232,9 +222,9 @@ class AssignmentTable:
             self._in_doubt[number] = True
 
     def fail(self, number: int, why: str, now: float, consumer: str = "") -> None:
-        """Assign an item again after a pause, and to the consumer that has failed after twice that pause.
+        """Reassign an item after an exponential backoff, which is twice as long for the consumer that it failed on.
 
-        The pause doubles with each failure. There is no last try: the next slot begins only when all items are done.
+        Retries are unlimited: the next round starts only when all items are done.
         """
         failures = self._failures[number] = self._failures.get(number, 0) + 1
         pause = min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** min(failures - 1, 30))
@@ -244,11 +234,11 @@ class AssignmentTable:
         """Return up to `wanted` items for a consumer.
 
         Raises:
-            LookupError: the consumer has no session, or it has ended.
+            LookupError: the consumer has no live session.
         """
         self.expire(now)
         if consumer not in self.sessions:
-            raise LookupError("no session here, or no longer")
+            raise LookupError("Unknown or expired session")
         ready = sorted((number for number in self._free if self._is_ready(number, consumer, now)), reverse=True)
         assignments: list[ItemAssignment] = []
         while len(assignments) < wanted and not self.spent:
@@ -267,22 +257,21 @@ class AssignmentTable:
         return assignments
 
     def _what(self, number: int) -> Any:
-        """Return what the number of an item stands for, if a consumer does not know it."""
+        """Return the payload to send with an item, if any."""
         return None
 
     def _is_ready(self, number: int, consumer: str, now: float) -> bool:
-        """Return whether a free item can be assigned to this consumer now."""
         return self._free[number].begins(consumer) <= now and number < self.size
 
     def expire(self, now: float) -> None:
-        """End the sessions that were not renewed in time, and the doubt when its time is over."""
+        """Expire the sessions that were not renewed in time, and release unclaimed items once their wait is over."""
         for consumer in [consumer for consumer, session in self.sessions.items() if session.until <= now]:
             self.leave(consumer, now, "has been silent")
         if self._in_doubt and self._doubt_ends <= now:
             self._end_doubt(sorted(self._in_doubt), now)
 
     def _end_doubt(self, numbers: Iterable[int], now: float) -> None:
-        """Assign items again that nobody has claimed in time, unless somebody has said that they are done."""
+        """Reassign unclaimed items, except those reported as done."""
         for number in numbers:
             if self._in_doubt.pop(number):
                 self._finish(number)
@@ -290,7 +279,7 @@ class AssignmentTable:
                 self._give_back(number, "an earlier leader dealt it, and nobody has claimed it", Free(now))
 
     def due(self, now: float) -> float:
-        """Return when an item may become free because time passes."""
+        """Return the next time at which an item may become assignable."""
         times = [session.until for session in self.sessions.values()]
         times += [at for free in self._free.values() for at in (free.after, free.failed_after) if at > now]
         times += [self._doubt_ends] if self._in_doubt else []

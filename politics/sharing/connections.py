@@ -1,4 +1,4 @@
-"""How a consumer reaches a coordinator: over the network, or within the process."""
+"""Connections from a consumer to a coordinator, over the network or within the process."""
 
 from __future__ import annotations
 
@@ -23,28 +23,27 @@ from politics.sharing.progress import read
 
 @contextlib.contextmanager
 def asking() -> Iterator[None]:
-    """Raise `CoordinatorLost` if anything fails in this block, which asks a coordinator."""
+    """Convert any error in a coordinator request to `CoordinatorLost`."""
     try:
         yield
-    except Exception as exc:  # noqa: BLE001 - the other side may send an error of any class, or what we cannot read
-        # Its traceback refers to our connection, which would stay open for as long as somebody keeps the error.
+    except Exception as exc:  # noqa: BLE001 - the peer may send any error class, or a malformed response
+        # Drop the traceback: it references the connection, which would stay open as long as the error lives.
         raise CoordinatorLost(str(exc) or repr(exc)) from exc.with_traceback(None)
 
 
 def own_name() -> str:
-    """Return the host and process that others know us by."""
+    """Return this process's `host:pid`."""
     return shown(f"{socket.gethostname()}:{os.getpid()}")
 
 
 def look(note: Mapping[str, Any], within: float) -> dict[str, Any] | None:
-    """Return what a leader says of its items, as `Coordinator.look` does; None if it has none.
+    """Query a leader for its `Coordinator.status`. Return None if it does not distribute items.
 
-    If the leader does not answer, this returns what its record says: how many items are done. Then `items` is None, and
-    `hands` is empty.
+    If the leader is unreachable, the result comes from its record: `done` is set, `items` is None and `hands` is empty.
 
     Args:
-        note: the metadata in the record of the leader.
-        within: seconds to wait for an answer at most; 0: do not ask.
+        note: the metadata of the leader's record.
+        within: the timeout in seconds; 0 skips the query.
     """
     progress, address = read(note.get(PROGRESS)), address_in(note, COORDINATOR_KEY)
     if progress is None or not address:
@@ -62,15 +61,10 @@ def look(note: Mapping[str, Any], within: float) -> dict[str, Any] | None:
 
 
 class Network(LeaseServer):
-    """What a process needs on the network: a port where its own endpoint is served, and connections to others.
-
-    Args:
-        endpoint: what others can call from now on.
-        clock: the clock for sessions.
-        policy: the timings of the lease.
+    """A worker's networking: serves its own endpoint and opens connections to others.
 
     Raises:
-        BadPolicy: this machine cannot listen on the address that `$POLITICS_INTERFACES` names.
+        BadPolicy: this host cannot listen on the address in `$POLITICS_INTERFACES`.
     """
 
     def __init__(self, endpoint: Endpoint, clock: Clock, policy: LeasePolicy) -> None:
@@ -79,21 +73,15 @@ class Network(LeaseServer):
         self.serve(endpoint)
 
     def connect(self, address: str) -> RemoteConnection:
-        """Return a connection to another endpoint; see `RemoteConnection`."""
+        """Return a connection to another process's endpoint."""
         return RemoteConnection(self.client, address, self._clock, self._policy)
 
 
 class RemoteConnection:
-    """A connection to a coordinator in another process.
-
-    Args:
-        client: makes the calls.
-        address: where the coordinator is.
-        clock: the clock for sessions.
-        policy: the timings of the lease.
+    """A `Connection` to a coordinator in another process.
 
     Raises:
-        CoordinatorLost: this is no address.
+        CoordinatorLost: `address` is malformed.
     """
 
     own = False
@@ -127,7 +115,7 @@ class RemoteConnection:
         with asking():
             assert self._stream
             if self._stream.next_batch(max(0.05, min(self._within, self.proof.remaining()))) is None:
-                raise CoordinatorLost("closed")
+                raise CoordinatorLost("The coordinator closed the session")
             self._session_proof.prolong(asked)
 
     def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
@@ -136,7 +124,7 @@ class RemoteConnection:
             arguments = [self._consumer, [*map(list, ended)], wanted, self._session_number]
             within = None if wanted else min(self._within, LAST_WORD)
             call = Call(self._client, self._address, "exchange", arguments, within=within)
-            if wanted:  # otherwise the call does not wait, and `_call` may be that of another thread, which does
+            if wanted:  # other calls do not block, and must not replace another thread's blocking `_call`
                 self._call = call
                 if self._cancelled:
                     call.cancel()
@@ -159,7 +147,7 @@ class RemoteConnection:
 
 
 class LocalConnection:
-    """A connection to the coordinator in this process. The items that we get are ours while its lease lasts."""
+    """A `Connection` to the coordinator in this process. Its items are valid for as long as the lease."""
 
     own = True
 

@@ -1,8 +1,8 @@
-"""What each process does to get items: a session with the present leader, and the items that it works on.
+"""The worker's side of item distribution: a session with the current leader, and the items held in it.
 
-A consumer goes on with its items while there is no leader. It tells the next coordinator what it has and what it has
-done, and forgets the latter only when the record says it. So an item is done again only if its consumer has died, was
-silent for two leases, failed, was told to stop, or belongs to a leader whose lease has ended.
+A consumer keeps working while there is no leader. It tells the next coordinator what it holds and what it has finished,
+and forgets a finished item only once that is recorded. So an item runs again only if its consumer died, was
+unresponsive for two leases, failed, was asked to stop, or belonged to a leader whose lease ended.
 """
 
 from __future__ import annotations
@@ -27,16 +27,19 @@ from politics.sharing.item_term import ItemTerm, Proof
 log = logging.getLogger("politics")
 
 LAST_WORD = 1.0
-"""Seconds for which a consumer that stops waits for a coordinator, to report what is done."""
+"""How long a stopping consumer waits for a coordinator to accept its last report."""
 PATIENCE = 3
-"""Leases after which we log that no coordinator is reached. A new one is elected long before."""
+"""Warn when no coordinator has been reachable for this long. An election takes much less."""
 
 
 class Notice(NamedTuple):
-    """Where the coordinator is, as a record says it.
+    """The coordinator that a lease record points to.
 
-    `address`: empty if nothing is left to do in this round. `fence`: that of the leader. `round`: the slot, say.
-    `items`: how many there are; None if the record does not say it.
+    Attributes:
+        address: empty if the round is finished.
+        fence: the leader's fencing token.
+        round: the iteration or tick number.
+        items: the item count, or None if the record has none.
     """
 
     address: str
@@ -45,23 +48,23 @@ class Notice(NamedTuple):
     items: object = None
 
     def is_later(self, other: Notice) -> bool:
-        """Return whether this became true after the other notice."""
+        """Return whether this is more recent than `other`."""
         return (self.fence, self.round, not self.address) > (other.fence, other.round, not other.address)
 
 
 LAST = Notice("", sys.maxsize, 0)
-"""A closed consumer has heard this. No notice is later."""
+"""Newer than any real coordinator, so a closed consumer never reconnects."""
 
 
 class CoordinatorLost(Exception):
-    """A coordinator does not answer, or does not lead any more."""
+    """Raised when a coordinator is unreachable or no longer leads."""
 
 
 class Connection(Protocol):
-    """How a consumer talks to one coordinator.
+    """A consumer's connection to one coordinator.
 
-    `join`, `renew` and `exchange` wait for an answer, and raise `CoordinatorLost` if none comes. `cancel` and `close`
-    do not wait, and may be called from any thread.
+    `join`, `renew` and `exchange` block, and raise `CoordinatorLost` if there is no response. `cancel` and `close`
+    never block and are thread-safe.
     """
 
     proof: Proof
@@ -71,53 +74,53 @@ class Connection(Protocol):
     def join(
         self, consumer: str, session_number: int, round_number: int, claims: Mapping[int, int]
     ) -> tuple[int, int, list[int]]:
-        """Begin a session. It replaces the one that this consumer has with the coordinator, if any.
+        """Start a session, replacing any that this consumer has with the coordinator.
 
         Args:
-            consumer: its id.
-            session_number: how many sessions it has asked for, this one included.
-            round_number: the round from which its claims are.
-            claims: the items that it has, each with its fence.
+            consumer: the consumer's ID.
+            session_number: how many sessions it has requested, including this one.
+            round_number: the round that its claims belong to.
+            claims: the fencing token of each item that it holds.
 
         Returns:
-            The leader's fence, its round, and which claims hold.
+            The leader's fencing token, its round, and the accepted claims.
         """
         ...
 
     def renew(self) -> None:
-        """Prolong the session."""
+        """Extend the session."""
         ...
 
     def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
-        """Report what has ended, and wait for the next items. None: nothing is left to do in this round."""
+        """Report finished items and wait for more. Return None when the round is complete."""
         ...
 
     def cancel(self) -> None:
-        """End an `exchange` that waits. The session remains."""
+        """Interrupt a blocked `exchange`, but keep the session."""
         ...
 
     def close(self) -> None:
-        """End the session, and an `exchange` that waits."""
+        """End the session and interrupt a blocked `exchange`."""
         ...
 
 
 class Consumer:
-    """Takes items one by one from the present coordinator, and keeps them while another leader is elected.
+    """Takes items from the current coordinator, and keeps them across a failover.
 
-    With `most`, quick items come several at a time: as many as make `AT_ONCE` seconds of work, judged by the last ones.
-    If they take twice as long, we give back those that have not begun. If one item takes very long, the thread that
-    keeps the session does that. So no item waits behind a slow one, and little work is done again if this process dies.
+    With `max_batch` above 1, fast items are fetched in batches of about `AT_ONCE` of work. If a batch
+    takes twice that long, its unstarted items are returned; the session thread does this if one item blocks. So no
+    item waits behind a slow one, and little work is repeated if this process dies.
 
-    One thread calls `keep`, and another one `take` and `end`. All other methods may be called from any thread.
+    One thread calls `keep_session`, and another calls `take` and `end`. The other methods are thread-safe.
 
     Args:
-        name: the name of the group or feed, for the log.
-        connect: returns a connection to a coordinator, without waiting.
-        policy: the timings of the lease.
+        name: the group or feed, for logging.
+        connect: returns a connection to a coordinator without blocking.
+        policy: the lease timings.
         clock: the clock for sessions.
-        most: how many items to take at a time, if they are quick.
-        once: whether there is one round only. Then `take` returns None at its end.
-        rng: returns a random number, at least 0 and less than 1, for the jitter of retries.
+        rng: returns a random number in [0, 1), for retry jitter.
+        max_batch: the most items to fetch at a time.
+        once: whether there is only one round, after which `take` returns None.
     """
 
     def __init__(
@@ -133,26 +136,25 @@ class Consumer:
     ) -> None:
         self.id = secrets.token_urlsafe(12)
         self._name, self._connect, self._policy, self._clock, self._rng = name, connect, policy, clock, rng
-        self._lock = threading.Lock()  # never held while anything waits
-        self._news, self._ready = threading.Event(), threading.Event()  # for `keep`, and for `take`
+        self._lock = threading.Lock()  # never held while blocking
+        self._news, self._ready = threading.Event(), threading.Event()  # wake `keep_session` and `take`
         self._notice = Notice("", 0, -1)
         self._connection: Connection | None = None
-        self._previous: Connection | None = None  # open until there is a new one, since closing it ends our session
-        self._items: dict[int, ItemTerm] = {}  # those that we have, or whose end the coordinator does not know
-        self._next: deque[ItemTerm] = deque()  # those of them whose work has not begun
+        self._previous: Connection | None = None  # kept open until replaced, because closing it ends the session
+        self._items: dict[int, ItemTerm] = {}  # held, or finished but not yet reported
+        self._next: deque[ItemTerm] = deque()  # held but not started
         self._most, self._once, self._begun = most, once, clock.now()
-        self._batch = 0  # how many items came together, the last time
-        self._round, self._sessions = -1, 0  # the present round, none yet, and how many sessions we have asked for
+        self._batch = 0  # size of the last batch
+        self._round, self._sessions = -1, 0
         self._failures, self._failing_since, self._retry_at = 0, 0.0, 0.0
         self._trouble = LogThrottle(log, clock)
         self._stop_reason, self._closed = "", False
 
     def hear(self, notice: Notice) -> None:
-        """Take note of what a record says.
+        """Follow the coordinator in a lease record.
 
-        If the notice is later than what we know, another leader was elected, or the round is over. Then we close our
-        session. Otherwise the record says nothing new: the coordinator has told us as much, or more. Only its machine
-        may have another address now. Then we go on there with the same session.
+        Newer information means a new leader or a finished round, and closes the current session. Otherwise only the
+        coordinator's address can have changed, and the same session continues at the new address.
         """
         with self._lock:
             if not notice.is_later(self._notice):
@@ -170,7 +172,7 @@ class Consumer:
         self._news.set()
 
     def take(self) -> ItemTerm | None:
-        """Report what has ended, and wait for the next item. None: this consumer was told to stop."""
+        """Report finished items and wait for the next one. Return None once this consumer has to stop."""
         end = math.inf
         while True:
             if not self._next:
@@ -194,18 +196,18 @@ class Consumer:
             self._receive(connection, ended, assignments)
 
     def _look(self) -> tuple[ItemTerm | None, Connection | None, list[ItemTerm]]:
-        """Return the next item, if we have one; otherwise the connection, if any, and the items that have ended."""
+        """Return the next local item, or else the connection and the finished items to report."""
         with self._lock:
             late = len(self._next) < self._batch and self._clock.now() - self._begun > 2 * AT_ONCE
-            if self._stop_reason or late:  # these items are slower than the last ones, so we report now
+            if self._stop_reason or late:  # a slow batch is cut short and reported now
                 self._let_go()
             while self._next:
                 item = self._next.popleft()
                 if item.held:
                     return item, None, []
-                item.outcome = ItemOutcome.UNTOUCHED  # too late for us, but the coordinator may not know that yet
+                item.outcome = ItemOutcome.UNTOUCHED  # expired here, but the coordinator may not know yet
             ended = [item for item in self._items.values() if item.outcome]
-            if self._connection:  # in this round the numbers of earlier items stand for other work
+            if self._connection:  # drop results of earlier rounds, where the numbers meant different work
                 for item in [item for item in ended if item.round != self._round]:
                     ended.remove(item)
                     del self._items[item.assignment.number]
@@ -214,12 +216,12 @@ class Consumer:
     def _receive(
         self, connection: Connection, reported: list[ItemTerm], assignments: list[ItemAssignment] | None
     ) -> None:
-        """Take note of an answer: the coordinator knows what we have `reported`, and has these items for us."""
+        """Handle a response, which acknowledges `reported` and carries new `assignments`."""
         self._succeed()
         with self._lock:
             self._forget(reported)
             if self._connection is not connection:
-                return  # we have lost that session, and did not claim these items in a new one
+                return  # that session is gone, and the new one did not claim these items
             if assignments is None:
                 self._notice, self._connection = self._notice._replace(address=""), None
             for assignment in assignments or ():
@@ -232,39 +234,39 @@ class Consumer:
                 self.close()
 
     def _let_go(self) -> list[ItemTerm]:
-        """Give up the items whose work has not begun, and return them. The lock is held."""
+        """Give up the unstarted items and return them. The caller holds the lock."""
         waiting, self._next = [*self._next], deque()
         for item in waiting:
             item.outcome = ItemOutcome.UNTOUCHED
         return waiting
 
     def _forget(self, known: Iterable[ItemTerm]) -> None:
-        """Forget items whose end the coordinator knows. The lock is held."""
+        """Forget items whose outcome was acknowledged. The caller holds the lock."""
         for item in known:
             if self._items.get(item.assignment.number) is item:
                 del self._items[item.assignment.number]
 
     def end(self, item: ItemTerm, outcome: ItemOutcome) -> None:
-        """Take note that the work on an item has ended. The next `take` reports it."""
+        """Record an item's outcome, which the next `take` reports."""
         item.outcome = outcome
 
     def wake(self) -> None:
-        """Let the work check whether it must stop."""
+        """Wake running jobs so that they recheck `lost`."""
         for item in tuple(self._items.values()):
             item.lost.wake()
 
     def ask_to_stop(self, reason: str) -> None:
-        """Set `lost` for the work, and let `take` return None when the coordinator knows how the work has ended."""
+        """Set `lost` on all items. `take` returns None once their outcomes are reported."""
         self._stop_reason = reason
         for item in tuple(self._items.values()):
             item.ask_to_stop(reason)
-        for connection in (self._connection, self._previous):  # `take` may still wait for the previous one
+        for connection in (self._connection, self._previous):  # `take` may still be blocked on the previous one
             if connection:
                 connection.cancel()
         self._ready.set()
 
     def close(self) -> None:
-        """Give up the items that we still have, and end `keep`."""
+        """Drop all remaining items and end `keep_session`."""
         self._closed = True
         self.ask_to_stop(reason := "its worker has ended")
         for item in tuple(self._items.values()):
@@ -272,7 +274,7 @@ class Consumer:
         self.hear(LAST)
 
     def keep(self) -> None:
-        """Keep a session with the present coordinator, until `close`."""
+        """Maintain a session with the current coordinator until `close`."""
         proven: Connection | None = None
         while not self._closed:
             self._news.clear()
@@ -289,18 +291,18 @@ class Consumer:
                 elif not notice.address:
                     next_at = math.inf
                 elif now >= next_at:
-                    self._join(notice)  # and renew at once: so the coordinator learns that we know of this session
+                    self._join(notice)  # the immediate renewal that follows confirms the session
             except CoordinatorLost as exc:
                 self._lose(connection, exc)
                 continue
             self._clock.wait(self._news, next_at - self._clock.now())
 
     def _join(self, notice: Notice) -> None:
-        """Begin a session, and claim the items that we have."""
+        """Start a session and claim the items still held."""
         connection = self._connect(notice)
         with self._lock:
             held = [item for item in self._items.values() if item.held]
-        if connection.own:  # even before it answers, since the next leader does not wait for items of this process
+        if connection.own:  # before the response: the next leader does not wait for this process's items
             for item in held:
                 item.proof = connection.proof
         claims = {item.assignment.number: item.fence for item in held if item.round == self._round}
@@ -326,7 +328,7 @@ class Consumer:
         self._ready.set()
 
     def _share(self, connection: Connection) -> None:
-        """Give back the items that wait behind one that takes long, so that others get them."""
+        """Return the items queued behind a slow one, so that other consumers get them."""
         with self._lock:
             waiting = self._let_go() if self._clock.now() - self._begun > self._policy.renew_every else []
         if waiting:
@@ -335,14 +337,13 @@ class Consumer:
                 self._forget(waiting)
 
     def _succeed(self) -> None:
-        """Take note that the coordinator answers, so that the next failure counts as the first."""
         self._failures = 0
         self._trouble.over()
 
     def _lose(self, connection: Connection | None, why: CoordinatorLost) -> None:
-        """Take note that a connection has failed, or that none could be made (None).
+        """Handle a failed connection, or a failure to connect if `connection` is None.
 
-        We try again at once, and after pauses if that fails too. The session may still be ours, so we do not end it.
+        The first retry is immediate, and later ones back off. The session may still be valid, so it stays open.
         """
         with self._lock:
             if self._connection is not connection:
@@ -358,5 +359,5 @@ class Consumer:
             lasts = now - self._failing_since
         self._news.set()
         if lasts > PATIENCE * self._policy.ttl and self._trouble.due("no coordinator"):
-            text = "%s: we have got no answer from the leader at %s for %.0f s: %s"
+            text = "%s: no response from the leader at %s for %.0f s: %s"
             log.warning(text, self._name, self._notice.address, lasts, why)

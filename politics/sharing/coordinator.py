@@ -1,8 +1,8 @@
-"""What a leader does to share items, and what consumers in other processes call.
+"""The leader's side of item distribution, and the RPC endpoint that remote consumers call.
 
-Each assignment takes a call by the consumer and a write to the store. Fewer writes would do if the record named more
-items than are assigned. But then, after each failover, some items would be in doubt for two leases although nobody has
-them. And an item would be done again if its consumer and the leader died just after it was done.
+Each assignment costs one RPC and one store write. Recording items before they are assigned would save writes, but every
+failover would then leave unheld items in doubt for two leases. An item would also run again if its consumer and the
+leader both died just after it finished.
 """
 
 from __future__ import annotations
@@ -25,55 +25,48 @@ from politics.sharing.progress import WINDOW
 log = logging.getLogger("politics")
 
 FinishedItems = Sequence[tuple[int, int, str, str | None]]
-"""Items whose work has ended: the number, the fence, the `ItemOutcome` and the result of each."""
+"""The number, fencing token, `ItemOutcome` and result of each finished item."""
 MAX_ID = 64
-"""Characters of the id of a consumer, at most."""
 
 
 def shown(who: str) -> str:
-    """Return the host and process that a worker says it is, made safe to be shown and logged."""
+    """Return a `host:pid` received from a peer in a form that is safe to display and log."""
     host, _, pid = who.rpartition(":")
     return f"{normalize_hostname(host)}:{normalize_hostname(pid)}"
 
 
 def _check(consumer: object, session_number: object, items: object, parts: int) -> None:
-    """Check what a consumer has sent. We do this before the table changes: it would lose items if it failed half-way.
-
-    Args:
-        consumer: its id.
-        session_number: how many sessions it has asked for.
-        items: what it says of its items.
-        parts: how many values it says of each item.
+    """Validate a request up front, because a table update that failed halfway would lose items.
 
     Raises:
-        ValueError: no consumer of ours sends this.
+        ValueError: the request is malformed.
     """
     if type(consumer) is not str or len(consumer) > MAX_ID:
-        raise ValueError(f"a consumer is named by {MAX_ID} characters at most")
+        raise ValueError(f"The consumer ID must be a string of at most {MAX_ID} characters")
     if type(session_number) is not int:
-        raise ValueError("the sessions of a consumer are counted")
+        raise ValueError("The session number must be an integer")
     if type(items) is not list or len(items) > WINDOW:
-        raise ValueError(f"a consumer has {WINDOW} items at most, in a list")
+        raise ValueError(f"Items must be a list of at most {WINDOW} entries")
     for item in items:
         if type(item) is not list or len(item) != parts or not type(item[0]) is type(item[1]) is int:
-            raise ValueError(f"an item has {parts} parts here, and the first two are whole numbers")
+            raise ValueError(f"Each item must be a list of {parts} values that starts with two integers")
 
 
 class Coordinator:
-    """Assigns the items of one table for as long as a lease lasts. All methods may be called from any thread.
+    """Assigns the items of one table for the duration of a lease. Thread-safe.
 
-    It answers only when the record says what it has assigned, and what is done. So the next leader knows it. One write
-    serves all that was asked at the same time.
+    It responds only after recording assignments and outcomes, so the next leader knows them. Concurrent requests share
+    one write.
 
     Args:
-        lead: the lease. The metadata in its record must contain what `progress()` returns when the record is written.
+        lease_term: the lease. Every write of its record must include the current `progress()`.
         table: the items.
-        round_number: which round of work this is, such as a slot: the same for each leader that goes on with it.
-        own: the id of the consumer in this process, whose items end with the lease.
-        works: whether this consumer gets items.
-        record: writes the record; returns False if the lease has ended first.
-        clock: the clock of the lease.
-        returned: called with the items that came back undone, if there are any.
+        round_number: the iteration or tick, which stays the same when another leader resumes the round.
+        own: the ID of this process's consumer, whose items expire with the lease.
+        works: whether that consumer gets items.
+        record: writes the record, and returns False if the lease ended first.
+        clock: the lease's clock.
+        on_returned: called with items that came back unfinished.
     """
 
     def __init__(
@@ -91,22 +84,22 @@ class Coordinator:
         self.round, self.lead = round_number, lead
         self._table, self._own, self._record_note, self._clock = table, own, record, clock
         self._returned, self._works = returned, works
-        self._lock = new_lock()  # around the table, never held while anything waits
-        self._recording = new_lock()  # held by the one thread that writes
+        self._lock = new_lock()  # guards the table; never held while blocking
+        self._recording = new_lock()  # serializes writes of the record
         self._changes = self._recorded = 0
-        self._ends = self._closed = False  # whether nothing more is assigned, and whether nobody is answered any more
+        self._ends = self._closed = False  # draining: no new assignments; closed: no responses at all
         self._news = threading.Event()
-        self._waiting: dict[threading.Event, None] = {}  # of the calls that wait, the oldest first
+        self._waiting: dict[threading.Event, None] = {}  # blocked `exchange` calls, oldest first
 
     def progress(self) -> list[Any]:
-        """Return how far the items are, for the record."""
+        """Return the encoded progress for the record."""
         with self._lock:
             return self._table.progress(self._own).note()
 
     def run(self) -> None:
-        """Return when all items are done or the lease ends.
+        """Block until all items are done or the lease ends.
 
-        If the lease is to be handed over, this returns as soon as our own consumer has no item.
+        On a graceful handover, return as soon as this process's consumer is idle.
         """
         unsubscribe = self.lead.lost.subscribe(self._news.set)
         try:
@@ -120,39 +113,34 @@ class Coordinator:
                         self.lead.ask_to_stop("its fences are used up")
                 self._report_returns()
                 self._judge()
-                self.wake()  # an item may have become free because time has passed
+                self.wake()  # a timeout may have freed an item
                 if self.lead.lost.is_set() and (not self.lead.valid or self._is_idle()):
                     break
                 self._clock.wait(self._news, min(due - now, self.lead.remaining()))
-            # An item that we assign now might not reach its consumer. Then the next leader would have to wait for it.
+            # An item assigned now might never reach its consumer, and the next leader would have to wait for it.
             with self._lock:
                 self._ends = True
             with contextlib.suppress(LookupError):
                 self._record(self._changes)
         finally:
             unsubscribe()
-            with self._recording:  # no write may come later: it would replace what the leader writes next
+            with self._recording:  # a later write would overwrite the leader's next metadata
                 self._closed = True
             self.wake()
 
     def join(
         self, consumer: str, who: str, round_number: int, claims: Mapping[int, int], session_number: int = 1
     ) -> tuple[Session, list[int]]:
-        """Give a consumer a session; return it, and which of its claims hold.
+        """Start a session and return it with the accepted claims.
 
-        Args:
-            consumer: its id.
-            who: its host and process, for people.
-            round_number: the round from which its claims are. In another round the same numbers stand for other work.
-            claims: the items that it has, each with its fence.
-            session_number: how many sessions it has asked for.
+        Claims from another round are ignored. See `AssignmentTable.join` for the other arguments.
 
         Raises:
-            LookupError: nothing is assigned here any more, or the consumer has a later session.
+            LookupError: this coordinator has stopped, or the consumer has a newer session.
         """
         with self._lock:
             if self._closed or not self.lead.valid:
-                raise LookupError("nothing is assigned here any more")
+                raise LookupError("The coordinator has stopped")
             valid = claims if round_number == self.round else {}
             held = self._table.join(consumer, who, valid, self._clock.now(), session_number, own=consumer == self._own)
             made = self._table.sessions[consumer]
@@ -160,19 +148,19 @@ class Coordinator:
         return made, held
 
     def renew(self, consumer: str) -> None:
-        """Prolong a session. The lease is checked last, since only a leader may do this.
+        """Extend a session. The lease is checked last, because only a leader may grant a renewal.
 
         Raises:
-            LookupError: the session has ended, or nothing is assigned here any more.
+            LookupError: the session has ended, or this coordinator has stopped.
         """
         with self._lock:
             renewed = self._table.renew(consumer, self._clock.now())
         self._report_returns()
         if not renewed or self._closed or not self.lead.valid:
-            raise LookupError("no session here, or no longer")
+            raise LookupError("Unknown or expired session")
 
     def leave(self, consumer: str, session: Session) -> None:
-        """End a session whose consumer has stopped working. Do nothing if the consumer has a new session."""
+        """End the session of a consumer that has stopped working, unless a newer session has replaced it."""
         with self._lock:
             if self._table.sessions.get(consumer) is session and not self._closed:
                 self._table.leave(consumer, self._clock.now())
@@ -187,22 +175,19 @@ class Coordinator:
         session_number: int = 1,
         given_up: Callable[[], bool] = lambda: False,
     ) -> list[ItemAssignment] | None:
-        """Take note of what a consumer has done, and return the next items for it; None if all are done.
-
-        This waits until there is an item, so that no consumer has to ask again and again.
+        """Record finished items, then block until there are more to assign. Return None when all are done.
 
         Args:
-            consumer: its id.
-            ended: the items whose work has ended since it was last answered.
-            wanted: how many items it wants; 0: none, and do not wait.
-            session_number: how many sessions it has asked for. A question from an earlier session may arrive late,
-                after a cut of the network. We refuse it: the consumer would not learn of its items, and what it had
-                done may be from an earlier round.
-            given_up: whether nobody waits for the answer any more. Call `wake` when this changes.
+            consumer: the consumer's ID.
+            finished: the items that it has finished since the last response.
+            wanted: the most items to assign; 0 returns immediately.
+            session_number: its session counter. A delayed request from an earlier session is rejected: the consumer
+                would never see the response, and the results may belong to an earlier round.
+            cancelled: returns whether the caller has stopped waiting. Call `wake` when that changes.
 
         Raises:
-            LookupError: the consumer has no session or a later one, or nothing is assigned here any more. The consumer
-                must report again what has ended.
+            LookupError: the session is not current, or this coordinator has stopped. The consumer must report its
+                finished items again.
         """
         news = threading.Event()
         self._check_session(consumer, session_number)
@@ -211,7 +196,7 @@ class Coordinator:
             change = self._changes if ended else 0
         self._report_returns()
         if consumer == self._own:
-            self._news.set()  # `run` may wait for that
+            self._news.set()  # `run` may be waiting for this consumer to become idle
         while True:
             news.clear()
             with self._lock:
@@ -220,7 +205,7 @@ class Coordinator:
                 assignments = self._table.assign(consumer, 0 if stops else wanted, self._clock.now())
                 change = self._change() if assignments else change
                 over = self._table.over
-                change = self._changes if over else change  # what others have done may not be in the record yet
+                change = self._changes if over else change  # others' results may not be recorded yet
                 self._waiting[news] = None
                 closed = self._closed  # read with `over`: `run` also closes when the last item is done
             try:
@@ -230,13 +215,13 @@ class Coordinator:
                 if assignments or over or not wanted:
                     return None if over else assignments
                 if closed or given_up():
-                    raise LookupError("nothing is assigned here any more")
+                    raise LookupError("The coordinator has stopped")
                 self._clock.wait(news, math.inf)  # `run` wakes us when it ends
             finally:
                 self._waiting.pop(news, None)
 
     def look(self) -> dict[str, Any]:
-        """Return how many `items` there are, how many are `done`, and in `hands` which items each process has."""
+        """Return the counts of `items` and `done` items, and in `hands` the items that each process holds."""
         with self._lock:
             hands: dict[str, list[int]] = {}
             for session in self._table.sessions.values():  # a process may have several consumers
@@ -246,22 +231,21 @@ class Coordinator:
     def _check_session(self, consumer: str, session_number: int) -> None:
         session = self._table.sessions.get(consumer)
         if session is None or session.number != session_number:
-            raise LookupError("no session here, or no longer")
+            raise LookupError("Unknown or expired session")
 
     def _settle(self, consumer: str, ended: FinishedItems) -> None:
-        """Take note of how the work on some items ended."""
         with self._lock:
             for number, fence, outcome, _ in ended:
                 self._table.end(consumer, number, fence, ItemOutcome(outcome), self._clock.now())
                 self._change()  # under the same lock, so that the final write in `run` includes it
 
     def _change(self) -> int:
-        """Return the number of a change that was made just now. The lock is held."""
+        """Count a change and return its sequence number. The caller holds the lock."""
         self._changes += 1
         return self._changes
 
     def _judge(self) -> None:
-        """Decide what becomes of items whose workers have died. Ctrl-C cannot interrupt this: only `run` calls it."""
+        """Hook for items whose workers died. Only `run` calls it, so Ctrl-C cannot interrupt it."""
 
     def _is_over(self) -> bool:
         with self._lock:
@@ -273,21 +257,21 @@ class Coordinator:
             return session is None or not session.fences
 
     def _record(self, change: int) -> None:
-        """Return when the record has that change.
+        """Block until the record includes this change.
 
         Raises:
-            LookupError: the lease has ended first.
+            LookupError: the lease ended first.
         """
         with self._recording:
             if self._recorded >= change:
                 return
             latest = self._changes
             if self._closed or not self._record_note():
-                raise LookupError("this process does not lead any more")
+                raise LookupError("This process is no longer the leader")
             self._recorded = latest
 
     def _report_returns(self) -> None:
-        """Report which items came back, and wake the calls that wait."""
+        """Report returned items and wake blocked calls."""
         with self._lock:
             returns, self._table.returns = self._table.returns, []
             over = self._table.over
@@ -298,16 +282,16 @@ class Coordinator:
             self._news.set()
 
     def wake(self) -> None:
-        """Let all calls that wait look again."""
+        """Wake all blocked `exchange` calls."""
         for news in tuple(self._waiting):
-            if not news.is_set():  # which is quicker
+            if not news.is_set():  # cheaper than an unconditional set()
                 news.set()
 
 
 class Endpoint:
-    """What consumers in other processes call. It has one address for as long as this process lives.
+    """The RPC interface of a coordinator. Its address lasts for the lifetime of the process.
 
-    Workers of other versions call these methods by their names, and pass the arguments in this order.
+    Method names and argument order are the wire protocol, shared with other versions.
     """
 
     def __init__(self) -> None:
@@ -316,12 +300,13 @@ class Endpoint:
     def join(
         self, consumer: str, who: str, round_number: int, claims: list[tuple[int, int]], session_number: int = 1
     ) -> SessionStream:
-        """Return the session as a stream. Its first batch has our fence, our round, and which claims hold.
+        """Return the session as a stream.
 
-        The consumer asks for the next batch to renew the session. That one is empty.
+        The first batch holds the leader's fencing token, its round and the accepted claims. Each later request renews
+        the session and returns an empty batch.
 
         Raises:
-            LookupError: this process does not lead.
+            LookupError: this process is not the leader.
         """
         _check(consumer, session_number, claims, 2)
         return SessionStream(self._current(), consumer, shown(who), round_number, dict(claims), session_number)
@@ -340,16 +325,15 @@ class Endpoint:
 
     def _current(self) -> Coordinator:
         if self.coordinator is None:
-            raise LookupError("nothing is assigned here")
+            raise LookupError("This process is not the leader")
         return self.coordinator
 
 
 class SessionStream(Stream):
-    """The session of a consumer, which renews it on a connection of its own.
+    """A consumer's session, renewed over a dedicated connection.
 
-    A connection that breaks says nothing of the process at its other end. The network may have failed, and the consumer
-    may go on with its items. So the session lasts until it was not renewed in time. It ends early only if the consumer
-    has closed the connection, as the system does for a process that dies.
+    A broken connection may only be a network failure, with the consumer still working, so the session lasts until it
+    expires. It ends early only on a clean close, which the OS also performs for a process that dies.
     """
 
     def __init__(self, coordinator: Coordinator, *asked: Any) -> None:
@@ -358,7 +342,7 @@ class SessionStream(Stream):
         self._known = False
 
     def next_batch(self) -> list[Any]:
-        """Begin the session the first time, then prolong it."""
+        """Start the session on the first call, and renew it on later calls."""
         if self._session:
             self._known = True
             self._coordinator.renew(self._consumer)
@@ -367,11 +351,10 @@ class SessionStream(Stream):
         return [self._coordinator.lead.fence, self._coordinator.round, held]
 
     def cancel(self) -> None:
-        """End the session if the consumer has left.
+        """End the session if the consumer closed the connection after confirming the session.
 
-        A consumer that has never renewed this session may not know of it: the answer was late, and it closed the
-        connection. Then it may still work on an item of an earlier session. So each consumer renews a new session at
-        once.
+        A consumer that never renewed may have timed out on the join response, and may still be working on an item from
+        an earlier session. That is why consumers renew a new session immediately.
         """
         if self.left and self._known and self._session:
             self._coordinator.leave(self._consumer, self._session)

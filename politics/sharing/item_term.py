@@ -1,4 +1,4 @@
-"""How long a session lasts, and how long an item is certainly ours."""
+"""Session timeouts, and the term during which a consumer holds an item."""
 
 from __future__ import annotations
 
@@ -11,42 +11,42 @@ from election.runtime.forks import fork_detector
 from politics.sharing.assignment_table import ItemAssignment, ItemOutcome
 
 SESSION_LEASES = 2
-"""How many leases a session lasts that is not renewed.
+"""The session timeout, in leases.
 
-So a consumer goes on with its item while a leader dies and another one is elected. The election takes a lease and a
-poll, and the last renewal was at most a third of a lease before.
+It lets a consumer keep its item across a failover. An election takes one lease plus a poll, and the last session
+renewal was at most a third of a lease earlier.
 """
 
 
 def session_validity_seconds(policy: LeasePolicy) -> float:
-    """Return the seconds for which a consumer trusts its session, from the moment before it asked for it.
+    """Return how long a consumer trusts its session, measured from just before its request.
 
-    This is shorter than `session_distrusted`, and begins earlier. So the consumer stops first, however late a message
-    is and however wrong a clock runs, within the `drift` of the policy.
+    This starts earlier than `session_distrusted` and is shorter, so the consumer always stops first, for any
+    message delay and any clock error within the policy's `drift`.
     """
     return SESSION_LEASES * policy.trusted
 
 
 def session_distrusted(policy: LeasePolicy) -> float:
-    """Return the seconds for which a coordinator honours a session, from a moment after the consumer asked for it."""
+    """Return how long a coordinator honours a session, measured from after the request arrived."""
     return policy.distrusted(SESSION_LEASES * policy.ttl)
 
 
 class Proof(Protocol):
-    """What proves that an item is ours: a `SessionLease`, or the lease of this process if it leads itself."""
+    """Evidence that an item is held: a `SessionLease`, or the lease itself if this process is the leader."""
 
     @property
     def reason(self) -> str:
-        """Why the work must stop; empty if it need not."""
+        """Why the job must stop, or an empty string."""
         ...
 
     def remaining(self) -> float:
-        """Return for how many seconds the proof lasts if it is not prolonged; 0.0 if it is over."""
+        """Return the seconds of validity left without a renewal, or 0.0."""
         ...
 
 
 class SessionLease:
-    """A session as its consumer sees it. It lasts `seconds` from the moment before it was last asked for."""
+    """A session as its consumer sees it: valid for `seconds` from just before the last granted request."""
 
     reason = ""
 
@@ -54,40 +54,40 @@ class SessionLease:
         self._clock, self._seconds, self._until = clock, seconds, -math.inf
 
     def remaining(self) -> float:
-        """Return for how many seconds it lasts; 0.0 if it is over."""
+        """Return the seconds of validity left, or 0.0."""
         return max(0.0, self._until - self._clock.now())
 
     def prolong(self, asked: float) -> None:
-        """Let the session last from `asked` on, the moment before we asked for what the coordinator has granted now."""
+        """Extend the session after a granted request, counting from when the request was sent."""
         self._until = asked + self._seconds
 
 
 class ItemTerm:
-    """The time for which one item is ours. It has the members of a `LeaseTerm` that a `Term` needs."""
+    """The period during which this process holds one item. It stands in for a `LeaseTerm` inside a `Term`."""
 
     def __init__(self, assignment: ItemAssignment, number: int, proof: Proof, clock: Clock) -> None:
         self.assignment, self.round, self.fence, self.proof = assignment, number, assignment.fence, proof
         self.name = f"item {assignment.number}"
         self.outcome: ItemOutcome | None = None
         self.result: str | None = None
-        """What the coordinator is told beside the outcome."""
+        """The encoded result or error, reported with the outcome."""
         self._clock, self._stop_reason, self._lost_reason = clock, "", ""
         self._forked = fork_detector()
 
     @property
     def lost(self) -> LostEvent:
-        """Is set when the work must stop. It is made when somebody asks for it, since many items are quick."""
+        """Set when the job must stop. Created lazily, because most fast items never need it."""
         event: LostEvent = vars(self).get("_lost") or vars(self).setdefault("_lost", LostEvent(self))
         return event
 
     @property
     def _asked(self) -> str:
-        """Why the work must stop although the item is ours."""
+        """Why the job must stop although the item is still held."""
         return self._stop_reason or self.proof.reason
 
     @property
     def held(self) -> bool:
-        """Whether nobody else can have the item now. Once this is false it stays so."""
+        """Whether no other consumer can hold the item. Once false, it stays false."""
         if self._lost_reason or self._forked():
             return False
         if self.proof.remaining() > 0:
@@ -97,23 +97,23 @@ class ItemTerm:
 
     @property
     def valid(self) -> bool:
-        """Whether the item is certainly ours now, and its work has not ended. Once this is false it stays so."""
+        """Whether the item is held and unfinished. Once false, it stays false."""
         return self.outcome is None and self.held
 
     @property
     def report(self) -> tuple[int, int, str, str | None]:
-        """What the coordinator is told when the work has ended."""
+        """The entry for this item in `FinishedItems`."""
         return self.assignment.number, self.fence, str(self.outcome), self.result
 
     def remaining(self) -> float:
-        """Return the seconds for which the item is ours if nobody answers any more."""
+        """Return the seconds of validity left without a renewal."""
         return self.proof.remaining() if self.valid else 0.0
 
     def check(self) -> None:
-        """Return while the item is ours, and raise when it is not.
+        """Raise if the job must stop.
 
         Raises:
-            LeadershipLost: it is not ours, or this worker was asked to stop.
+            LeadershipLost: the item is no longer held, or this worker was asked to stop.
         """
         if self.lost.is_set():
             forked = "this process is a fork" if self._forked() else ""
@@ -121,11 +121,11 @@ class ItemTerm:
             raise LeadershipLost(f"{self.name} (fence {self.fence}): {reason}")
 
     def ask_to_stop(self, reason: str) -> None:
-        """Set `lost`, so that the work stops. The item remains ours until we give it back."""
+        """Set `lost` so that the job stops. The item stays held until it is returned."""
         self._stop_reason = self._stop_reason or reason
         self.lost.wake()
 
     def drop(self, reason: str) -> None:
-        """Take note that somebody else may have the item now."""
+        """Mark the item as lost: another consumer may hold it now."""
         self._lost_reason = self._lost_reason or reason
         self.lost.wake()

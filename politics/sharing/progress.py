@@ -1,8 +1,7 @@
-"""How far numbered items are: which are done, and up to where they were assigned. Pure.
+"""A compact, pure encoding of which numbered items are assigned and done.
 
-The record of a lease says this, and has little room. So items are assigned in the order of their numbers. Then it is
-enough to know a low-water mark, below which all items are done, the first item that was never assigned, and one bit for
-each item between the two.
+Progress lives in the lease record, where space is tight. Because items are assigned in order, it needs only a low-water
+mark below which all are done, the first item never assigned, and one bit for each item in between.
 """
 
 import binascii
@@ -12,19 +11,21 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 WINDOW = 2048
-"""Items from the low-water mark to the last one that was assigned, at most. So many bits fit into a record."""
+"""The most items between the low-water mark and the last assignment. This many bits fit into a record."""
 MAX_NUMBER = 2**53 - 1
-"""The largest number of an item."""
 MOST_FREE, ALL_FREE = 4, -1
-"""The most free items that the metadata names, and what stands in their place if all unfinished items are free."""
+"""The most free items listed in the metadata, and the marker used instead when all unfinished items are free."""
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far numbered items are.
+    """Which numbered items are assigned and done.
 
-    `mark`: all items below it are done. `assigned`: the first item that was never assigned. `done`: bit `n` says that
-    item `mark + n` is done. `free`: unfinished items that nobody has, or only the leader that writes this.
+    Attributes:
+        mark: all items below it are done.
+        assigned: the first item that was never assigned.
+        done: a bitmap; bit `n` is set if item `mark + n` is done.
+        free: unfinished items that no consumer holds, or only the leader's own.
     """
 
     mark: int = 0
@@ -33,10 +34,10 @@ class Progress:
     free: tuple[int, ...] = ()
 
     def note(self) -> list[Any]:
-        """Return what to write into the record; `read` reads it.
+        """Encode the progress for the record; `read` is the inverse.
 
-        It names four free items at most, unless all unfinished items are free. The next leader waits before it assigns
-        those that are not named.
+        At most four free items are listed, unless all unfinished items are free. The next leader waits before assigning
+        the unlisted ones.
         """
         bits = self.done.to_bytes((self.done.bit_length() + 7) // 8, "little")
         all_free = MOST_FREE < len(self.free) == self.assigned - self.mark - self.done.bit_count()
@@ -44,11 +45,11 @@ class Progress:
         return [self.mark, self.assigned, b85encode(bits).decode(), *free]
 
     def count(self) -> int:
-        """Return how many items are done."""
+        """Return the number of items done."""
         return self.mark + self.done.bit_count()
 
     def since(self, mark: int) -> "Progress":
-        """Return the same progress with an earlier mark: all items between the two are done."""
+        """Return the same progress, expressed relative to an earlier mark."""
         return replace(self, mark=mark, done=(self.done + 1 << self.mark - mark) - 1)
 
     def unfinished(self) -> list[int]:
@@ -57,7 +58,7 @@ class Progress:
 
 
 def read(note: object) -> Progress | None:
-    """Return the progress that `Progress.note` has written; None if this is nothing that it writes."""
+    """Decode the result of `Progress.encode`. Return None if it is malformed."""
     if not isinstance(note, Sequence) or len(note) < 3 or type(note[2]) is not str or len(note[2]) > 2 * WINDOW // 8:
         return None
     mark, assigned, text, *free = note

@@ -1,7 +1,7 @@
-"""One run of a `StaticQueueWorker`.
+"""The threads of a running `StaticQueueWorker`.
 
-Its thread campaigns, and assigns the buckets while it leads. A second thread works on the buckets that the leader, here
-or elsewhere, has assigned. A third one keeps the session with that leader.
+The campaign thread runs for election and, as leader, assigns buckets. The work thread processes the buckets assigned to
+this process. The session thread keeps the session with the leader alive.
 """
 
 from __future__ import annotations
@@ -38,11 +38,10 @@ OF_BUCKETS = {
     EventKind.SLOT_INTERRUPTED: EventKind.BUCKET_INTERRUPTED,
 }
 MOST_TOLD = 10
-"""How many workers a warning names, at most."""
 
 
 class Sharer(Worker, Protocol):
-    """What a run asks of its `StaticQueueWorker` beside what every run asks."""
+    """The settings that a run reads from its `StaticQueueWorker`."""
 
     buckets: int
     leader_works: bool
@@ -51,18 +50,18 @@ class Sharer(Worker, Protocol):
 
 
 class SharedRun(TokenRun):
-    """A run whose leader assigns buckets to all workers. See `TokenRun` for the arguments that are not here.
+    """A `TokenRun` whose leader distributes buckets to all workers.
 
     Args:
-        worker: whose run this is.
-        work: called with each term of a bucket, which is `term.about["bucket"]`.
-        agenda: which slot or tick is due.
-        remembers: `Register.remembers` of the store that keeps the lease.
-        store: its URL.
+        worker: the owner of this run.
+        work: called with the term of each bucket.
+        agenda: decides which iteration or tick is due.
+        remembers: `Register.remembers` of the lease's store.
+        store: the store's URL.
     """
 
     network: Callable[[Endpoint, Clock, LeasePolicy], Network] = Network
-    """Connects this worker with the others."""
+    """Creates the networking. Tests substitute an in-memory version."""
 
     def __init__(
         self,
@@ -82,13 +81,13 @@ class SharedRun(TokenRun):
             agenda,
             worker.buckets,
             lambda: self._network.address,
-            # An earlier leader may have led for a lease after its last write, and its consumers go on for a session.
+            # A previous leader may lead for one lease after its last write, and its consumers for one more session.
             remembers=lambda: remembers(policy.distrusted(policy.ttl) + session_distrusted(policy)),
             heard=self._hear,
         )
         self._buckets, self._others = worker.buckets, LogThrottle(log, means["clock"])
         self._fence = 0
-        limit = means.pop("limit")  # of each bucket
+        limit = means.pop("limit")  # applies to each bucket, not to the round
         super().__init__(worker, self._coordinate, self._items, **means)
         self._sharer = worker
         retry = worker.on_error == "retry"
@@ -106,25 +105,25 @@ class SharedRun(TokenRun):
         self._add_thread(self._consumer.keep, f"{name}-session")
 
     def ask_to_stop(self, reason: str) -> None:
-        """Set `lost` for the work, and end the run when it has returned and the coordinator knows."""
+        """Set `lost` on the current bucket, and end the run once its outcome is reported."""
         self._consumer.ask_to_stop(reason)
         super().ask_to_stop(reason)
 
     def give_up(self) -> bool:
-        """Give up our bucket and the lease, although the work still runs; return False if we have neither."""
+        """Abandon the current bucket and the lease while the job still runs. Return False if neither is held."""
         working = self._has_running_work()
         self._consumer.close()
         return super().give_up() or working
 
-    # What follows is called on the run's own thread.
+    # Campaign thread.
 
     def _hear(self, notice: Notice) -> None:
-        """Take buckets from the leader, unless it has another number of buckets, and so they stand for other work."""
+        """Follow the leader, unless its bucket count differs and the same numbers would mean different work."""
         if notice.items not in (None, self._buckets):
             if notice.address and self._others.due(str(notice.items)):
                 log.error(
-                    "%s: the leader has buckets=%r and this worker has %d, so the same bucket is other work: this one "
-                    "gets none. Let all workers have the same number", self.group, notice.items, self._buckets,
+                    "%s: the leader has buckets=%r but this worker has %d, so it gets no buckets; "
+                    "use the same number on all workers", self.group, notice.items, self._buckets,
                 )  # fmt: skip
             notice = notice._replace(address="")
         self._consumer.hear(notice)
@@ -138,7 +137,7 @@ class SharedRun(TokenRun):
         super()._end()
 
     def _coordinate(self, term: Term) -> None:
-        """Assign the buckets of one slot or tick until all are done. This is the work of the leader."""
+        """The leader's job: assign the buckets of one round until all are done."""
         lead, note, worker = self.lead, self._items.note, self._sharer
         assert lead
         assert note
@@ -152,11 +151,10 @@ class SharedRun(TokenRun):
         )
         if table.in_doubt:
             remaining = table.due(self._clock.now()) - self._clock.now()
-            lost = "the store is new, has lost the record, or has that of another number of buckets. An"
-            why = lost if note.lost else "an"
-            text = "%s: %s earlier leader may have dealt buckets (%d). Others get them in %.0f s, if nobody claims them"
+            cause = " (the store is new, lost the record, or had another bucket count)" if note.lost else ""
+            message = "%s: a previous leader may have assigned %d buckets%s; reassigning unclaimed ones in %.0f s"
             level = logging.WARNING if note.lost else logging.INFO
-            log.log(level, text, self.group, why, table.in_doubt, remaining)
+            log.log(level, message, self.group, table.in_doubt, cause, remaining)
         coordinator = Coordinator(
             lead,
             table,
@@ -180,7 +178,7 @@ class SharedRun(TokenRun):
             term.check()
 
     def _watch(self, term: Term, *, limit: float | None) -> WorkDeadline:
-        """See `TokenRun._watch`. This thread only waits, so a warning says who has which buckets."""
+        """Watch a round. This thread only waits, so an overrun warning lists who holds which buckets."""
 
         def warn(seconds: float, _: str) -> None:
             hands = self._endpoint.coordinator.look()["hands"] if self._endpoint.coordinator else {}
@@ -191,37 +189,36 @@ class SharedRun(TokenRun):
         return WorkDeadline(self._watchdog, term._lease, due=due, limit=limit, grace=self.grace, warn=warn)
 
     def _report(self, returns: list[Return], term: Term) -> None:
-        """Log which buckets came back undone: one line and one event for all that came back for the same reason."""
+        """Log returned buckets, with one line and one event per reason."""
         reasons: dict[tuple[str, bool], list[int]] = {}
         for number, why, again in returns:
             reasons.setdefault((why, again), []).append(number)
         for (why, again), buckets in reasons.items():
             about = {**term.event_fields, "bucket": buckets[0], "count": len(buckets), "reason": why}
             event = Event(EventKind.BUCKETS_RETURNED, self.group, term.fence, **about)
-            which = f"bucket {buckets[0]}" if len(buckets) == 1 else f"{len(buckets)} buckets from {buckets[0]} on"
-            told = (self.group, which, term.label, "dealt again" if again else "given up", why)
-            log.warning("%s: %s of %s: %s, since %s", *told, extra=emit_event(self._sharer.on_event, event))
+            which = f"bucket {buckets[0]}" if len(buckets) == 1 else f"{len(buckets)} buckets starting at {buckets[0]}"
+            told = (self.group, which, term.label, "reassigned" if again else "abandoned", why)
+            log.warning("%s: %s of %s %s: %s", *told, extra=emit_event(self._sharer.on_event, event))
 
-    # What follows is called on the thread that works, and `_connect` on that of the session.
+    # Work thread, except for `_connect`, which runs on the session thread.
 
     def _work(self) -> None:
-        """Work on one bucket after another."""
         try:
             while item := self._consumer.take():
                 done, failed = self._performer.perform(self._term(item))
-                if not item.outcome:  # it has none yet, since its work was not given up
-                    failed |= self._performer.will_retry  # also true if another lease was lost
+                if not item.outcome:  # already set if the job was abandoned at its time limit
+                    failed |= self._performer.will_retry  # losing another lease also retries after a backoff
                     self._consumer.end(
                         item, ItemOutcome.DONE if done else ItemOutcome.FAILED if failed else ItemOutcome.INTERRUPTED
                     )
                 if self._performer.exit and not self.failure:
                     self._fail(self._performer.exit)
-                # Otherwise the worker whose work fails at once would get most of the buckets.
+                # Without a backoff, a worker that fails instantly would get most of the buckets.
                 if should_yield(self._performer.failures, rivals=self._has_peers()):
                     poll = self._sharer.policy.poll
                     self._clock.wait(self._stop, failure_backoff(self._performer.failures, poll=poll, longest=4 * poll))
-        except BaseException:  # sys.exit, say
-            self._consumer.close()  # so that somebody else gets the bucket
+        except BaseException:  # for example, sys.exit()
+            self._consumer.close()  # lets another worker take the bucket
             raise
 
     def _watch_bucket(self, term: Term, *, limit: float | None) -> WorkDeadline:
@@ -229,17 +226,17 @@ class SharedRun(TokenRun):
         return WorkDeadline(self._watchdog, term._lease, limit=limit, grace=self.grace, give_up=give_up)
 
     def _outlast_bucket(self, term: Term, seconds: float, where: str) -> None:
-        """Tell the leader that a bucket has failed although its work runs on. This worker ends: it can do no other."""
+        """Report a hung bucket as failed, and exit: the work thread is stuck and cannot take another."""
         assert isinstance(term._lease, ItemTerm)
         self._kill_children(term._lease)
         done = self._performer.give_up(term, seconds, where)
         self._consumer.end(term._lease, ItemOutcome.DONE if done else ItemOutcome.FAILED)
         self._consumer.ask_to_stop(TIME_LIMIT_EXCEEDED)
-        self._consumer.take()  # this reports it
+        self._consumer.take()  # sends the report
         self._fail(SystemExit(EXIT_TIMED_OUT))
 
     def _term(self, item: ItemTerm) -> Term:
-        """Return what the work on a bucket is given."""
+        """Build the `Term` that the job receives for a bucket."""
         bucket, number = item.assignment.number, item.round
         tick = to_datetime(number) if self._sharer.schedule else None
         slot = {"tick": format_instant(number)} if tick else {"slot": number}
@@ -249,9 +246,8 @@ class SharedRun(TokenRun):
         return Term(item, Assignment(number, label, about, {}, False, True, takeover, tick, (), item))
 
     def _connect(self, notice: Notice) -> Connection:
-        """Return a connection to the leader that assigns buckets."""
         if notice.address.rpartition("/")[2] != self._network.address.rpartition("/")[2]:  # ours may have moved
             return self._network.connect(notice.address)
         if self._endpoint.coordinator is None:
-            raise CoordinatorLost("we do not deal any more")
+            raise CoordinatorLost("This process is no longer the leader")
         return LocalConnection(self._endpoint.coordinator)
