@@ -1,6 +1,8 @@
-"""Feeds: the leader, here called the feeder, reads a source, and all processes work on its items.
+"""Feeds: an elected process, the *feeder*, reads a source and streams its items to all workers.
 
-The items are shared as buckets are, and never with two consumers, for the reasons in `politics.sharing`. There is one
-exception: see `FeedState`. There are no slots: a feed is over when its source has ended, and this is written into its
-record for good. So a name stands for one piece of work.
+Items are distributed like buckets, with the guarantee of `politics.sharing` and the one exception noted in `FeedState`.
+A feed has no iterations. Once its source is exhausted, its record marks it as finished permanently, so each name
+identifies one batch of work.
+
+Start reading at `feed` (the feeder) and `items` (the workers).
 """

@@ -1,4 +1,4 @@
-"""What is known of an item whose work has failed: how often, why, and whether it was set aside. Pure."""
+"""The failure history of a feed item: its attempts, its last error, and whether it was dead-lettered."""
 
 from __future__ import annotations
 
@@ -11,33 +11,39 @@ from politics.sharing.feeds.position import SignedPosition
 from politics.worker.slots import first_line
 
 ATTEMPTS = 5
-"""How often an item is tried before it is set aside, unless `feed` is told another number."""
+"""Attempts before an item is dead-lettered."""
 MOST_ASIDE = 100
-"""How many items of a feed are set aside, at most. If more fail, the fault is hardly theirs: they are tried on."""
+"""The most dead-lettered items per feed. Beyond that the items are unlikely to be at fault, so retries continue."""
 LONGEST_ERROR = 200
-"""The bytes that an error may take in a record, as JSON."""
+"""The most space that an error may take in a record, as JSON."""
 
 
 class AttemptState(enum.StrEnum):
-    """What becomes of the item."""
+    """What happens to a failed item. The values are stored."""
 
     TRIED = "tried"
-    """It is dealt again after a pause."""
+    """It is retried after a backoff."""
     ASIDE = "aside"
-    """It counts as done, until somebody orders that it is dealt again."""
+    """It counts as done until an operator requests a retry."""
     AGAIN = "again"
-    """That was ordered, and it is dealt although the feed counts it as done."""
+    """It is assigned again, although the feed's progress counts it as done."""
 
 
 @dataclass(frozen=True, slots=True)
 class ItemAttempts:
-    """An item whose work has failed.
+    """The failure history of one item.
 
-    `number`: that of the item. `position`: where the source is before it. `attempts`: how often it was tried. `error`:
-    the first line of the last error. `who`: the host and process where that was. `consumer`: the id of the loop that
-    reported it; empty if none has, since its process died. `order`: the last order to deal it again that was followed.
-    `skip`: how many items come before it from `position` on. There are some if it failed after a failover, when the new
-    feeder had not read so far.
+    Attributes:
+        number: the item's number.
+        position: the source position before the item.
+        attempts: how many times it was tried.
+        error: the first line of the last error.
+        who: the `host:pid` where it last failed.
+        consumer: the ID of the loop that reported the failure; empty if its process died.
+        state: what happens next.
+        retry_request: the last retry request that was applied to it.
+        skip: how many items lie between `position` and this one. Non-zero if it failed after a failover, before the
+            new feeder had read that far.
     """
 
     number: int
@@ -51,7 +57,7 @@ class ItemAttempts:
     skip: int = 0
 
     def note(self) -> dict[str, Any]:
-        """Return what to write into a record; `read` reads it."""
+        """Encode for a record; `read` is the inverse."""
         return {
             "item": self.number,
             **SignedPosition.note(self.position),
@@ -66,7 +72,7 @@ class ItemAttempts:
 
 
 def read(note: Mapping[str, Any]) -> ItemAttempts | None:
-    """Return the trial that `ItemAttempts.note` has written; None if this is nothing that it writes."""
+    """Decode the result of `ItemAttempts.encode`. Return None if it is malformed."""
     number, attempts, skip = note.get("item"), note.get("attempts"), note.get("skip", 0)
     texts = [note.get(key) for key in ("error", "who", "by", "state", "order")]
     if type(number) is not int or type(attempts) is not int or type(skip) is not int:
@@ -82,11 +88,11 @@ def read(note: Mapping[str, Any]) -> ItemAttempts | None:
 
 
 def shortened(error: str) -> str:
-    """Return the first line of an error, or as much of it as a record has room for."""
+    """Return an error's first line, truncated to fit a record."""
     return first_line(error, LONGEST_ERROR)
 
 
 def told(exc: BaseException) -> str:
-    """Return an error in a line, with the error that has caused it."""
+    """Describe an exception and its causes in one line."""
     text = f"{type(exc).__name__}: {str(exc).strip().partition(chr(10))[0]}".removesuffix(": ")
     return f"{text} (caused by {told(exc.__cause__)})" if exc.__cause__ else text

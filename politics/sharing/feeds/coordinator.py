@@ -1,12 +1,10 @@
-"""What an elected feeder does: it reads a source, and assigns its items from where the last feeder was.
+"""The elected feeder: reads a source from where the previous feeder stopped, and assigns its items.
 
-What is known of an item whose work has failed is written down before the item is dealt again or counts as done: see
-`GrowingTable` and `FailureStore`.
+A failure is stored before its item is retried or dead-lettered; see `GrowingTable` and `FailureStore`.
 
-An item that cannot travel ends the feed with an error for all, when all items before it are done: no other process
-could send it either. So does an error of a source that is certainly a mistake in its program: see `is_hopeless`. Any
-other one may come from this machine, or from this moment. Then the lease is handed over, and this process pauses before
-it campaigns again.
+An item that cannot be serialized would fail in any feeder, so it ends the feed with an error for all workers once the
+earlier items are done. So does a permanent source error (see `is_hopeless`). Any other source error may be local
+or transient: the feeder releases the lease and backs off before it campaigns again.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from typing import Any
 from discovery.errors import CannotTravel
 from election import LeaseTerm, StoreUnavailable
 from election.clock import Clock
-from politics.runtime.user_code import close_stale_django_connections
+from politics.runtime.user_code import user_code_failed
 from politics.sharing.assignment_table import ItemAssignment, ItemOutcome, Return, Session, first_fence
 from politics.sharing.coordinator import Coordinator, FinishedItems
 from politics.sharing.feeds.attempts import ATTEMPTS, MOST_ASIDE, AttemptState, ItemAttempts, told
@@ -38,32 +36,30 @@ from politics.sharing.progress import WINDOW
 log = logging.getLogger("politics")
 
 MAX_POSITION, MAX_REASON = 112, 200
-"""Bytes of a position in the record, and characters of the reason why an item cannot travel, at most."""
+"""Limits on what the record stores: a source position, and the error that stopped the feed."""
 MAX_BATCH = 4_000_000
-"""Bytes of the items that are sent together, at most."""
 AHEAD, MAX_AHEAD = WINDOW, 64_000_000
-"""How many items are read ahead, at most, and how many bytes all items have that are not done."""
+"""Limits on read-ahead: the number of unassigned items, and the total size of all unfinished items."""
 
 
 class FeedCoordinator(Coordinator):
-    """Assigns the items of a source while a lease lasts. See `Coordinator` for the arguments that are not here.
+    """A `Coordinator` for the items of a source.
 
-    A thread of its own reads the source: a generator may wait for hours, and nothing can interrupt it. We do not wait
-    for this thread at the end. It ends when the source gives the next item.
+    A dedicated thread reads the source, because a generator may block for hours and cannot be interrupted. The thread
+    is never joined; it exits when the source next yields.
 
     Args:
-        state: from where to go on. The items above the mark are read again. Those that are done are skipped, and the
-            others are assigned when they have been read.
-        source: gives the items.
+        state: where to resume. Items above the mark are read again, and those not done are assigned.
+        source: yields the items.
         reduce: called with each result.
-        timeout: seconds after which a session ends that is not renewed.
-        near_timeout: seconds after the election in which loops in the process of the earlier feeder may claim items.
-        shelf: has the items whose work has failed.
-        attempts: how often an item is tried.
-        failing: how the source has failed in this process, and since when.
+        timeout: seconds until an unrenewed session expires.
+        local_timeout: seconds after the election during which loops in the previous feeder's process may claim items.
+        failure_store: persists the history of failed items.
+        attempts: attempts before an item is dead-lettered.
+        failing: when each source error first occurred in this process. Updated in place.
 
     Raises:
-        StoreUnavailable: the store does not say which items have failed.
+        StoreUnavailable: the failed items could not be read.
     """
 
     def __init__(
@@ -96,25 +92,25 @@ class FeedCoordinator(Coordinator):
         super().__init__(lead, table, 0, "", works=True, record=record, clock=clock, returned=self._report)
         self._table: GrowingTable = table
         self.error: BaseException | None = None
-        """Why the source cannot be read any further; None while it can."""
+        """The error that stopped the source, if any."""
         self._source, self._reduce, self._shelf, self._order = source, reduce, shelf, state.order
         self._failing = {} if failing is None else failing
         is_new = state.position is None and not state.progress.assigned
-        # Where items begin, from the first unfinished one.
+        # The source position before each item, starting at the first unfinished one.
         self._positions, self._first = {mark: source.start if is_new else state.position}, mark
         self._newest, self._ended = state.newest, state.ended
         self._bytes = self._longest = 0
         self._grows_at = clock.now() + timeout if state.lost else 0.0  # see `FeedState.lost`
         self._room = threading.Event()
-        self._near = set[str]()  # the loops in this process
-        self._again = list[str]()  # items that have failed, and come once more
-        self._reducing = threading.Lock()  # held by the one thread that calls `reduce`
+        self._near = set[str]()  # consumers in this process
+        self._again = list[str]()  # failed items that the changed source will yield a second time
+        self._reducing = threading.Lock()  # serializes calls of `reduce`
 
     def state(self) -> FeedState:
-        """Return how far the feed is, for the record."""
+        """Return the state to record."""
         with self._lock:
             progress = self._table.progress()
-            if progress.mark > self._table.size:  # others have ended what we have not read again yet
+            if progress.mark > self._table.size:  # workers finished items that this feeder has not reread yet
                 progress = progress.since(self._table.size)
             while self._first < progress.mark:
                 del self._positions[self._first]
@@ -135,26 +131,26 @@ class FeedCoordinator(Coordinator):
             )
 
     def look(self) -> dict[str, Any]:
-        """See `Coordinator.look`. `items` is None until the source has ended."""
+        """See `Coordinator.status`. `items` is None until the source is exhausted."""
         return {**super().look(), "items": None if self._table.more else self._table.size}
 
     def join(
         self, consumer: str, who: str, round_number: int, claims: Mapping[int, int], session_number: int = 1
     ) -> tuple[Session, list[int]]:
-        """See `Coordinator.join`. There is one round, 0; a loop that has had no session yet names none, -1."""
+        """See `Coordinator.join`. A feed has only round 0; a loop that never had a session sends -1."""
         if round_number < 0:
             with self._lock:
                 self._table.began(consumer, self._clock.now())
         return super().join(consumer, who, round_number, claims, session_number)
 
     def renew_near(self, consumer: str) -> None:
-        """Prolong the session of a loop in this process, which has given up what proved its items before."""
+        """Extend the session of a loop in this process, which by now has dropped its previous session."""
         self.renew(consumer)
         with self._lock:
             self._near.add(consumer)
 
     def run(self) -> None:
-        """Return when all items are done, or all before one that cannot be read, or when the lease ends."""
+        """Block until the lease ends or all readable items are done."""
         threading.Thread(target=self._read, name=f"politics-{self.lead.name}-source", daemon=True).start()
         try:
             super().run()
@@ -169,14 +165,14 @@ class FeedCoordinator(Coordinator):
         session_number: int = 1,
         given_up: Callable[[], bool] = lambda: False,
     ) -> list[ItemAssignment] | None:
-        """See `Coordinator.exchange`. Each assignment has its item, as text."""
+        """See `Coordinator.exchange`. Each assignment carries its serialized item."""
         assignments = self.deal(consumer, ended, wanted, session_number, given_up)
         return assignments and [each._replace(data=packed(each.data)) for each in assignments]
 
     def deal(
         self, consumer: str, ended: FinishedItems, wanted: int, session_number: int, given_up: Callable[[], bool]
     ) -> list[ItemAssignment] | None:
-        """Do what `exchange` does, for a loop in this process. Each assignment has what `keep` has made of its item."""
+        """Like `exchange`, for a loop in this process: items stay in their buffered form (see `keep`)."""
         wanted = min(wanted, max(1, MAX_BATCH // max(1, self._longest)))
         assignments = super().exchange(consumer, ended, wanted, session_number, given_up)
         self._room.set()
@@ -208,7 +204,7 @@ class FeedCoordinator(Coordinator):
                         continue
                 plain.append(each)
         except BaseException:
-            # Ctrl-C, or a handler of SIGTERM, ends the loop in this process, which then sends the result once more.
+            # Ctrl-C or a SIGTERM handler interrupted a loop in this process, which will resend the result.
             if using is not None:
                 with self._lock:
                     self._table.fail(using, "the use of its result was interrupted", self._clock.now())
@@ -217,7 +213,7 @@ class FeedCoordinator(Coordinator):
             self._end(consumer, plain)
 
     def _end(self, consumer: str, ended: FinishedItems) -> None:
-        """Take note of how the work on some items ended, whose results are used."""
+        """Record the outcomes of items whose results, if any, have been reduced."""
         tried = []
         with self._lock:
             now = self._clock.now()
@@ -236,35 +232,35 @@ class FeedCoordinator(Coordinator):
             self._news.set()
 
     def _use(self, number: int, result: str) -> str:
-        """Call `reduce` with the result of an item; return the error if it fails.
+        """Call `reduce` with an item's result. Return the error, or an empty string.
 
-        The record says that the item is done only after this. If we die in between, the next feeder calls `reduce` a
-        second time. In the other order the result would be lost.
+        The item is recorded as done only afterwards. A crash in between makes the next feeder call `reduce` again,
+        whereas the opposite order would lose the result.
         """
         try:
             if self._reduce:
                 with self._reducing:
                     self._reduce(unpack(result))
         except BaseException as exc:
-            close_stale_django_connections(shared=True)
+            user_code_failed()
             if not isinstance(exc, Exception) and threading.current_thread() is threading.main_thread():
                 raise
-            log.exception("%s: reduce() failed with the result of item %d", self.lead.name, number)
+            log.exception("%s: reduce() failed for the result of item %d", self.lead.name, number)
             return f"reduce() failed: {told(exc)}"
         return ""
 
     def _fail(self, number: int, consumer: str, error: str, who: str = "") -> None:
-        """Let an item be dealt again whose work has failed, or set it aside if it was tried often enough."""
+        """Count a failed attempt, then retry or dead-letter the item."""
         with self._lock:
             session = self._table.sessions.get(consumer)
             who = session.who if session else who
-            known = min(number, self._table.size)  # after a failover we may not have read so far
+            known = min(number, self._table.size)  # after a failover, the source may not be this far yet
             position = self._positions.get(known)
             trial = self._table.tried(number, consumer, who, error, position, skip=number - known)
         self._conclude(trial)
 
     def _conclude(self, trial: ItemAttempts) -> None:
-        """Write down what is known of an item, and then let it be dealt again or set it aside."""
+        """Store an item's failure history, then retry or dead-letter the item."""
         trial = replace(trial, order=self._order)
         with self._writing_down(trial.number):
             self._shelf.keep(trial)
@@ -274,31 +270,30 @@ class FeedCoordinator(Coordinator):
             if self._table.is_done(trial.number):
                 self._drop(trial.number)
         if trial.state is AttemptState.ASIDE:
-            text = "%s: item %d is set aside, since its work has failed %s%s: %s"
-            times, last = ("once", "") if trial.attempts == 1 else (f"{trial.attempts} times", ", the last time")
-            where = f"{last} on {trial.who}" if trial.who else ""
-            log.error(text, self.lead.name, trial.number, times, where, trial.error)
+            times = "1 attempt" if trial.attempts == 1 else f"{trial.attempts} attempts"
+            where = f" (last on {trial.who})" if trial.who else ""
+            message = "%s: item %d dead-lettered after %s%s: %s"
+            log.error(message, self.lead.name, trial.number, times, where, trial.error)
             if self._table.aside == MOST_ASIDE:
-                text = "%s: no more than %d items are set aside. Others that fail are tried on: correct the program"
-                log.error(text, self.lead.name, MOST_ASIDE)
+                message = "%s: limit of %d dead-lettered items reached; further failures are retried until they succeed"
+                log.error(message, self.lead.name, MOST_ASIDE)
         self._room.set()
         self._news.set()
 
     @contextlib.contextmanager
     def _writing_down(self, number: int) -> Iterator[None]:
-        """Go on if the store does not answer in this block. The log says what the next feeder will not know."""
+        """Log and suppress a store outage while saving an item's history, which the next feeder will then lack."""
         try:
             yield
         except StoreUnavailable as exc:
-            log.warning("%s: what became of item %d is not in the store: %s", self.lead.name, number, exc)
+            log.warning("%s: could not store the failure history of item %d: %s", self.lead.name, number, exc)
 
     def _drop(self, number: int) -> None:
-        """Forget what is in an item that is done. The lock is held."""
+        """Release the payload of a finished item. The caller holds the lock."""
         if found := self._table.data.pop(number, None):
             self._bytes -= found[1]
 
     def _judge(self) -> None:
-        """See `Coordinator._judge`."""
         with self._lock:
             deaths, self._table.deaths = self._table.deaths, []
             hopeless = self._table.hopeless(self._clock.now())
@@ -308,11 +303,10 @@ class FeedCoordinator(Coordinator):
             self._conclude(trial)
 
     def _report(self, returns: list[Return]) -> None:
-        """Log how many items came back undone, and why."""
         for why, count in Counter(each.why for each in returns).items():
-            log.info("%s: items that are dealt again: %d, since %s", self.lead.name, count, why)
+            log.info("%s: reassigning %d item(s): %s", self.lead.name, count, why)
 
-    # What follows is called on the thread that reads the source.
+    # Source thread.
 
     def _read(self) -> None:
         try:
@@ -321,10 +315,10 @@ class FeedCoordinator(Coordinator):
                 if self._closed or (found and not self._add(*found)):
                     return
         except SystemExit as exc:
-            self.error = CannotTravel(f"the source has ended the feed before item {self._table.size}: sys.exit({exc})")
-        except BaseException as exc:  # noqa: BLE001 - `run` ends, and its caller raises this
+            self.error = CannotTravel(f"The source called sys.exit({exc}) before item {self._table.size}")
+        except BaseException as exc:  # noqa: BLE001 - re-raised by the caller of `run`
             self.error = exc
-            text, now = f"the source fails before item {self._table.size}: {told(exc)}", self._clock.now()
+            text, now = f"The source failed before item {self._table.size}: {told(exc)}", self._clock.now()
             since = self._failing.setdefault(text, now)
             if not isinstance(exc, CannotTravel) and is_hopeless(exc, self._table.size, now - since):
                 self.error = CannotTravel(text)
@@ -335,9 +329,9 @@ class FeedCoordinator(Coordinator):
         self.wake()
 
     def _read_on(self) -> Found:
-        """Yield what the source gives from the first item on that is not done.
+        """Yield the source's items, starting at the first unfinished one.
 
-        If it gives others than before, nobody knows which of them the workers have. So we wait until they have none.
+        If the source has changed, the old item numbers are meaningless. Wait until no worker holds one, then renumber.
         """
         position, waits = self._positions[self._first], False
         while not self._closed and not self._ended:
@@ -351,21 +345,21 @@ class FeedCoordinator(Coordinator):
                     position = exc.position
                     continue
             if not waits:
-                text = "%s: the source does not give the same items again, so nobody gets one until all others are free"
+                text = "%s: the source has changed; pausing until all items in progress are finished or returned"
                 log.info(text, self.lead.name)
             waits = True
             self._clock.wait(self._room, POLL)
             self._room.clear()
 
     def _number_anew(self, position: Any) -> bool:
-        """Let what comes after a position have new numbers; return False if somebody has an item.
+        """Give new numbers to the items after `position`. Return False if a worker still holds an item.
 
-        What has failed keeps its number, by which it is known.
+        Failed items keep their numbers, which identify them in the failure store.
         """
         found = dict[int, tuple[str, int]]()
         for trial in [*self._table.trials.values()]:
             if trial.state is AttemptState.TRIED:
-                with contextlib.suppress(Exception):  # it is gone, or comes with the others
+                with contextlib.suppress(Exception):  # the item is gone, or will be read with the rest
                     item = self._source.found_again(trial.position, trial.skip, self._newest)
                     found[trial.number] = keep(item)
         with self._lock:
@@ -390,7 +384,7 @@ class FeedCoordinator(Coordinator):
         return True
 
     def _read_again(self) -> None:
-        """Read the items that are to be dealt again although they count as done."""
+        """Read the requeued items, which the feed's progress already counts as done."""
         for trial in [*self._table.trials.values()]:
             if trial.state is AttemptState.ASIDE and self._order not in ("", trial.order):
                 trial = replace(trial, state=AttemptState.AGAIN, attempts=0, consumer="", order=self._order)
@@ -401,7 +395,7 @@ class FeedCoordinator(Coordinator):
             if trial.state is AttemptState.AGAIN:
                 try:
                     data, size = keep(self._source.found_again(trial.position, trial.skip, self._newest))
-                except Exception as exc:  # noqa: BLE001 - the rest of the feed must not suffer from it
+                except Exception as exc:  # noqa: BLE001 - one unreadable item must not stop the feed
                     error = f"it cannot be read again: {told(exc)}"
                     self._conclude(replace(trial, state=AttemptState.ASIDE, error=error))
                     continue
@@ -411,22 +405,17 @@ class FeedCoordinator(Coordinator):
                 self.wake()
 
     def _add(self, item: Any, position: Any) -> bool:
-        """Add an item as soon as there is room; return False if the lease has ended.
-
-        Args:
-            item: what the source has yielded.
-            position: the position of the source after it.
-        """
+        """Buffer an item and the source position after it, waiting for room. Return False if the lease has ended."""
         number = self._table.size
         try:
             data, size = keep(item)
         except CannotTravel as exc:
-            raise CannotTravel(f"item {number} cannot travel: {exc}") from None
-        if data in self._again:  # it has its old number
+            raise CannotTravel(f"Item {number} cannot be serialized: {exc}") from None
+        if data in self._again:  # already queued under its old number
             self._again.remove(data)
             return True
         if not _is_short(position):
-            raise ValueError(f"the position after item {number} has more than {MAX_POSITION} bytes: {position!r:.200}")
+            raise ValueError(f"The position after item {number} exceeds {MAX_POSITION} bytes: {position!r:.200}")
         while not self._closed:
             early = self._grows_at - self._clock.now() if self._grows_at else 0.0
             with self._lock:
@@ -436,7 +425,7 @@ class FeedCoordinator(Coordinator):
                         self._table.data[number] = data, size
                         self._bytes, self._longest = self._bytes + size, max(self._longest, size)
                     break
-                self._room.clear()  # under the lock, so that no room is made unseen
+                self._room.clear()  # under the lock, so that no wake-up is missed
             if not self._closed:
                 self._clock.wait(self._room, early if early > 0 else math.inf)
         if self._waiting:
@@ -445,6 +434,6 @@ class FeedCoordinator(Coordinator):
 
 
 def _is_short(position: Any) -> bool:
-    """Return whether a position fits into the record. `repr` is faster than JSON, which is twice as long at most."""
+    """Return whether a position fits the record. Tries `repr` first: it is faster, and at least half as long."""
     text = repr(position)
     return (len(text) <= MAX_POSITION // 2 and text.isascii()) or len(json.dumps(position)) <= MAX_POSITION

@@ -1,4 +1,4 @@
-"""How items and results travel between processes: by value, as text."""
+"""Serialization of feed items and results."""
 
 from __future__ import annotations
 
@@ -9,53 +9,53 @@ from discovery.errors import CannotTravel
 from discovery.remote.encoding import by_text, describe
 
 MAX_ITEM = 4_000_000
-"""Bytes of one item or result, at most."""
+"""The size limit of one item or result."""
 
 
 def pack(value: Any) -> str:
-    """Return the text of an item or a result.
+    """Serialize an item or a result.
 
     Raises:
-        CannotTravel: it is neither plain data nor a dataclass, or it is too long.
+        CannotTravel: the value is too large, or is neither plain data nor a dataclass.
     """
     data = by_text.dumps(value)
     if len(data) > MAX_ITEM:
-        raise CannotTravel(f"{describe(value)} has {len(data):,} bytes, of {MAX_ITEM:,} at most")
+        raise CannotTravel(f"{describe(value)} takes {len(data):,} bytes; the limit is {MAX_ITEM:,}")
     return data.decode()
 
 
 class Joined(str):
-    """Lines as one text, with a newline between them. Most are for a loop in the same process, which splits them."""
+    """A list of lines as one newline-separated string, which a loop in the feeder's process can simply split."""
 
     __slots__ = ()
 
 
 def keep(item: Any) -> tuple[str, int]:
-    """Return what a feeder keeps of an item until it is done, and about how many bytes that takes.
+    """Return the form in which a feeder buffers an item, and its approximate size in bytes.
 
-    This is its text as it travels, or lines that are `Joined` and fit into an item.
+    That form is the serialized item, except that `Joined` is kept as it is.
 
     Raises:
-        CannotTravel: as `pack` does.
+        CannotTravel: see `pack`.
     """
     kept = item if type(item) is Joined else pack(item)
     return kept, len(kept)
 
 
 def packed(kept: str) -> str:
-    """Return the text, as it travels, of what `keep` has returned."""
+    """Convert a buffered item to its serialized form."""
     if type(kept) is not Joined:
         return kept
     if "\\" in kept:
         return pack(kept.split("\n"))
-    return '["' + json.dumps(kept)[1:-1].replace("\\n", '","') + '"]'  # the same, three times as fast
+    return '["' + json.dumps(kept)[1:-1].replace("\\n", '","') + '"]'  # same result, three times faster
 
 
 def opened(kept: str) -> Any:
-    """Return the item of which `keep` has returned this. Each time it is another object."""
+    """Convert a buffered item to a fresh copy of the original."""
     return kept.split("\n") if type(kept) is Joined else unpack(kept)
 
 
 def unpack(text: str) -> Any:
-    """Return the value of a text that `pack` has returned. Raises `BadMessage`."""
+    """Reverse `pack`. Raises `BadMessage` if the text is malformed."""
     return by_text.loads(text.encode())

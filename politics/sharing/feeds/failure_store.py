@@ -1,7 +1,7 @@
-"""Where a feed keeps what it knows of items whose work has failed: a record for each, beside that of the feed.
+"""Stores the history of a feed's failed items, in one record per item.
 
-The record of a feed has no room for errors. These are vacant records, for which nobody campaigns. Only the present
-feeder writes them.
+The feed's own record has no room for errors. These extra records are always vacant: no process campaigns for them, and
+only the current feeder writes them.
 """
 
 from __future__ import annotations
@@ -18,13 +18,12 @@ from election.record import MAX_NAME_BYTES, Record, State
 from politics.sharing.feeds.attempts import ItemAttempts, read
 
 PLACE = "/failed item "
-"""What is in the name of each of these records, between that of the feed and a number."""
+"""Separates the feed's name from the index in a record's name."""
 TRIES = 3
-"""After so many numbers without a record there are no more. The store may have lost some."""
+"""A scan stops after this many consecutive missing records, rather than one, because the store may have lost some."""
 
 
 def place_of(feed: str, number: int) -> str:
-    """Return the name of a record."""
     name = f"{feed}{PLACE}{number}"
     if len(name.encode()) > MAX_NAME_BYTES:
         name = f"{hashlib.sha256(feed.encode()).hexdigest()[:32]}{PLACE}{number}"
@@ -32,21 +31,21 @@ def place_of(feed: str, number: int) -> str:
 
 
 def is_failure_record(name: str) -> bool:
-    """Return whether this is the name of such a record, and so of no lease."""
+    """Return whether `name` belongs to a failure record rather than a lease."""
     feed, place, number = name.rpartition(PLACE)
     return bool(feed and place) and number.isdecimal()
 
 
 class FailureStore:
-    """The trials of one feed. Its methods may be called from any thread, and raise `StoreUnavailable`."""
+    """The failure records of one feed. Thread-safe; all methods may raise `StoreUnavailable`."""
 
     def __init__(self, register: Register, feed: str) -> None:
         self._register, self._feed = register, feed
-        self._places = dict[int, int]()  # the number of the record of each trial, by that of its item
+        self._places = dict[int, int]()  # item number -> record index
         self._lock = threading.Lock()
 
     def read(self) -> list[ItemAttempts]:
-        """Return all trials."""
+        """Return the history of every failed item."""
         found, place, missing = dict[int, ItemAttempts](), 0, 0
         while missing < TRIES:
             record = self._look(place)
@@ -57,7 +56,7 @@ class FailureStore:
         return [*found.values()]
 
     def keep(self, trial: ItemAttempts) -> None:
-        """Write a trial, in place of the last one of the same item."""
+        """Store an item's history, replacing the previous version."""
         with self._lock:
             taken = self._places.values()
             free = next(place for place in itertools.count() if place not in taken)
@@ -65,7 +64,7 @@ class FailureStore:
         self._write(place, trial.note())
 
     def clear(self, number: int) -> None:
-        """Forget the trial of an item, which is done."""
+        """Delete the history of an item that has succeeded."""
         if (place := self._places.get(number)) is not None:
             self._write(place, {})
             del self._places[number]

@@ -1,4 +1,4 @@
-"""`feed`: the process that is elected reads a source, and all processes work on its items."""
+"""`feed`: offers a source for distribution. One elected process reads it, and all workers share its items."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from election.term import Note
 from politics.leading import Options, Standing
 from politics.runtime.run import stop_runs
 from politics.runtime.validation import signature
+from election.validation import check_number
 from politics.settings import find_store
 from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint
@@ -44,10 +45,10 @@ log = logging.getLogger("politics")
 
 
 class Feed:
-    """What `feed` returns. It is a candidate while its `with` block runs, and feeds while it is elected.
+    """The context manager that `feed` returns. It campaigns during its `with` block, and feeds while it is the leader.
 
-    Processes may be forked in the block. One that is forked while a thread imports a module can never import it. So we
-    have imported before what our threads need for the first connection to a store.
+    Forking inside the block is safe. A child forked while another thread is importing a module can never import that
+    module, so everything needed to connect to a store is imported beforehand.
     """
 
     def __init__(
@@ -62,24 +63,24 @@ class Feed:
         self.name, self.options = name, options.copy()
         self._source, self._reduce, self._progress, self._attempts = source, reduce, progress, attempts
         self._clock, self._endpoint = SystemClock(), Endpoint()
-        self._feeds = threading.Event()  # whether this process feeds now
+        self._feeds = threading.Event()  # set while this process is the feeder
         self._store = options.get("store")
         self._register = find_store(self._store, options.pop("servers", None))
         options["store"] = self._register
         self._standing = Standing(name, self._govern, plan=self._plan, **options)
-        self._forked: Callable[[], bool] = lambda: True  # nobody is reached here before the block begins
+        self._forked: Callable[[], bool] = lambda: True  # there is no local coordinator before the block starts
         self._note: _Note | None = None
         self._known, self._failing = FeedState(), dict[str, float]()
         self._waits_silently = is_seen(progress)
 
     @property
     def begun(self) -> bool:
-        """Whether the block has begun."""
+        """Whether the `with` block has been entered."""
         return self._standing.thread.ident is not None
 
     def __enter__(self) -> Self:
         if self.begun:
-            raise RuntimeError("a feed is entered once: call feed() again")
+            raise RuntimeError("A feed can be entered only once. Call feed() again")
         self._forked = fork_detector()
         self._network = Network(self._endpoint, self._clock, self._standing.policy)
         self._network.toward = store_hosts(address_of(self._register))
@@ -91,39 +92,39 @@ class Feed:
     ) -> None:
         stop_runs([self._standing], "the block was left")
         self._network.close()
-        if self._register is not self._store:  # otherwise it is the caller's, and may have other users
+        if self._register is not self._store:  # never close a store that the caller passed in
             self._register.close()
 
     def reaches(self, address: str) -> bool:
-        """Return whether this is the address of our own coordinator. Its machine may have moved."""
+        """Return whether `address` is this process's coordinator. Compares IDs, as the host's IP may have changed."""
         return not self._forked() and address.rpartition("/")[2] == self._network.address.rpartition("/")[2]
 
     def coordinator(self, within: float) -> FeedCoordinator | None:
-        """Return the coordinator once this process feeds, in so many seconds at most; None if it does not."""
+        """Wait up to `within` seconds for this process to become the feeder, and return its coordinator or None."""
         self._clock.wait(self._feeds, within)
         found = self._endpoint.coordinator
         return found if isinstance(found, FeedCoordinator) else None
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
-            f"a feed stays in its process: in another one call items({self.name!r}, …), with the same store"
+            f"A feed cannot be pickled. In other processes, call items({self.name!r}, …) with the same store"
         )
 
     def wait(self) -> None:
-        """Wait until all items are done. A program that only feeds calls this in its block.
+        """Block until all items are done. Call it inside the `with` block of a process that only feeds.
 
         Raises:
-            CannotTravel: this process feeds, and the next item is not plain data.
-            BaseException: another error has ended the election, such as a store that cannot be used.
+            CannotTravel: this process is the feeder, and the next item cannot be serialized.
+            BaseException: whatever else ended the election, such as an unusable store.
         """
         self._standing.thread.join()
         if failure := self._standing.failure:
             raise failure
 
-    # What follows is called on the thread that campaigns.
+    # Campaign thread.
 
     def _plan(self, view: View) -> Note | None:
-        """Return the metadata to campaign with, which says where we would go on; None if all items are done."""
+        """Return the metadata to campaign with, which holds the resume point, or None if all items are done."""
         start = FeedState.of(view.record)
         gone = view.record is None or view.record.state is State.VACANT
         if gone and start.progress.count() < self._known.progress.count():
@@ -131,28 +132,28 @@ class Feed:
         self._known = start
         if start.over is True:
             if self._note is None:
-                text = "%s: all %d items were done before this process came%s. Feed others under another name"
-                aside = f", but for {start.aside} that are set aside" if start.aside else ""
+                text = "%s: this feed has already finished (%d items%s); use a new name for new items"
+                aside = f", {start.aside} dead-lettered" if start.aside else ""
                 log.warning(text, self._standing.group, start.progress.mark, aside)
             self._standing.ask_to_stop("all items are done")
             return None
         self._tell_wait(view)
-        # If an item could not travel, the program may have been corrected since. So we try again.
+        # Retry a feed that stopped with an error: the application may have been fixed since.
         self._note = _Note(lambda: self._network.address, dataclasses.replace(start, over=False))
         return self._note
 
     def _tell_wait(self, view: View) -> None:
-        """Say once on the terminal that nobody can feed yet, in a new store or after a crash."""
+        """Print once, on a terminal, why the feed cannot start yet on a new store or after a crash."""
         now, policy = self._clock.now(), self._standing.policy
         is_new = view.record is not None and view.record.state is State.VACANT
         wait = view.free_at(policy) - now
         if self._waits_silently and wait > 1 and (is_new or now - view.since > 1.5 * policy.renew_every):
             self._waits_silently = False
-            text = f"{self.name}: begins in {wait:.0f} s, since another process may still feed it"
+            text = f"{self.name}: starting in {wait:.0f} s, because another process may still be feeding it"
             print(text, file=sys.stderr)
 
     def _govern(self, lead: LeaseTerm) -> None:
-        """Feed until all items are done, or the lease is to be handed over."""
+        """Feed until all items are done or the lease must be handed over."""
         note, policy = self._note, self._standing.policy
         assert note
         feeding = FeedCoordinator(
@@ -184,12 +185,12 @@ class Feed:
         elif feeding.error:
             raise feeding.error
         elif (state := feeding.state()).over and state.aside:
-            text = "%s: done, but for %d of %d items, which are set aside: `politics feeds list %s` shows why"
+            text = "%s: finished with %d of %d items dead-lettered; see `politics feeds list %s`"
             log.warning(text, lead.name, state.aside, state.progress.mark, shlex.quote(lead.name))
 
 
 class _Note:
-    """The metadata in a feed's record: how far the last feeder was and, once we feed, how far we are."""
+    """A feed's record metadata: the previous feeder's state, until this process starts feeding."""
 
     def __init__(self, address: Callable[[], str], start: FeedState) -> None:
         self.start, self._address = start, address
@@ -201,7 +202,7 @@ class _Note:
 
 @functools.cache
 def _warn_of_results(name: str) -> None:
-    log.warning("%s: results arrive, and nobody wants them: give feed() a `reduce`", name)
+    log.warning("%s: discarding results; pass `reduce` to feed() to receive them", name)
 
 
 def feed(
@@ -213,33 +214,36 @@ def feed(
     attempts: int = ATTEMPTS,
     **options: Unpack[Options],
 ) -> Feed:
-    """Offer to feed all loops over `items(name)`, while the block runs: `with feed("clicks", lines("log")): …`.
+    """Distribute the items of `source` to every process that loops over `items(name)`.
 
-    One of the processes that offer this is elected. It reads the source and assigns each item to one worker. If it ends
-    or hangs, another one goes on where it was. So the source must give the items in the same order in each process. It
-    may leave out those that are done. When all are done the feed is over, for good: feed others under another name.
+        with feed("clicks", lines("clicks.log")) as clicks:
+            for chunk in items(clicks):
+                count(chunk)
+
+    One of the processes that call `feed` is elected. It reads the source and assigns each item to one worker. If it
+    exits or hangs, another resumes where it stopped, so the source must yield the same items in the same order in
+    every process. It may omit items that are done. A finished feed stays finished: use a new name for new items.
 
     Args:
-        name: of the feed, and of its lease; printable, at most 80 bytes.
-        source: `lines(…)`, `rows(…)`, anything that can be iterated, a function that returns such a thing, or a
-            `Source` of your own. Items are plain data and dataclasses, as for `discovery.remote`.
-        reduce: called in the process that feeds with each result that a worker has sent (`Items.done`), one at a time,
-            on several threads. It gets the result of each item at least once; twice only if the feeder was replaced
-            before it could record that the item is done. If it raises, the item is assigned again.
-        progress: show how far the feed is, if the standard error of the process that feeds is a terminal.
-        attempts: how often an item is tried whose work fails, or kills its process. Then it is set aside: the feed goes
-            on without it, and `politics feeds` shows it and can have it dealt again.
-        options: `store`, `servers`, `lease_ttl`, `on_event`; see `Options`.
+        name: the name of the feed and its lease; printable, at most 80 bytes.
+        source: `lines(…)`, `rows(…)`, an iterable, a function that returns one, or a custom `Source`. Items must be
+            plain data or dataclasses, as in `discovery.remote`.
+        reduce: called in the feeder with each result passed to `Items.done`, one call at a time but on varying threads.
+            Delivery is at least once: a result repeats only if the feeder is replaced before recording its item as
+            done. If `reduce` raises, the item is retried.
+        progress: show a progress line if the feeder's stderr is a terminal.
+        attempts: how many times to try an item that fails or crashes its process. It is then dead-lettered and the
+            feed continues; `politics feeds` lists and retries such items.
+        options: `store`, `servers`, `lease_ttl` and `on_event`; see `Options`.
 
     Raises:
-        TypeError: `source` is none of these.
-        BadPolicy, BadStoreURL: a value that cannot work; the message names it.
+        TypeError: `source` is not supported.
+        BadPolicy, BadStoreURL: a setting is invalid.
     """
-    if type(attempts) is not int or attempts < 1:
-        raise BadPolicy(f"attempts must be a number from 1 on, not {attempts!r}")
+    check_number(attempts, "attempts", minimum=1, integer=True)
     try:
-        with contextlib.suppress(ValueError):  # some functions in C do not say what they take
+        with contextlib.suppress(ValueError):  # some C functions have no signature
             signature(reduce or _warn_of_results).bind(None)
     except TypeError as exc:
-        raise BadPolicy(f"reduce is called with each result alone, as reduce(result): {exc}") from exc
+        raise BadPolicy(f"reduce must be callable as reduce(result): {exc}") from exc
     return Feed(name, as_source(source), reduce or (lambda _: _warn_of_results(name)), progress, attempts, options)

@@ -1,4 +1,4 @@
-"""`items`: a loop over the items of a feed."""
+"""`items`: the worker's loop over a feed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from election.runtime.forks import fork_detector
 from election.stores import address_of
 from politics.leading.leader_loop import OPTIONS, Options
 from politics.leading.lease_server import address_in
-from politics.runtime.user_code import close_stale_django_connections
+from politics.runtime.user_code import user_code_failed
 from politics.settings import find_store
 from politics.sharing.agenda import COORDINATOR_KEY
 from politics.sharing.assignment_table import ItemOutcome
@@ -35,16 +35,20 @@ from politics.sharing.item_term import ItemTerm
 log = logging.getLogger("politics")
 
 MOST = 512
-"""Items that a loop takes at a time, at most."""
 PATIENCE = 10
-"""Polls for which a new loop waits for a corrected program, if the feed has stopped at an item that cannot travel."""
+"""How long a new loop waits for a fixed feeder to take over a feed that stopped with an error."""
 
 
 class Items:
-    """What `items` returns: iterate it. One loop works on one item at a time.
+    """The iterable that `items` returns. Each loop processes one item at a time.
 
-    A block `with letters:` inside the loop keeps an error to the present item: it is logged, the item has failed, and
-    the loop goes on.
+    Use it as a context manager inside the loop to confine errors to the current item. The error is logged, the item
+    counts as failed, and the loop continues:
+
+        letters = items("letters")
+        for letter in letters:
+            with letters:
+                send(letter)
     """
 
     def __init__(self, name: str, options: Options, feed: Feed | None = None) -> None:
@@ -53,10 +57,10 @@ class Items:
         self._item: ItemTerm | None = None
 
     def __iter__(self) -> Iterator[Any]:
-        """Yield items until all are done. If you leave the loop early, somebody else gets the present item."""
+        """Yield items until all are done. If the loop exits early, the current item goes to another worker."""
         if self._feed and not self._feed.begun:
-            raise RuntimeError(f"nobody feeds {self._name!r}: write `with feed(…) as offered:` around the loop")
-        # Each loop has a worker of its own, which ends with the loop, even if this object lives on.
+            raise RuntimeError(f"Feed {self._name!r} has not started. Put the loop inside `with feed(…) as offered:`")
+        # Each loop gets its own worker, which stops with the loop even if this object lives on.
         work, before = ItemWorker(self._name, self._policy, self._options, self._feed), unowned()
         try:
             work.begin()
@@ -83,24 +87,23 @@ class Items:
 
     def __exit__(self, kind: object, exc: BaseException | None, trace: object) -> bool:
         if not isinstance(exc, Exception):
-            return False  # Ctrl-C, say, or no error
-        log.error("%s: the work on an item has failed", self._name, exc_info=exc)
+            return False  # no error, or one such as KeyboardInterrupt
+        log.error("%s: item failed", self._name, exc_info=exc)
         self._fail(told(exc))
-        close_stale_django_connections(shared=True)  # otherwise the next item may fail for the same reason
+        user_code_failed()  # a broken database connection would fail the next item too
         return True
 
     def done(self, result: Any = None) -> None:
-        """Say that the present item is done, and send its result.
+        """Mark the current item as done, optionally with a result.
 
-        Without this call the item is done when the loop asks for the next one. So you need it only for a result, and
-        before a `break`.
+        An item is also done when the loop advances, so call this only to send a result or before a `break`.
 
         Args:
-            result: what the `reduce` of the feed gets; None: there is no result.
+            result: passed to the feed's `reduce`, unless it is None.
 
         Raises:
             CannotTravel: the result is neither plain data nor a dataclass.
-            RuntimeError: this is not called in the loop.
+            RuntimeError: called outside the loop.
         """
         item = self._present()
         if item.outcome is None:
@@ -109,17 +112,17 @@ class Items:
 
     def _present(self) -> ItemTerm:
         if self._item is None:
-            raise RuntimeError("there is no item: call done() inside the loop")
+            raise RuntimeError("There is no current item. Call done() inside the loop")
         return self._item
 
     def _fail(self, error: str) -> None:
-        """Say that the present item has failed, unless it is done."""
+        """Mark the current item as failed, unless it is already done."""
         if self._item and self._item.outcome is None:
             self._item.outcome, self._item.result = ItemOutcome.FAILED, shortened(error)
 
 
 class ItemWorker:
-    """What one loop needs: a consumer, a thread that keeps its session, and one that looks for the feeder."""
+    """The machinery behind one loop: a consumer, its session thread, and a thread that tracks the feeder."""
 
     def __init__(self, name: str, policy: LeasePolicy, options: Options, feed: Feed | None) -> None:
         self._name, self._policy, self._clock, self._feed = name, policy, SystemClock(), feed
@@ -130,20 +133,20 @@ class ItemWorker:
         self._stop = threading.Event()
         self.consumer = Consumer(name, self._connect, policy, self._clock, most=MOST, once=True)
         self.error: Exception | None = None
-        """Why the loop ends, if not all items are done."""
+        """The error that ends the loop early, if any."""
         self._forked = fork_detector()
         self._begun, self._warned = self._clock.now(), False
-        self._first_fence = 0  # of the feeder that was there when we began
+        self._first_fence = 0  # identifies the feeder at the time the loop started
 
     def begin(self) -> None:
-        """Start the threads. After this, `close` must be called, whatever happens."""
+        """Start the threads. `close` must be called afterwards, even on errors."""
         for work in (self._keep, self._watch):
             threading.Thread(target=work, name=f"politics-{self._name}-items", daemon=True).start()
 
     def close(self) -> None:
-        """Report what is done, and give back what is not."""
+        """Report finished items and return the rest."""
         if self._forked():
-            return  # the items are those of the parent process, which goes on
+            return  # the items belong to the parent process
         self.consumer.ask_to_stop("the loop has ended")
         self.consumer.take()
         self.consumer.close()
@@ -156,15 +159,15 @@ class ItemWorker:
         return RemoteConnection(self._client, notice.address, self._clock, self._policy)
 
     def _keep(self) -> None:
-        """Keep our session. Nothing uses the network after this."""
+        """Maintain the session, then close the client, of which this thread is the last user."""
         self.consumer.keep()
         self._client.close()
 
     def _watch(self) -> None:
-        """Read the record until the feed is over.
+        """Poll the record until the feed is finished.
 
-        This is a campaign that never wants to lead. `Candidate.observe` would not do, since it reports only leaders. If
-        a feed began and ended between two looks, we would wait for ever.
+        This is a campaign that never takes the lease. `Candidate.observe` reports only leaders, so it would wait
+        forever if the feed started and finished between two polls.
         """
         try:
             self._candidate.campaign(plan=self._look, stop=self._stop)
@@ -174,11 +177,11 @@ class ItemWorker:
             self.error = exc
             self.consumer.close()
         finally:
-            if self._register is not self._store:  # otherwise it is the caller's, and may have other users
+            if self._register is not self._store:  # never close a store that the caller passed in
                 self._register.close()
 
     def _look(self, view: View) -> None:
-        """Take note of what the record says, at each look. Returning None means that we do not want to lead."""
+        """Handle one read of the record. Returning None declines the lease."""
         state, record, waited = FeedState.of(view.record), view.record, self._clock.now() - self._begun
         fence = record.fence if record else 0
         self._first_fence = self._first_fence or fence
@@ -193,32 +196,34 @@ class ItemWorker:
         elif waited > 1.5 * self._policy.ttl and not self._warned and not self._feed:
             self._warned = True
             where = f" in the store {store}" if (store := address_of(self._register)) else ""
-            log.warning("%s: waiting for somebody who feeds it%s: `with feed(%r, …):`", self._name, where, self._name)
+            log.warning("%s: waiting for a feeder%s; start one with `with feed(%r, …):`", self._name, where, self._name)
 
 
 def items(feed: str | Feed, **options: Unpack[Options]) -> Items:
-    """Work on the items of a feed: `for chunk in items("clicks"): count(chunk)`.
+    """Iterate over this process's share of a feed's items.
 
-    Each item is given to one worker. It is done when the loop asks for the next one, or after `done()`. It is given to
-    somebody else if this process dies, if the body of the loop raises, and if you leave the loop early. So an item may
-    be begun twice, and none is lost. The loop ends when all items of the feed are done, in all processes.
+        for chunk in items("clicks"):
+            count(chunk)
 
-    A quick worker is given several items at a time. If the feeder dies, you keep what you have, and the next feeder
-    learns of it.
+    Each item goes to one worker, and is done when the loop advances or `done()` is called. It is reassigned if the
+    process dies, the loop body raises, or the loop exits early, so delivery is at least once. The loop ends when all
+    items are done across all processes.
+
+    Fast workers fetch items in batches. Workers keep their items when the feeder is replaced.
 
     Args:
-        feed: the name of the feed; or, where this process offers to feed too, what `feed` has returned.
-        options: `store`, `servers`, `lease_ttl`, `on_event`, the same as for `feed`; see `Options`.
+        feed: the feed's name, or the object that `feed` returned if this process also offers to feed.
+        options: `store`, `servers`, `lease_ttl` and `on_event`, with the same values as for `feed`; see `Options`.
 
     Raises:
-        BadPolicy, BadStoreURL: a value that cannot work; the message names it.
-        StoreUnusable: raised in the loop: the store cannot be used, and waiting would not help.
-        CannotTravel: raised in the loop: the next item is not plain data. Correct the program that feeds, and start it
-            again: the feed goes on from there.
+        BadPolicy, BadStoreURL: a setting is invalid.
+        StoreUnusable: during iteration, if the store has a permanent error.
+        CannotTravel: during iteration, if the next item cannot be serialized. Fix and restart the feeder, and the feed
+            resumes from that item.
     """
     offered = feed if isinstance(feed, Feed) else None
     if isinstance(feed, Feed):
         options, feed = {**feed.options, **options}, feed.name
     if unknown := options.keys() - set(OPTIONS):
-        raise TypeError(f"there is no option {', '.join(sorted(unknown))}: there are {', '.join(OPTIONS)}")
+        raise TypeError(f"Unknown option {', '.join(sorted(unknown))}. Supported: {', '.join(OPTIONS)}")
     return Items(check_name(feed), options, offered)

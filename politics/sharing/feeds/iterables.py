@@ -1,4 +1,4 @@
-"""Anything that can be iterated, as a source of a feed. Its items are counted, and compared after a failover."""
+"""Iterables as feed sources. Items are counted, and compared by checksum after a failover."""
 
 from __future__ import annotations
 
@@ -20,45 +20,45 @@ from politics.sharing.feeds.sources import Changed, Found, Source, first_of
 from politics.sharing.progress import WINDOW
 
 KEPT = 2 * WINDOW
-"""How many of the last items of a generator we keep."""
+"""How many recent items of a one-shot iterator are kept for replay."""
 
 
 def as_source(source: Any) -> Source:
-    """Return what was given to `feed` as a `Source`.
+    """Convert the argument of `feed` to a `Source`.
 
     Raises:
-        TypeError: this is no source, or another process would not get the same items from it.
+        TypeError: it is not iterable, or would not yield the same items in another process.
     """
     if isinstance(source, Source):
         return source
     if isinstance(source, str | bytes | os.PathLike):
-        raise TypeError(f"{source!r} is no source of items: did you mean lines({source!r})?")
+        raise TypeError(f"{source!r} is not a source of items. Did you mean lines({source!r})?")
     if isinstance(source, set | frozenset):
-        raise TypeError("a set has another order in each process, so nobody could go on in it: use sorted(…)")
-    if hasattr(source, "order_by") and getattr(source, "ordered", True) is False:  # Django says this of a query
-        raise TypeError("a query without an order may give each process another one: add .order_by('pk')")
+        raise TypeError("A set has a different order in each process, so its feed could not resume. Use sorted(…)")
+    if hasattr(source, "order_by") and getattr(source, "ordered", True) is False:  # a Django QuerySet
+        raise TypeError("An unordered query may have a different order in each process. Add .order_by('pk')")
     if type(source).__name__ == "DataFrame":
         form = "iter_rows(named=True)" if hasattr(source, "iter_rows") else "to_dict('records')"
-        raise TypeError(f"the items of a DataFrame are its columns: feed its rows, as df.{form}")
+        raise TypeError(f"A DataFrame iterates over its columns. To feed its rows, use df.{form}")
     if inspect.isasyncgenfunction(source) or (hasattr(source, "__aiter__") and not isinstance(source, Iterable)):
-        raise TypeError("an async generator cannot feed: write `def` in place of `async def`")
+        raise TypeError("An async generator cannot be a source. Use `def` instead of `async def`")
     if isinstance(source, Iterator):
         return Once(source)
     if isinstance(source, Iterable):
         return Repeatable(lambda: source)
     if callable(source):
         return Repeatable(source)
-    raise TypeError(f"a source is an iterable, or a function that returns one, not {source!r}")
+    raise TypeError(f"source must be an iterable or a function that returns one, not {source!r}")
 
 
 class Counted(Source):
-    """Items that are counted. A position is the number of items before it, with `sign_of` those around it."""
+    """A source whose position is the number of items read, plus the checksums of the adjacent items."""
 
     __slots__ = ()
     oldest = 0
-    """The first item that `items` can give."""
+    """The number of the earliest item that `items` can still yield."""
     repeats = True
-    """Whether it always can."""
+    """Whether `items` can restart from the beginning."""
 
     @property
     def start(self) -> Any:
@@ -67,7 +67,7 @@ class Counted(Source):
 
     @abc.abstractmethod
     def items(self, first: int) -> Iterator[Any]:
-        """Yield the items from this number on."""
+        """Yield the items from number `first` onwards."""
 
     def begin(self, position: Any) -> Found:
         """See `Source.begin`."""
@@ -76,12 +76,12 @@ class Counted(Source):
     def resumed(self, position: Any, newest: Any) -> Found:
         """See `Source.resumed`.
 
-        Items may be other ones each time, such as random numbers. But where one is that was read before says how many
-        were added or removed before it.
+        Items may legitimately differ on each read, as random numbers do. But if a previously seen item turns up at
+        another index, the shift shows how many items were inserted or removed before it.
 
         Raises:
-            Changed: items were added or removed among those that may not be done.
-            CannotTravel: this is another source.
+            Changed: items were inserted or removed among those that may be unfinished.
+            CannotTravel: this is a different source.
         """
         if newest is None:
             yield from self.begin(position)
@@ -91,7 +91,7 @@ class Counted(Source):
         signs[size] = getattr(newest, "sign", None)
         first = min(count, self.oldest)
         items, again, there = self.items(first), list[Any](), first
-        if self.repeats:  # to look for items that are mostly in their places would take a hundred times as long
+        if self.repeats:  # fast path: checksumming every item, as below, is a hundred times slower
             for there, item in enumerate(itertools.islice(items, size), 1):
                 if there > count:
                     again.append(item)
@@ -117,9 +117,9 @@ class Counted(Source):
         done = move(count + 1) if done is None else done
         if done is last is None and there < size:
             if 0 < there <= size - count:
-                raise Changed(SignedPosition(0))  # as many are missing as are done, or more
+                raise Changed(SignedPosition(0))  # at least as many are missing as were done
             raise CannotTravel(
-                f"the source has {there} items now, and had {size} or more: feed what is left to do under another name"
+                f"The source has {there} items now but had at least {size}. Feed the remaining items under another name"
             )
         if done and last in (None, done):
             moved = SignedPosition(count + done, signs[count], signs[count + 1])
@@ -130,7 +130,7 @@ class Counted(Source):
             yield from _signed(itertools.chain(again, items), position)
 
     def found_again(self, position: Any, skip: int, newest: Any) -> Any:
-        """See `Source.found_again`. If items were removed we look for the same one, wherever it is."""
+        """See `Source.found_again`. If the source has changed, search all of it by checksum."""
         try:
             return first_of(itertools.islice(filter(None, self.resumed(position, newest)), skip, None))
         except Changed:
@@ -139,7 +139,7 @@ class Counted(Source):
 
 
 def _signed(items: Iterable[Any], position: Any) -> Found:
-    """Yield items that come after a position, each with the position after it."""
+    """Pair each item that follows `position` with the position after it."""
     before = position if isinstance(position, SignedPosition) else None
     for number, item in enumerate(items, (position or 0) + 1):
         after = SignedPosition(number, sign_of(item))
@@ -150,13 +150,13 @@ def _signed(items: Iterable[Any], position: Any) -> Found:
 
 
 def sign_of(item: Any) -> int:
-    """Return a number that tells an item from others, in every process."""
+    """Return a checksum of an item that is the same in every process."""
     return zlib.crc32(ascii(item).encode())
 
 
 @dataclass(frozen=True, slots=True)
 class Repeatable(Counted):
-    """The items of an iterable that can be iterated again."""
+    """An iterable that can be restarted."""
 
     make: Callable[[], Iterable[Any]]
 
@@ -166,15 +166,15 @@ class Repeatable(Counted):
 
 
 class Once(Counted):
-    """The items of a generator, which can be iterated once. We keep the last ones, in case this process feeds again."""
+    """A one-shot iterator. Recent items are kept in case this process becomes the feeder again."""
 
     repeats = False
 
     def __init__(self, items: Iterator[Any]) -> None:
         self._items, self._read = items, 0
-        self._reading = threading.Lock()  # held while a thread waits for an item, maybe since an earlier term
+        self._reading = threading.Lock()  # a thread of an earlier term may still be blocked in next()
         self._last: deque[Any] = deque(maxlen=KEPT)
-        self._error: BaseException | None = None  # after it the iterator would end, or leave out an item
+        self._error: BaseException | None = None  # sticky: a failed iterator would end early or skip an item
 
     @property
     def oldest(self) -> int:  # type: ignore[override]
@@ -185,11 +185,11 @@ class Once(Counted):
         """See `Counted.items`.
 
         Raises:
-            ValueError: we do not keep this item any more.
-            CannotTravel: the iterator has failed.
+            ValueError: item `first` is no longer kept.
+            CannotTravel: the iterator raised an error.
         """
         if first < self.oldest:
-            raise ValueError(f"a generator cannot begin again, at item {first}: give feed() the function that makes it")
+            raise ValueError(f"A generator cannot rewind to item {first}. Pass feed() the function that creates it")
         number = min(first, self._read)
         while True:
             with self._reading:
@@ -201,8 +201,8 @@ class Once(Counted):
                     except StopIteration:
                         return
                     except Exception as exc:
-                        advice = "It cannot go on: give feed() the function that makes it, which is tried again"
-                        self._error = CannotTravel(f"the source fails before item {number}: {told(exc)}. {advice}")
+                        advice = "A generator cannot be retried; pass feed() the function that creates it"
+                        self._error = CannotTravel(f"The source failed before item {number}: {told(exc)}. {advice}")
                         raise self._error from exc
                     except BaseException as exc:
                         self._error = exc

@@ -1,8 +1,8 @@
-"""How a loop reaches the feeder if that is in the same process: without the network, and without making text of items.
+"""Connects a loop to a feeder in the same process, bypassing the network and serialization.
 
-Its session outlives the lease of the feeder, so that it goes on while another feeder is elected. But it does so for one
-lease at most, and a session over the network for two. Whoever kills the feeder kills this loop, too, and nobody is told
-of it. So the record names its items (see `FeedState.near`), and the next feeder soon deals them again.
+The session outlives the feeder's lease so that work continues during an election, but by one lease instead of a remote
+session's two. A crash of the feeder kills this loop as well, with no connection close to signal it. So the record lists
+the loop's items (`FeedState.local_items`), and the next feeder reassigns them sooner.
 """
 
 from __future__ import annotations
@@ -20,13 +20,7 @@ from politics.sharing.item_term import Proof, SessionLease
 
 
 class NearConnection:
-    """See `Connection`.
-
-    Args:
-        find: returns the coordinator, in so many seconds at most; None if this process does not feed.
-        clock: the clock for sessions.
-        policy: the timings of the lease.
-    """
+    """A `Connection` to this process's feeder. `find(timeout)` returns its coordinator, or None if there is none."""
 
     own = False
 
@@ -44,7 +38,7 @@ class NearConnection:
         """See `Connection.join`."""
         self._coordinator = found = self._find(self._within)
         if found is None:
-            raise CoordinatorLost("this process does not feed any more")
+            raise CoordinatorLost("This process is no longer the feeder")
         asked, self._consumer, self._session_number = self._clock.now(), consumer, session_number
         with asking():
             self._session, held = found.join(consumer, own_name(), round_number, claims, session_number)

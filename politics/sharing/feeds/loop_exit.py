@@ -1,7 +1,7 @@
-"""Why a `for` loop is left early: because of an error, or by `break` or `return`.
+"""Detects whether a `for` loop exited early because of an exception, or through `break` or `return`.
 
-Python closes the generator of a loop in both cases, and does not tell it why. But the error refers to the place in the
-loop where it was raised, and the collector of garbage knows what refers to what.
+Python closes the loop's generator in both cases without saying why. But an exception in flight has a traceback that
+references the loop's frame, and the garbage collector can find it.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ YIELD = dis.opmap["YIELD_VALUE"]
 
 
 def unowned() -> list[int]:
-    """Return how many references to `KeyboardInterrupt` and `SystemExit` no object has. Call this when the loop begins.
+    """Count the references to `KeyboardInterrupt` and `SystemExit` that no object holds. Call it when the loop starts.
 
-    Python 3.11 has one more while such an error is on its way. Later versions tell the error itself.
+    On Python 3.11 the count is one higher while such an exception propagates. Later versions expose the exception.
     """
     if sys.version_info >= (3, 12):
         return []
@@ -33,11 +33,11 @@ def unowned() -> list[int]:
 
 
 def error_in(frame: FrameType | None, before: list[int]) -> str:
-    """Return the error that just ends a loop in this frame, in a line; empty if none does, or Ctrl-C or `sys.exit`.
+    """Describe the exception that is ending the loop. Return "" if there is none, or for Ctrl-C and `sys.exit`.
 
     Args:
-        frame: where the loop is.
-        before: what `unowned` returned when it began.
+        frame: the frame that contains the loop.
+        before: the result of `unowned` when the loop started.
     """
     while frame:
         code, at = frame.f_code.co_code, frame.f_lasti
@@ -53,7 +53,7 @@ def error_in(frame: FrameType | None, before: list[int]) -> str:
             return ""
         error = next((each for each in gc.get_referrers(trace) if isinstance(each, BaseException)), None)
         if isinstance(error, GeneratorExit) or (error is None and code[trace.tb_lasti] == YIELD):
-            frame = frame.f_back  # the loop is in a generator, which is closed, too
+            frame = frame.f_back  # the loop is in a generator, that is itself being closed
             continue
         if error is None:  # in Python 3.11
             if any(now > then for now, then in zip(unowned(), before, strict=True)):

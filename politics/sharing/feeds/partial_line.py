@@ -1,4 +1,4 @@
-"""Whether a file has certainly ended, although its last line has no end: no line is dealt by halves."""
+"""Decides whether an unterminated last line is complete, so that half a line is never fed."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from election.clock import uptime
 from politics.sharing.feeds.sources import POLL
 
 QUIET = 5.0
-"""Seconds without a change, after which a file may have ended that no process has open for writing."""
+"""A file with no open writer counts as finished after it has been unchanged for this long."""
 OLD = 60.0
-"""Seconds since the last change, after which such a file had ended before we came."""
+"""A file last modified this long ago needs no quiet period."""
 PATIENCE = 60.0
-"""Seconds without a change for which we wait if this very process has the file open. Maybe it waits for us."""
+"""The longest wait if this process itself has the file open for writing: the writer may be waiting for the feed."""
 
 log = logging.getLogger("politics")
 
 
 class LastLine:
-    """Tells whether the last line of a file is whole, although it has no end."""
+    """Watches a file whose last line is unterminated."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file, self._size, self._since, self._warned = file, -1, 0.0, False
 
     def is_whole(self) -> bool:
-        """Return whether nobody will go on with the line. This waits for a few seconds, or until the file has grown."""
+        """Return whether the line is complete. Blocks for a few seconds, or until the file grows."""
         status, begun = os.fstat(self._file.fileno()), uptime()
         if status.st_size != self._size:
             self._size, self._since = status.st_size, begun
@@ -41,14 +41,14 @@ class LastLine:
                     return False
         writers = _writers(self._file)
         if writers and not self._warned:
-            text = "%s: waiting for the end of its last line, since process %d has the file open for writing"
+            text = "%s: waiting for the rest of the last line; process %d has the file open for writing"
             log.warning(text, self._file.name, max(writers))
             self._warned = True
         return not writers or (os.getpid() in writers and uptime() - self._since >= PATIENCE)
 
 
 def _writers(file: IO[bytes]) -> set[int]:
-    """Return the processes that have a file open for writing, as far as Linux lets us see them."""
+    """Return the PIDs that have the file open for writing, as far as /proc shows them."""
     found = set()
     with suppress(OSError):
         path = os.readlink(f"/proc/self/fd/{file.fileno()}")

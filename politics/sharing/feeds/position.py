@@ -1,36 +1,35 @@
-"""A position in a source that says what comes before it. Pure."""
+"""A numeric source position with checksums of the adjacent items."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, Self
 
-# Keys in the metadata of a record.
+# Metadata keys in the lease record. They are shared with older versions and must not change.
 POSITION_KEY = "at"
-"""The position of the source: in the record of a feed that at the first item that is not done."""
+"""The source position. In a feed's record, it precedes the first unfinished item."""
 SIGN = "sign"
-"""The `sign` of that position, if it is a `SignedPosition`. Versions that do not know it go on at the bare number."""
-
+"""`SignedPosition.checksum`. Older versions ignore it and resume at the bare number."""
 NEXT = "next"
-"""Its `following`, if there is one."""
+"""`SignedPosition.next_checksum`."""
 
 
 class SignedPosition(int):
-    """A position that is a number, with a `sign` of what comes before it, so that nobody goes on in another source."""
+    """A numeric position with a `checksum` of the data before it, which detects resuming in a different source."""
 
     sign: int | None
     following: int | None
-    """The sign of the item after it, if it was read and its source compares it."""
+    """The checksum of the following item, if it was read and the source compares it."""
 
     def __new__(cls, number: int, sign: int | None = None, following: int | None = None) -> Self:
-        """Make one. Without a sign nothing is compared."""
+        """Create a position. Without a checksum, nothing is verified."""
         made = super().__new__(cls, number)
         made.sign, made.following = sign, following
         return made
 
     @classmethod
     def read(cls, note: Mapping[str, Any]) -> Any:
-        """Return the position that is in a note, which may be none of these."""
+        """Return the position stored in `note`: an instance of this class if it has checksums, else the raw value."""
         at, sign, following = note.get(POSITION_KEY), note.get(SIGN), note.get(NEXT)
         if type(at) is not int or type(sign or following) is not int:
             return at
@@ -38,6 +37,6 @@ class SignedPosition(int):
 
     @staticmethod
     def note(position: Any) -> dict[str, Any]:
-        """Return what to write of a position, of whatever kind; `read` reads it."""
+        """Encode a position of any type for a record; `decode` is the inverse."""
         signs = {SIGN: position.sign, NEXT: position.following} if isinstance(position, SignedPosition) else {}
         return {POSITION_KEY: position} | {key: sign for key, sign in signs.items() if sign is not None}

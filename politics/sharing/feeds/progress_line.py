@@ -1,4 +1,4 @@
-"""A line on the terminal of the feeder that shows how far the feed is."""
+"""The progress line on the feeder's terminal."""
 
 from __future__ import annotations
 
@@ -12,23 +12,17 @@ if TYPE_CHECKING:
 
 
 def is_seen(wanted: bool) -> bool:
-    """Return whether somebody who wants to see how far it is looks at a terminal."""
+    """Return whether progress is enabled and stderr is a terminal."""
     return wanted and bool(sys.stderr) and sys.stderr.isatty()
 
 
 @contextlib.contextmanager
 def showing(feeding: FeedCoordinator, name: str, wanted: bool) -> Iterator[None]:
-    """Show while the block runs how many items are done, how fast, and by how many workers.
-
-    Args:
-        feeding: the feed.
-        name: its name.
-        wanted: False: show nothing. Nothing is shown either if standard error is no terminal.
-    """
+    """Show the items done, the rate and the number of workers during the block, if `is_seen`."""
     if not is_seen(wanted):
         yield
         return
-    from rich.console import Console  # here, because most feeders are daemons
+    from rich.console import Console  # imported lazily: most feeders have no terminal
     from rich.progress import Progress, ProgressColumn, SpinnerColumn, Task, TimeElapsedColumn
     from rich.text import Text
 
@@ -38,11 +32,11 @@ def showing(feeding: FeedCoordinator, name: str, wanted: bool) -> Iterator[None]
         def render(self, task: Task) -> Text:
             now = feeding.look()
             rate = (now["done"] - first) / max(task.elapsed or 0.0, 0.1)
-            of = f" of {now['items']:,}" if now["items"] else ""  # known when the source has ended
+            of = f" of {now['items']:,}" if now["items"] else ""  # unknown until the source is exhausted
             return Text(f"{name}: {now['done']:,}{of} items done, {rate:,.0f}/s, workers: {len(now['hands'])}")
 
     with Progress(SpinnerColumn(), Done(), TimeElapsedColumn(), console=Console(stderr=True)) as shown:
         if first:
-            shown.console.print(Text(f"{name}: going on after {first:,} items, which are done"))
+            shown.console.print(Text(f"{name}: resuming after {first:,} finished items"))
         shown.add_task(name, total=None)
         yield

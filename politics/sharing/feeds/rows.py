@@ -1,4 +1,4 @@
-"""`rows`: the rows of a table as a source of a feed."""
+"""`rows`: a feed source that pages through a database query."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from typing import Any
 from uuid import UUID
 
 from discovery.errors import CannotTravel
+from election.validation import check_number
 from politics.sharing.feeds.encoding import pack, unpack
-from politics.sharing.feeds.sources import POLL, Changed, Found, Source, check_number
+from politics.sharing.feeds.sources import POLL, Changed, Found, Source
 
 
 def rows(
@@ -27,51 +28,50 @@ def rows(
     after: Any = 0,
     per_item: int | None = None,
 ) -> Source:
-    """Return a source whose items are lists of rows of a database.
+    """Return a source whose items are lists of database rows.
 
         rows(lambda: sqlite3.connect("shop.db"), "SELECT id, url FROM clicks WHERE id > ? ORDER BY id LIMIT ?")
 
-    The query is executed again and again. It is given two values: the first column of the last row so far, and how many
-    rows to read. So the first column must order the rows. Those with the same value there stay together in an item.
-    Write the placeholders as your driver wants them.
+    The query runs repeatedly (keyset pagination) with two parameters, in your driver's placeholder style: the first
+    column of the last row read, and a row limit. It must order by its first column. Rows with equal values in that
+    column stay in one item.
 
-    With `vigilant`, a row is missed if it appears after a later one was fed. Where several transactions insert at the
-    same time, leave out the newest rows: `AND created < now() - interval '1 minute'`.
+    With `vigilant`, a row is missed if it commits after a later row was fed. If transactions insert concurrently,
+    exclude the newest rows: `AND created < now() - interval '1 minute'`.
 
     Args:
-        connect: returns a new connection, of any driver that follows Python's DB-API.
-        query: see above.
-        window: how many rows are read at once.
-        vigilant: at the end, look every second for new rows, for ever.
-        after: a value that is smaller than the first column of every row. For text the default does, too, unless the
-            database refuses to compare it with a number.
-        per_item: how many rows an item has, which one worker gets. By default one, and after thousands of rows as many
-            as a thousandth of them, up to `window`.
+        connect: returns a new DB-API connection.
+        query: the SQL to run.
+        window: how many rows to fetch per query.
+        vigilant: keep polling for new rows every second instead of finishing.
+        after: a value below every row's first column. The default also works for text, unless the database refuses to
+            compare text with a number.
+        per_item: rows per item. By default it starts at one and grows by one per thousand rows read, up to `window`.
 
     Raises:
-        ValueError: a value that cannot work; the message names it.
+        ValueError: an argument is invalid.
     """
-    check_number("window", window)
+    check_number(window, "window", minimum=1, integer=True, error=ValueError)
     if per_item is not None:
-        check_number("per_item", per_item)
+        check_number(per_item, "per_item", minimum=1, integer=True, error=ValueError)
     if vigilant and per_item not in (None, 1):
-        raise ValueError("with vigilant an item has one row, since nobody knows when the next one comes: no per_item")
-    if not callable(connect) or hasattr(type(connect), "cursor"):  # a connection of sqlite3 can be called
+        raise ValueError(f"per_item={per_item} cannot be combined with vigilant, which feeds rows singly. Omit it")
+    if not callable(connect) or hasattr(type(connect), "cursor"):  # sqlite3 connections are callable
         raise ValueError(f"connect must be a function that returns a connection, not {connect!r}")
     return RowSource(connect, query, window, vigilant, after, 1 if vigilant else per_item)
 
 
 _JSON = {int, float, str}
 _KEYS = {Decimal, UUID, bytes, datetime, date}
-"""The classes that the first column can have: those of JSON, and others."""
+"""The supported types of the first column: those native to JSON, and those that need serializing."""
 
 
 @dataclass(frozen=True, slots=True)
 class RowSource(Source):
-    """See `rows`. A position is `{"COUNT": KEY}`: how many rows were read, and the first column of the last one.
+    """The source behind `rows`. A position is `{"COUNT": KEY}`: the number of rows read and the last row's key.
 
-    In a feed that an earlier version has begun it is the bare key. There an item is what the query returns at once, and
-    it stays so: the number of an item must mean the same rows to all that feed.
+    A feed started by an older version has the bare key as its position, and one window per item. It keeps that layout,
+    because an item number must mean the same rows to every feeder.
     """
 
     connect: Callable[[], Any]
@@ -90,7 +90,7 @@ class RowSource(Source):
         """See `Source.begin`.
 
         Raises:
-            CannotTravel: the first column does not order the rows. It would not help to try again.
+            CannotTravel: the rows are not ordered by their first column, which a retry would not fix.
         """
         if not isinstance(position, dict):
             for found in self._windows(self.after if position is None else position):
@@ -102,7 +102,7 @@ class RowSource(Source):
             waiting += found or []
             while len(waiting) >= (size := self.per_item or min(self.window, 1 + count // 1000)):
                 while size < len(waiting) and plain(_key(waiting[size])) == plain(_key(waiting[size - 1])):
-                    size += 1  # nobody could go on between these
+                    size += 1  # the query cannot resume between equal keys
                 item = waiting[:size]
                 del waiting[:size]
                 count += size
@@ -113,7 +113,7 @@ class RowSource(Source):
             yield waiting, _position(count + len(waiting), _key(waiting[-1]))
 
     def resumed(self, position: Any, newest: Any) -> Found:
-        """See `Source.resumed`. The query may leave out rows that are done."""
+        """See `Source.resumed`. The query may omit rows that are done."""
         found = self.begin(position)
         if isinstance(position, dict) and isinstance(newest, dict) and position != newest:
             size, again = int(*newest), list[tuple[Any, Any]]()
@@ -127,10 +127,10 @@ class RowSource(Source):
         yield from found
 
     def _windows(self, last: Any) -> Iterator[list[Any] | None]:
-        """Yield the rows after a key, `window` of them at a time; None while there are no more at present."""
+        """Yield the rows after key `last`, one window at a time, and None while there are no new rows."""
         if not hasattr(made := self.connect(), "cursor"):
-            advice = "for an engine of SQLAlchemy write engine.raw_connection"
-            raise TypeError(f"connect returns {made!r}, which has no cursor(): {advice}")
+            advice = "For a SQLAlchemy engine, pass engine.raw_connection"
+            raise TypeError(f"connect returned {made!r}, which has no cursor(). {advice}")
         with contextlib.closing(made) as connection:
             if type(last) is int and last == 0:
                 last = self._below_all(connection)
@@ -144,7 +144,7 @@ class RowSource(Source):
                 yield found or None
 
     def _below_all(self, connection: Any) -> Any:
-        """Return 0, or an empty text if the keys are text: MySQL takes them for numbers then, and leaves some out."""
+        """Return 0, or "" for text keys: MySQL would compare those with 0 as numbers and skip some rows."""
         found = self._fetch(connection, 0)
         if not found or (isinstance(_key(found[0]), str | bytes) and _key(found[0])):
             with contextlib.suppress(Exception):  # other databases refuse to compare numbers with text
@@ -155,15 +155,15 @@ class RowSource(Source):
 
     def _fetch(self, connection: Any, last: Any) -> list[Any]:
         with contextlib.closing(connection.cursor()) as cursor:
-            cursor.execute(self.query, (last, self.window + 1))  # with one more, we know whether it belongs to the last
+            cursor.execute(self.query, (last, self.window + 1))  # the extra row shows whether the last key continues
             found = [dict(row) if isinstance(row, Mapping) else tuple(row) for row in cursor.fetchall()]
-        connection.commit()  # otherwise some databases would always show us the same state
+        connection.commit()  # otherwise some databases keep serving the same snapshot
         return found
 
 
 def _position(count: int, key: Any) -> dict[str, Any]:
     if isinstance(key, datetime) and key.tzinfo:
-        key = key.astimezone(UTC)  # a position has little room for a time zone
+        key = key.astimezone(UTC)  # a zone name might not fit the record
     return {str(count): key if type(key) in _JSON else [pack(key)]}
 
 
@@ -176,9 +176,9 @@ _LETTERS = str.maketrans({"ð": "d", "đ": "d", "ħ": "h", "ł": "l", "ø": "o",
 
 
 def plain(key: Any) -> Any:
-    """Return what is left of a key in a database for which `Smith`, `smith ` and `Smíth` are the same, such as MySQL.
+    """Normalize a key like a collation, such as MySQL's, under which `Smith`, `smith ` and `Smíth` are equal.
 
-    There a query would leave out the next of these, too, if it went on after one of them.
+    Resuming after one of these keys would skip the others.
     """
     if type(key) is not str:
         return key
@@ -189,25 +189,25 @@ def plain(key: Any) -> Any:
 
 
 def _whole(found: list[Any], window: int) -> list[Any]:
-    """Return the rows of a window, without those at its end whose key later rows have, too. They come with the next."""
+    """Trim trailing rows whose key continues past the window. They are fetched with the next one."""
     if len(found) != window + 1:
         return found
     more = _key(found.pop())
-    for form in (plain, lambda key: key):  # a small window may have nothing but `A` and `a`
+    for form in (plain, lambda key: key):  # a small window may hold only `A` and `a`
         kept = [*found]
         while kept and form(_key(kept[-1])) == form(more):
             kept.pop()
         if kept:
             return kept
-    raise CannotTravel(f"more than {window} rows have {more!r} in the first column: choose one that is unique")
+    raise CannotTravel(f"More than {window} rows have {more!r} in the first column. Use a unique column")
 
 
 def _check_order(last: Any, found: Sequence[Any]) -> None:
-    """Raise `CannotTravel` if the first column cannot order the rows, or does not."""
+    """Raise `CannotTravel` if the first column has an unsupported type or is out of order."""
     keys = [last, *map(_key, found)]
     if type(keys[-1]) not in _JSON | _KEYS:
-        raise CannotTravel(f"the first column must be a number or text, not {keys[-1]!r}: convert it in the query")
-    # Databases order text and the like in different ways, so we only check that it changes.
+        raise CannotTravel(f"The first column must be a number or text, not {keys[-1]!r}. Convert it in the query")
+    # Collations differ, so for non-numeric keys only check that the key advances.
     numbers = all(isinstance(key, int | float | Decimal) for key in keys)
     if keys[1] == last or keys[-1] == last or (numbers and any(b < a for a, b in itertools.pairwise(keys))):
-        raise CannotTravel("the first column does not order the rows: write WHERE id > ? ORDER BY id LIMIT ?")
+        raise CannotTravel("The rows are not ordered by the first column. Use WHERE id > ? ORDER BY id LIMIT ?")

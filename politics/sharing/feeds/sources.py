@@ -1,4 +1,4 @@
-"""Where the items of a feed come from."""
+"""`Source`: the interface between a feed and its data."""
 
 from __future__ import annotations
 
@@ -8,94 +8,92 @@ from collections.abc import Iterator
 from typing import Any
 
 POLL = 1.0
-"""Seconds after which a source looks again, if there was nothing new."""
+"""How often a source checks for new data."""
 PATIENCE = 300.0
-"""Seconds after which an error of a source that looks like a mistake in its program is taken for one."""
+"""A source error that looks like a bug counts as permanent once it has lasted this long."""
 
 Found = Iterator[tuple[Any, Any] | None]
-"""Items, each with the position after it. None: there is nothing new at the moment."""
+"""Items, each paired with the position after it. None means that there is nothing new yet."""
 
 
 class Source(abc.ABC):
-    """Where the items of a feed come from. Subclass it if your items can be read from any position on.
+    """Base class for feed sources that can resume from a position. Subclasses implement `begin`.
 
-    Each process that feeds has a source of its own, and all of them must give the same items in the same order.
+        class Numbers(Source):
+            def begin(self, position):
+                for number in range(position or 0, 1000):
+                    yield number, number + 1
+
+    Every process that may feed has its own instance, and all must yield the same items in the same order.
     """
 
     __slots__ = ()
     start: Any = None
-    """The position of the beginning, which `begin` is given for a new feed."""
+    """The position passed to `begin` for a new feed."""
 
     @abc.abstractmethod
     def begin(self, position: Any) -> Found:
-        """Yield each item from a position on, with the position after it.
+        """Yield `(item, position after it)` for each item from `position` onwards.
 
-        This is called on a thread of its own. Yield None about once a second while there is nothing new, so that the
-        thread can end.
+        Runs on a dedicated thread. While there is nothing new, yield None about once a second so that it can exit.
 
         Args:
-            position: one that this source has yielded, maybe in another process; None: the beginning. It is written
-                into the lease's record, so it must be JSON, of at most 100 bytes.
+            position: `start`, or a position that this source yielded, possibly in another process. Positions are stored
+                in the lease record, so they must be JSON of at most 100 bytes.
         """
 
     def joined(self, position: Any) -> Found:
-        """Do what `begin` does. The feeder calls this: here items that are lines may be `Joined`, which is quicker."""
+        """Like `begin`, but may yield lists of lines as `Joined`, which is faster. The feeder calls this."""
         return self.begin(position)
 
     def resumed(self, position: Any, newest: Any) -> Found:
-        """Do what `joined` does where an earlier feeder was, which had read up to `newest`, if that is known.
+        """Like `joined`, after a previous feeder had read up to `newest` (None if unknown).
 
         Raises:
-            Changed: before the first item.
+            Changed: the items differ from the previous read. Raised before the first item.
         """
         return self.joined(position)
 
     def found_again(self, position: Any, skip: int, newest: Any) -> Any:
-        """Return the item after a position, or so many later. For `newest` see `resumed`.
+        """Reread the item that lies `skip` items after `position`. See `resumed` for `newest`.
 
         Raises:
-            Changed, LookupError: it is not there any more.
+            Changed, LookupError: the item is no longer there.
         """
         found = self.resumed(position, newest) if skip else self.joined(position)
         return first_of(itertools.islice(filter(None, found), skip, None))
 
 
 def first_of(found: Iterator[tuple[Any, Any]]) -> Any:
-    """Return the first item that was found."""
     for item, _ in found:
         return item
-    raise LookupError("the source does not give it any more")
+    raise LookupError("The source no longer has this item")
 
 
 class Changed(Exception):
-    """A source does not give all items again, so their numbers are others now. It may leave out what is done.
+    """Raised when a source's items have shifted, for example because it omits finished ones.
 
-    `position`: all items that are not done come after it.
+    All unfinished items come after `position`.
     """
 
     def __init__(self, position: Any) -> None:
-        super().__init__("the source does not give the same items again")
+        super().__init__("The source's items have changed")
         self.position = position
 
 
 def is_hopeless(error: BaseException, item: int, lasts: float) -> bool:
-    """Return whether an error of a source comes from how it is written, so that it does not help to try again.
+    """Return whether a source error is a bug that retrying cannot fix.
 
-    Later the same error may come from what a server has answered, so we wait. Text in another encoding remains so.
+    After the first item, the same error could be caused by a server's response, so it has to persist for a while.
+    Encoding errors are always permanent.
 
     Args:
-        error: what the source has raised.
-        item: the number of the item that it should have given.
-        lasts: seconds since it first did so.
+        error: what the source raised.
+        item: the number of the item being read.
+        duration: seconds since this error first occurred.
     """
     of_driver = any(kind.__name__ == "ProgrammingError" for kind in type(error).__mro__)
-    in_sqlite = getattr(error, "sqlite_errorcode", None) == 1  # a table that is not there, for example
+    in_sqlite = getattr(error, "sqlite_errorcode", None) == 1  # SQLITE_ERROR, such as a missing table
     certain = of_driver or in_sqlite or isinstance(error, TypeError | AttributeError | NameError | ImportError)
     likely = isinstance(error, LookupError | ValueError | EOFError | FileNotFoundError | PermissionError)
     return isinstance(error, UnicodeError) or (certain and item == 0) or (lasts > PATIENCE and (certain or likely))
-
-
-def check_number(name: str, value: object) -> None:
-    """Raise `ValueError` unless a value is a number from 1 on."""
-    if type(value) is not int or value < 1:
-        raise ValueError(f"{name} must be a number from 1 on, not {value!r}")

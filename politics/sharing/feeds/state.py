@@ -1,4 +1,4 @@
-"""How far a feed is, as the record of its lease says it."""
+"""The state of a feed, as stored in its lease record."""
 
 from __future__ import annotations
 
@@ -13,56 +13,50 @@ from politics.sharing.agenda import COORDINATOR_KEY, PROGRESS, ROOM
 from politics.sharing.feeds.position import SignedPosition
 from politics.sharing.progress import WINDOW, Progress, read
 
-# Keys in the metadata of the record, beside `COORDINATOR_KEY`, `PROGRESS` and those of a `SignedPosition`.
+# Metadata keys in the lease record. They are shared with older versions and must not change.
 OVER = "over"
-"""True if all items are done, or the reason why the next one cannot travel. It stays in the record for good."""
 ENDED = "ended"
-"""True if the source has ended, and what was set aside is dealt again; otherwise it is not there."""
 NEWEST = "newest"
-"""The position of the source after the last item that was read, as `SignedPosition.note` writes it."""
 NEAR = "near"
-"""The items that are with the process that feeds: the first and the last of each row of numbers."""
-MOST_NEAR = 4
-"""How many rows of numbers the metadata names, at most."""
 ASIDE = "aside"
-"""How many items are set aside; it is not there if none are."""
 RETRY_REQUEST_KEY = "again"
-"""The last order to deal again what is set aside: an order in the record, and in the metadata once it is followed."""
+"""The last request to retry dead-lettered items: in the record's orders, and also in its metadata once applied."""
+
+MOST_NEAR = 4
+"""`FeedState.local_items` is stored as at most this many ranges."""
 
 
 @dataclass(frozen=True, slots=True)
 class FeedState:
-    """How far a feed is.
+    """A feed's progress and resume point.
 
-    If nothing is known, the feed begins at once, although the record of an earlier feeder may have been lost. Then
-    everything is done again, and an item may be with two consumers. To exclude that, each feed in a new store would
-    have to wait.
+    Without a record the feed starts immediately, even though a previous feeder's record may have been lost. Everything
+    then runs again, and two consumers may hold the same item. Preventing that would delay every feed on a new store.
     """
 
     progress: Progress = field(default_factory=Progress)
     position: Any = None
-    """Where the source is at the first item that is not done: a number of items or bytes, or the key of a row. The next
-    feeder begins there."""
+    """The source position before the first unfinished item, where the next feeder resumes."""
     over: bool | str = False
-    """True if all items are done; a text if the next one cannot travel, which says why."""
+    """True, permanently, once all items are done; or the error that prevents reading the next item."""
     lost: bool = False
-    """Whether the record may have been lost after it said this. Then consumers may have later items, so nothing new is
-    assigned until all sessions with the earlier feeder have ended. The feed goes on from what a vacant record says, or
-    from what this process has last seen, whichever is further."""
+    """Whether later writes may have been lost. Consumers may then hold later items, so nothing new is assigned until
+    all sessions with the previous feeder have expired. The feed resumes from the vacant record or from the last state
+    that this process saw, whichever is further ahead."""
     aside: int = 0
-    """How many items are set aside. They count as done."""
+    """The number of dead-lettered items. They count as done."""
     order: str = ""
-    """The last order to deal them again."""
+    """The ID of the last request to retry them."""
     ended: bool = False
-    """Whether only items are dealt again that were set aside."""
+    """Whether the source is exhausted and only dead-lettered items are being retried."""
     newest: Any = None
-    """Where the source is after the last item that was read. If it is not there again, other items have changed."""
+    """The source position after the last item read. If a reread does not reach it, the source has changed."""
     near: tuple[int, ...] = ()
-    """The items that are with loops in the process that feeds. They are free a lease after its own: see `near.py`."""
+    """Items held in the feeder's own process. They are free one lease after its own ends; see `local_connection`."""
 
     @classmethod
     def of(cls, record: Record | None) -> FeedState:
-        """Return what a record says."""
+        """Read the state from a record. A missing or malformed record gives a new feed."""
         note: Mapping[str, Any] = record.note if record else {}
         progress, over = read(note.get(PROGRESS)), note.get(OVER, False)
         if progress is None or not isinstance(over, bool | str):
@@ -85,15 +79,11 @@ class FeedState:
         return state.after_loss() if record and record.state is State.VACANT else state
 
     def after_loss(self) -> FeedState:
-        """Return this state for a feed whose record was lost after it."""
+        """Return this state, marked as possibly outdated by a lost record."""
         return dataclasses.replace(self, progress=dataclasses.replace(self.progress, free=()), near=(), lost=True)
 
     def note(self, address: str) -> dict[str, Any]:
-        """Return what to write into the record; `of` reads it.
-
-        Args:
-            address: where the coordinator is.
-        """
+        """Encode the state with the coordinator's `address`, dropping optional parts until it fits a record."""
         progress = self.progress.note()
         where = written(COORDINATOR_KEY, address)
         note = {**where, PROGRESS: progress, **SignedPosition.note(self.position), OVER: self.over}
@@ -108,7 +98,7 @@ class FeedState:
 
 
 def _rows(numbers: Iterable[int]) -> list[int]:
-    """Return the first and the last of each row of numbers, of a few rows."""
+    """Encode numbers as a flat list of inclusive ranges, keeping only the first few."""
     rows = list[int]()
     for number in sorted(numbers):
         if rows and number == rows[-1] + 1:
@@ -119,7 +109,7 @@ def _rows(numbers: Iterable[int]) -> list[int]:
 
 
 def _read(rows: object) -> tuple[int, ...]:
-    """Return the numbers of which `_rows` has returned this; none if it is something else."""
+    """Reverse `_rows`. Malformed input gives no numbers."""
     if not isinstance(rows, list) or len(rows) % 2 or any(type(number) is not int for number in rows):
         return ()
     pairs = [*zip(rows[::2], rows[1::2], strict=True)]

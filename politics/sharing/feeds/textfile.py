@@ -1,7 +1,7 @@
-"""How a text file is written: whether it is compressed, its encoding and its line ends.
+"""Reads a text file, detecting its compression, encoding and line endings.
 
-What is certain is read: a byte-order mark, UTF-8, and what `gzip` and its like have packed. Text in an old encoding of
-Windows does not say in which one, so it is refused, and the message says what to write.
+Only unambiguous formats are detected: byte-order marks, UTF-8 and common compression. A legacy Windows encoding cannot
+be identified, so such a file is rejected with a suggestion.
 """
 
 from __future__ import annotations
@@ -28,19 +28,18 @@ from discovery.errors import CannotTravel
 log = logging.getLogger("politics")
 
 BLOCK = 1 << 20
-"""How many bytes are read at once."""
 SAMPLE = 1 << 24
-"""How many bytes at the beginning of a file decide how it is written."""
+"""How much of the start of a file is used to detect its format."""
 
 CHECKED = 100
-"""How many bytes before the place where a feeder goes on are compared with what was read, at most."""
+"""How much data before a resume offset is verified against the previous read."""
 
 
 def _zstd(file: Any) -> Any:
-    for module in ("compression.zstd", "backports.zstd"):  # since Python 3.14, and a package for others
+    for module in ("compression.zstd", "backports.zstd"):  # Python 3.14 and later, then the backport
         with suppress(ImportError):
             return importlib.import_module(module).ZstdFile(file)
-    raise ValueError(f"{file.name} is compressed with zstd: unpack it, or install backports.zstd")
+    raise ValueError(f"{file.name} is compressed with zstd. Decompress it, or install backports.zstd")
 
 
 _PACKED: dict[bytes, Callable[[Any], Any]] = {
@@ -49,52 +48,48 @@ _PACKED: dict[bytes, Callable[[Any], Any]] = {
     rb"\xfd7zXZ\x00|\x5d\x00\x00..\xff{8}": lzma.LZMAFile,
     rb"\x28\xb5\x2f\xfd": _zstd,
 }
-"""How compressed files begin, each with what unpacks them."""
+"""The magic numbers of compressed files, with their decompressors."""
 _NO_TEXT = {
-    rb"PK\x03\x04": "a ZIP archive, or a workbook of Excel: unpack it, or save it as CSV",
-    rb"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1": "an old workbook of Excel, or the like: save it as CSV",
-    rb"\x1f\x9d|\x04\x22\x4d\x18|7z\xbc\xaf": "compressed in a way that Python does not know: unpack it",
-    rb".{257}ustar[\x00 ]": "an archive of tar: unpack it",
-    rb"SQLite format 3\x00": "a database of SQLite: read it with rows()",
-    rb"PAR1[\x00-\x1f]": "a table in Parquet: feed its rows, as pandas or polars read them",
-    rb"%PDF-": "a PDF: save its text",
+    rb"PK\x03\x04": "a ZIP archive or an Excel workbook. Extract it, or save it as CSV",
+    rb"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1": "a legacy Excel workbook or a similar document. Save it as CSV",
+    rb"\x1f\x9d|\x04\x22\x4d\x18|7z\xbc\xaf": "compressed in an unsupported format. Decompress it",
+    rb".{257}ustar[\x00 ]": "a tar archive. Extract it",
+    rb"SQLite format 3\x00": "a SQLite database. Read it with rows()",
+    rb"PAR1[\x00-\x1f]": "a Parquet file. Read it with pandas or polars and feed its rows",
+    rb"%PDF-": "a PDF. Extract its text",
 }
-"""How files begin that have no lines, also if they were compressed, each with what to do."""
+"""The magic numbers of binary formats, checked after decompression, with advice for each."""
 _MARKS = {
     codecs.BOM_UTF8: "utf-8",
-    codecs.BOM_UTF32_LE: "utf-32-le",  # before UTF-16, whose mark is the beginning of this one
+    codecs.BOM_UTF32_LE: "utf-32-le",  # before UTF-16, whose BOM is a prefix of this one
     codecs.BOM_UTF32_BE: "utf-32-be",
     codecs.BOM_UTF16_LE: "utf-16-le",
     codecs.BOM_UTF16_BE: "utf-16-be",
 }
 _HIGH = bytes(range(128, 256))
 _OLD_TEXT = re.compile(rb"^[\t\x20-\x7e]*+[\x80-\xff][^\x00-\x08\x0e-\x1f\x7f\n]*+$", re.MULTILINE)
-"""A line that is not only ASCII, and has no control characters."""
+"""Matches a line with non-ASCII bytes and no control characters."""
 _WORD = re.compile(rb"[^\s,;\x80-\xff]*[\x80-\xff][^\s,;]*")
 
 
 class AnotherFile(CannotTravel, ValueError):
-    """A file is not the one that was read before. All loops end with this: somebody must name the right file."""
+    """Raised when a file differs from the one read before. It ends all loops, since only the user can fix the path."""
 
 
 class TextFile:
-    """A text file as bytes, in which each line ends with the one byte `newline`. Text in UTF-16 is given in UTF-8.
+    """A text file as bytes in which every line ends with the single byte `newline`. UTF-16 and UTF-32 become UTF-8.
 
-    Args:
-        path: the file.
-        encoding: of the text, if it has no byte-order mark.
-        errors: as for `open`. With None a byte that is no text appears as `\\xff`, but text that is certainly not UTF-8
-            is refused.
+    See `lines` for the arguments.
 
     Raises:
-        OSError: there is no such file.
-        ValueError: it cannot be read as text; the message says what to write.
+        OSError: the file cannot be opened.
+        ValueError: the file is not text.
     """
 
     def __init__(self, path: Path, encoding: str, errors: str | None) -> None:
         if not stat.S_ISREG(mode := path.stat().st_mode) and not stat.S_ISDIR(mode):
             raise ValueError(
-                f"{path} is no regular file, so nobody could go on in it after a failover. To read a pipe once, write "
+                f"{path} is not a regular file, so it cannot be resumed after a failover. To read a pipe once, use "
                 f"feed(…, open({str(path)!r}))"
             )
         self._errors = errors
@@ -112,7 +107,7 @@ class TextFile:
         self.file.seek(0)
         self._text: IO[bytes] | _Recoded = unpacked(self.file) if unpacked else self.file
         self.packed = unpacked is not None
-        """Whether the file is compressed. Then its end is certain."""
+        """Whether the file is compressed, in which case its end is unambiguous."""
         with self._unpacking():
             sample = self._text.read(SAMPLE)
         if kind := _matching(_NO_TEXT, sample):
@@ -128,16 +123,16 @@ class TextFile:
         self.go_to(0)
 
     def go_to(self, place: int, ended: int | None = None) -> None:
-        """Let the next `read` begin after so many bytes, where a line has ended.
+        """Seek to an offset at the end of a line.
 
-        A log begins with a hole if it was emptied while its program went on writing. The hole is left out.
+        At offset 0, skip a leading sparse hole, which appears when a log is truncated while its writer continues.
 
         Args:
-            place: how many bytes.
-            ended: what `checksum` returned for the bytes before.
+            offset: the offset in bytes.
+            last_checksum: the `checksum` of the preceding bytes, if known.
 
         Raises:
-            AnotherFile: no line has ended there, or another one.
+            AnotherFile: no line ends at the offset, or a different line does.
         """
         self.place, self._last = place, b""
         if place:
@@ -150,15 +145,15 @@ class TextFile:
             if len(before) < size or not is_end or ended not in (None, self.checksum(before)):
                 raise self._another()
         elif self._text is self.file:
-            with suppress(OSError, AttributeError):  # there is no more than a hole, or the system has none
+            with suppress(OSError, AttributeError):  # the file is one big hole, or SEEK_DATA is unsupported
                 self.place = os.lseek(self.file.fileno(), 0, os.SEEK_DATA)
         self._text.seek(self.place)
 
     def read(self) -> bytes:
-        """Return the next bytes; none: there are no more at present.
+        """Return the next block, which is empty at the current end of the file.
 
         Raises:
-            AnotherFile: the file was emptied, and has maybe grown again.
+            AnotherFile: the file was truncated, even if it has grown again.
         """
         if self._text is self.file:
             self.file.seek(self.place - len(self._last))
@@ -171,40 +166,40 @@ class TextFile:
         return block
 
     def checksum(self, before: bytes) -> int:
-        """Return a number that tells the last line of some bytes from others that may be as long."""
+        """Return a checksum of the last line in `before`."""
         return zlib.crc32(before[-CHECKED:].removesuffix(self.newline).rpartition(self.newline)[2])
 
     def decoded(self, data: bytes) -> str:
-        """Return the text of whole lines."""
+        """Decode complete lines."""
         try:
             return data.decode(self.encoding, self._errors or "strict")
         except UnicodeDecodeError as exc:
             if self._errors:
                 raise
             if not self._warned:
-                text = "%s: bytes that are no %s are read as they are, such as %r. Is it another encoding?"
+                text = "%s: escaping bytes that are not valid %s, such as %r; check the encoding"
                 log.warning(text, self.file.name, self.encoding, data[max(0, exc.start - 10) : exc.end + 10])
                 self._warned = True
             return data.decode(self.encoding, "backslashreplace")
 
     @contextlib.contextmanager
     def _unpacking(self) -> Iterator[None]:
-        """Name the file if its compressed data are damaged. An error of the system has a number, and remains."""
+        """Add the file name to decompression errors. OS errors, which have an errno, pass through."""
         try:
             yield
         except EOFError:
-            raise EOFError(f"{self.file.name} is not whole: the end of its compressed data is missing") from None
+            raise EOFError(f"{self.file.name} is truncated: its compressed data ends early") from None
         except Exception as exc:
             if not self.packed or getattr(exc, "errno", None):
                 raise
-            raise ValueError(f"{self.file.name} is damaged, and cannot be unpacked: {exc}") from exc
+            raise ValueError(f"{self.file.name} is damaged and cannot be decompressed: {exc}") from exc
 
     def _another(self) -> AnotherFile:
         size = os.fstat(self.file.fileno()).st_size
-        why = "and was already read up to" if size < self.place else "and not what was read before byte"
+        why = "but was already read up to byte" if size < self.place else "and differs from what was read before byte"
         return AnotherFile(
-            f"{self.file.name} has {size} bytes, {why} {self.place}: is it another file? If logrotate has moved or "
-            "copied it, give lines() its new name, and the feed goes on"
+            f"{self.file.name} has {size} bytes {why} {self.place}, so it may be another file. If logrotate moved or "
+            "copied the original, pass its new name to lines() to resume"
         )
 
     def __enter__(self) -> Self:
@@ -217,7 +212,7 @@ class TextFile:
 
 
 class _Recoded:
-    """Gives the text of a file in UTF-8."""
+    """Transcodes a file to UTF-8."""
 
     def __init__(self, file: IO[bytes], encoding: str) -> None:
         self._file, self._encoding = file, encoding
@@ -242,17 +237,17 @@ def _matching(table: dict[bytes, Any], begin: bytes) -> Any:
 
 
 def _check(path: str, sample: bytes) -> None:
-    """Refuse text that is certainly not in UTF-8. Between more text, a few bytes that are no text are let through."""
+    """Reject text that is clearly not UTF-8. A few invalid bytes in otherwise valid text are tolerated."""
     for order, first in (("le", 1), ("be", 0)):
         zeros = [sample[begin::2].count(0) if b"\0" in sample else 0 for begin in (first, 1 - first)]
         if zeros[0] > len(sample) / 4 and zeros[1] < len(sample) / 100:
-            raise ValueError(f"{path} is in UTF-16 without a byte-order mark: write encoding='utf-16-{order}'")
-    decoder = codecs.getincrementaldecoder("utf-8")("ignore")  # a log may end within a character
+            raise ValueError(f"{path} is UTF-16 without a byte-order mark. Pass encoding='utf-16-{order}'")
+    decoder = codecs.getincrementaldecoder("utf-8")("ignore")  # a log may end mid-character
     legible = decoder.decode(sample).encode()
     wrong = len(sample) - len(decoder.getstate()[0]) - len(legible)
     if wrong > len(legible) - len(legible.translate(None, _HIGH)) and (line := _OLD_TEXT.search(sample)):
         number, word = sample.count(b"\n", 0, line.start()) + 1, _WORD.findall(line[0])[0]
         raise ValueError(
-            f"{path} is not in UTF-8: line {number} has {word!r:.40}. If {word.decode('cp1252', 'replace')!r:.40} is "
-            "meant, write encoding='cp1252'. To read such bytes as they are, write errors='backslashreplace'"
+            f"{path} is not UTF-8: line {number} has {word!r:.40}. If that means {word.decode('cp1252', 'replace')!r:.40}"
+            ", pass encoding='cp1252'. To keep such bytes as escapes, pass errors='backslashreplace'"
         )
