@@ -1,11 +1,11 @@
-"""Members that share out shards, in real processes: one owner at a time, an even part for each, few moves.
+"""Sharding across real processes under random faults.
 
     SHARDS_SECONDS=60 .venv/bin/python -m pytest tests/integration/politics/sharding/test_shards.py -s
 
-Up to ten processes share forty shards with a lease of 1 s. At random some join, stop, are killed or are paused, and
-memcached is flushed or restarted. `SHARDS_SEED` chooses the faults. Each process writes down what it claims to own, and
-until when. All claims are compared on the machine's clock: no shard may have two owners, and its fences must grow. In
-the end all who live must have an even part, and keep it. With leases that are taken too early the same run fails.
+Up to ten processes share forty shards. At random they join, stop, are killed or are paused, and memcached is flushed or
+restarted; `SHARDS_SEED` selects the faults. Each process logs which shards it owns and until when. The claims are
+compared on the host's clock: no shard may have two owners, and its fencing tokens must increase. Finally the survivors
+must settle on an even split. The same run fails if leases are taken over too early.
 """
 
 import contextlib
@@ -32,12 +32,12 @@ from tests.support.servers.memcached import Memcached
 from tests.support.waiting import SOON, until
 
 SECONDS = float(os.environ.get("SHARDS_SECONDS", "5"))
-"""For how long members come and go at random."""
+"""How long faults are injected."""
 MEMBERS, SHARDS = 10, 40
 
 
 class Crowd:
-    """The members of one group, and what the store says of their shards."""
+    """The member processes of one group, and their shards in the store."""
 
     def __init__(self, stage: Stage, register: Register) -> None:
         self.stage, self.register, self.group = stage, register, stage.options["group"]
@@ -47,17 +47,15 @@ class Crowd:
         self.alive += self.stage.start(count, **options)
 
     def leave(self, number: signal.Signals) -> Process:
-        """One of them gets this signal; a stopped one goes on after a while."""
         gone = self.alive.pop(0)
         gone.send(number)
         return gone
 
     def records(self) -> list[Record]:
-        """What is in the store of each shard."""
         return [record for record in read_shard_records(partial(look, self.register), self.group) if record]
 
     def counts(self) -> dict[int, int]:
-        """How many shards each process has, if nobody else has one and none is free; else nothing."""
+        """Return each process's shard count, or nothing unless the live processes own all shards."""
         found = describe_ownership(
             read_shard_records(partial(look, self.register), self.group), now=0.0
         )  # the wall clock does not matter: see `rest`
@@ -65,7 +63,7 @@ class Crowd:
         return counts if not found["free"] and counts.keys() == {process.pid for process in self.alive} else {}
 
     def rest(self) -> dict[int, int]:
-        """Wait until all shards are owned by those who live, evenly, and go on being so for two renewals of each."""
+        """Wait until the live members own all shards evenly, and keep them for two renewals."""
 
         def resting() -> dict[int, int]:
             counts, before = self.counts(), self.records()
@@ -76,10 +74,10 @@ class Crowd:
             same = {record.holder for record in self.records()} == written.keys()
             return counts if same else {}
 
-        return until(resting, "an even rest")
+        return until(resting, "a stable, even split")
 
     def verify(self) -> dict[int, list[Claim]]:
-        """The terms of each shard, after a check that none overlaps another and that fences grow."""
+        """Check that each shard's terms do not overlap and have increasing fences, and return them."""
         claims: dict[tuple[int, int], list[dict[str, Any]]] = {}
         for event in self.stage.events("owns"):
             claims.setdefault((event["shard"], event["fence"]), []).append(event)
@@ -96,7 +94,7 @@ class Crowd:
 
 @pytest.fixture
 def crowd(make_stage: MakeStage, own_memcached: Memcached) -> Iterator[Crowd]:
-    """A group without members; what they have claimed is verified at the end."""
+    """An empty group whose claims are verified after the test."""
     options = {"program": "tests.support.programs.shard_worker", "shards": SHARDS, "announce": False, "lease_ttl": 2.0}
     stage = make_stage(own_memcached.url, **options)
     with contextlib.closing(open_register(f"{own_memcached.url}?timeout={SOON}")) as register:
@@ -106,11 +104,7 @@ def crowd(make_stage: MakeStage, own_memcached: Memcached) -> Iterator[Crowd]:
         crowd.verify()
 
 
-def test_members_come_and_go_at_random(crowd: Crowd, own_memcached: Memcached) -> None:
-    """Up to ten join, leave, die and are paused, and memcached forgets; no shard ever has two owners.
-
-    In the end all have an even part.
-    """
+def test_no_shard_has_two_owners_under_random_faults(crowd: Crowd, own_memcached: Memcached) -> None:
     seed = int(os.environ.get("SHARDS_SEED", random.randrange(1000)))
     print("seed", seed)
     dice, end = random.Random(seed), now() + SECONDS
@@ -128,11 +122,11 @@ def test_members_come_and_go_at_random(crowd: Crowd, own_memcached: Memcached) -
             number = dice.choice([signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP])
             gone = crowd.leave(number)
             paused += [gone] * (number == signal.SIGSTOP)
-        threading.Event().wait(dice.random() / 2)  # the pace of what happens to them
+        threading.Event().wait(dice.random() / 2)  # paces the faults
     for process in paused:
         process.send(signal.SIGCONT)
         crowd.alive.append(process)
-    with contextlib.suppress(StoreUnavailable):  # that of a connection to a memcached that was restarted
+    with contextlib.suppress(StoreUnavailable):  # the connection may predate a memcached restart
         crowd.register.identity()
     counts = crowd.rest()
     assert sum(counts.values()) == SHARDS
@@ -142,16 +136,15 @@ def test_members_come_and_go_at_random(crowd: Crowd, own_memcached: Memcached) -
 
 
 class Idle(ShardWorker):
-    """Owns shards, and does nothing."""
+    """Owns shards without doing any work."""
 
     group, shards, lease_ttl, announce = "index", 24, 1.0, False
 
     def perform(self, shard: int, term: Term) -> None:
-        """Return: the shard stays ours."""
+        pass
 
 
-def test_a_server_that_is_silent_costs_its_own_shards() -> None:
-    """Of two memcacheds each keeps a part of the shards. Those of the other one stay where they are."""
+def test_frozen_server_affects_only_its_own_shards() -> None:
     with Memcached() as one, Memcached() as two:
         servers = [one.address, two.address]
         with Idle(servers=servers) as first, Idle(servers=servers) as second:
@@ -166,6 +159,6 @@ def test_a_server_that_is_silent_costs_its_own_shards() -> None:
                 shard for shard in range(24) if first._register.shard(shard_lease_name("index", shard)).port == port
             }
             two.freeze()
-            until(lambda: {*first.owned, *second.owned} == kept, "the end of the leases there, and of no other")
+            until(lambda: {*first.owned, *second.owned} == kept, "only the frozen server's leases to expire")
             two.thaw()
             until(shared, "all shards again")

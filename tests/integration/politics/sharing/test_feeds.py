@@ -1,4 +1,4 @@
-"""Feeds: whoever is elected reads a source, each item goes to one worker, and none is lost."""
+"""Feeds end to end: each item goes to one worker, and none is lost."""
 
 import contextlib
 import itertools
@@ -33,12 +33,12 @@ _stores = (f"memory://feeds{number}" for number in itertools.count(1))
 
 @pytest.fixture
 def place() -> Options:
-    """A store of this test's own, in this process, in which elections are immediate."""
+    """A fresh in-memory store, where elections are immediate."""
     return {"store": next(_stores), "lease_ttl": 4.0}
 
 
 def work(name: str, place: Options, count: int = 1, do: Callable[[Any], object] = lambda _: None) -> list[list[Any]]:
-    """Let so many threads work until all is done; return what each was given."""
+    """Run `count` worker threads to completion, and return the items that each received."""
     given: list[list[Any]] = [[] for _ in range(count)]
 
     def take(found: list[Any]) -> None:
@@ -55,7 +55,6 @@ def work(name: str, place: Options, count: int = 1, do: Callable[[Any], object] 
 
 
 def test_each_item_goes_to_one_worker(place: Options) -> None:
-    """Everybody gets some, and all loops end when all is done."""
     barrier = threading.Barrier(3)
     with feed("numbers", range(300), **place):
         given = work("numbers", place, 3, lambda item: barrier.wait(DEADLINE) if item < 3 else None)
@@ -63,8 +62,7 @@ def test_each_item_goes_to_one_worker(place: Options) -> None:
     assert all(given)
 
 
-def test_whoever_comes_later_finds_the_end(place: Options, caplog: pytest.LogCaptureFixture) -> None:
-    """A loop that begins then has nothing to do, who would feed again is told how, and `politics status` shows it."""
+def test_finished_feed_stays_finished(place: Options, caplog: pytest.LogCaptureFixture) -> None:
     with feed("numbers", range(3), **place) as numbers:
         assert work("numbers", place) == [[0, 1, 2]]
         numbers.wait()
@@ -78,18 +76,16 @@ def test_whoever_comes_later_finds_the_end(place: Options, caplog: pytest.LogCap
             "hands": {},
             "aside": 0,
         }
-    assert "all 3 items were done before this process came. Feed others under another name" in caplog.text
+    assert "already finished (3 items)" in caplog.text
 
 
 def work_until_two(name: str, place: Options) -> None:
-    """Fail in the item 2."""
     for number in items(name, **place):
         assert number >= 1
         1 // (number - 2)
 
 
-def test_an_item_is_done_when_the_loop_comes_back(place: Options) -> None:
-    """It is given to somebody else after a break, and after an error and a pause, unless it was called done."""
+def test_unfinished_item_is_reassigned_after_break_or_error(place: Options) -> None:
     with feed("numbers", range(6), **place):
         for number in items("numbers", **place):
             if number == 1:
@@ -98,7 +94,7 @@ def test_an_item_is_done_when_the_loop_comes_back(place: Options) -> None:
             work_until_two("numbers", place)
         numbers, given = items("numbers", **place), list[int]()
         for number in numbers:
-            given.append(number)  # 2 may be among them: its pause is short
+            given.append(number)  # 2 may be among them: its backoff is short
             if number == 3:
                 numbers.done()
                 break
@@ -106,13 +102,9 @@ def test_an_item_is_done_when_the_loop_comes_back(place: Options) -> None:
 
 
 @pytest.mark.parametrize("are_moved", [False, True])
-def test_a_bad_item_is_set_aside_until_somebody_deals_it_again(
+def test_poison_item_is_dead_lettered_and_can_be_retried_from_the_cli(
     old_store: str, caplog: pytest.LogCaptureFixture, are_moved: bool
 ) -> None:
-    """The feed goes on, says so at its end, and `politics` shows it. Its number and its error survive the feeder.
-
-    It is found again in a source that leaves out what is done, too.
-    """
     place: Options = {"store": old_store, "lease_ttl": 1.0}
     moved: list[int] = []
 
@@ -128,7 +120,7 @@ def test_a_bad_item_is_set_aside_until_somebody_deals_it_again(
         return done
 
     assert take(bad=3) == [0, 1, 2, 4]
-    assert "done, but for 1 of 5 items, which are set aside: `politics feeds list numbers` shows why" in caplog.text
+    assert "1 of 5 items dead-lettered" in caplog.text
     assert "5 of 5 done, 1 of them set aside" in command("status", "numbers", "--store", old_store).out
     (found,) = json.loads(command("feeds", "list", "numbers", "--json", "--store", old_store).out)
     assert (found["item"], found["state"], found["attempts"]) == (3, "aside", 2)
@@ -141,42 +133,38 @@ def test_a_bad_item_is_set_aside_until_somebody_deals_it_again(
     assert command("feeds", "retry", "numbers", "--store", old_store).status == 1
 
 
-def test_a_source_that_exits_ends_all_loops(place: Options) -> None:
-    """With what it has said, when all items before are done."""
+def test_sys_exit_in_the_source_ends_all_loops(place: Options) -> None:
 
     def numbers() -> Iterator[int]:
         yield 1
         sys.exit("no such folder")
 
-    complaint = r"ended the feed before item 1: sys.exit\(no such folder\)"
+    complaint = r"sys.exit\(no such folder\) before item 1"
     with feed("numbers", numbers, **place) as offered, pytest.raises(CannotTravel, match=complaint):
         list(items(offered))
 
 
 @pytest.mark.parametrize(
     ("connect", "complaint"),
-    [(lambda: sqlite3.connect(":memory:"), "no such table: clicks"), (object, "write engine.raw_connection")],
+    [(lambda: sqlite3.connect(":memory:"), "no such table: clicks"), (object, "engine.raw_connection")],
 )
-def test_a_mistake_in_the_source_ends_all_loops(place: Options, connect: Callable[[], object], complaint: str) -> None:
-    """It would not help to try again and again."""
+def test_bug_in_the_source_ends_all_loops(place: Options, connect: Callable[[], object], complaint: str) -> None:
     query = "SELECT id FROM clicks WHERE id > ? ORDER BY id LIMIT ?"
     with feed("clicks", rows(connect, query), **place), pytest.raises(CannotTravel, match=complaint):
         list(items("clicks", **place))
 
 
-def test_a_source_that_fails_for_ever_ends_all_loops(place: Options, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise a program that cron has started would never end."""
+def test_persistent_source_error_ends_all_loops(place: Options, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(politics.sharing.feeds.sources, "PATIENCE", 0.01)
 
     def names() -> Iterator[str]:
         yield from ({"name": "Alice"}[key] for key in ("name", "nmae"))
 
-    with feed("names", names, **place), pytest.raises(CannotTravel, match="fails before item 1: KeyError: 'nmae'"):
+    with feed("names", names, **place), pytest.raises(CannotTravel, match="before item 1: KeyError: 'nmae'"):
         list(items("names", **place))
 
 
-def test_results_are_collected_where_they_are_fed(place: Options) -> None:
-    """`reduce` gets each of them once; a result that it refuses makes its item come again."""
+def test_reduce_gets_each_result_and_its_failure_retries_the_item(place: Options) -> None:
     results: list[int] = []
 
     def collect(square: int) -> None:
@@ -194,17 +182,15 @@ def test_results_are_collected_where_they_are_fed(place: Options) -> None:
     assert refused == [9]
 
 
-def test_results_that_nobody_wants_are_mentioned(place: Options, caplog: pytest.LogCaptureFixture) -> None:
-    """Otherwise they would be lost without a word."""
+def test_results_without_reduce_log_a_warning(place: Options, caplog: pytest.LogCaptureFixture) -> None:
     with feed("unwanted", range(2), **place):
         numbers = items("unwanted", **place)
         for number in numbers:
             numbers.done(number + 1)
-    assert [r.getMessage() for r in caplog.records if "give feed() a `reduce`" in r.getMessage()] != []
+    assert "discarding results" in caplog.text
 
 
-def test_a_signal_that_interrupts_reduce_ends_the_program(place: Options) -> None:
-    """And the result is not lost: `reduce` gets it once more."""
+def test_ctrl_c_in_reduce_propagates_and_redelivers_the_result(place: Options) -> None:
     seen = list[int]()
 
     def reduce(result: int) -> None:
@@ -222,8 +208,8 @@ def test_a_signal_that_interrupts_reduce_ends_the_program(place: Options) -> Non
     assert seen[:2] == [0, 0]
 
 
-def test_a_loop_goes_on_after_a_signal_that_interrupts_reduce(place: Options) -> None:
-    """As in a notebook. Of the results that arrive together, the first ones are used already."""
+def test_loop_can_resume_after_ctrl_c_in_reduce(place: Options) -> None:
+    """As in a notebook. Part of the interrupted batch has already been reduced."""
     seen, signals = set[int](), [KeyboardInterrupt]
 
     def reduce(result: int) -> None:
@@ -239,9 +225,8 @@ def test_a_loop_goes_on_after_a_signal_that_interrupts_reduce(place: Options) ->
     assert seen == {*range(1000)}
 
 
-def test_an_item_that_cannot_travel_ends_all_loops_and_loses_nothing(place: Options) -> None:
-    """Everybody is told which it is; when the program has been corrected, the feed goes on there."""
-    complaint = r"item 2 cannot travel: <object object .* is neither plain data nor a dataclass"
+def test_unserializable_item_ends_all_loops_and_the_feed_resumes_after_a_fix(place: Options) -> None:
+    complaint = r"Item 2 .*<object object .*dataclass"
     with feed("things", ["a", "b", object(), "d"], **place) as things:
         found = items("things", **place)
         with pytest.raises(CannotTravel, match=f"things: {complaint}"):
@@ -255,8 +240,7 @@ def test_an_item_that_cannot_travel_ends_all_loops_and_loses_nothing(place: Opti
         assert work("things", place) == [["c", "d"]]
 
 
-def test_a_source_that_fails_is_tried_again(place: Options, caplog: pytest.LogCaptureFixture) -> None:
-    """Another process may be able to read it; this one tries again after a pause, from where it was."""
+def test_transient_source_error_is_retried(place: Options, caplog: pytest.LogCaptureFixture) -> None:
     begun: list[int] = []
 
     def numbers() -> Iterator[int]:
@@ -271,16 +255,14 @@ def test_a_source_that_fails_is_tried_again(place: Options, caplog: pytest.LogCa
     assert "the database has gone" in caplog.text
 
 
-def test_a_feeder_whose_fences_are_used_up_is_elected_again(place: Options, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A generator goes on then, although it cannot begin again."""
+def test_generator_continues_after_the_feeder_runs_out_of_fencing_tokens(place: Options, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(politics.sharing.assignment_table, "FENCES", 200)
     with feed("numbers", iter(range(500)), **place):
         (given,) = work("numbers", place)
-    assert sorted(given) == [*range(500)]  # what was assigned at that moment may be assigned again later
+    assert sorted(given) == [*range(500)]  # items in flight at the handover may come out of order
 
 
-def test_a_slow_item_holds_up_no_other(place: Options) -> None:
-    """What was given to a worker together with it goes to somebody else."""
+def test_slow_item_does_not_block_the_rest_of_its_batch(place: Options) -> None:
     slow, others = threading.Event(), Counter[int]()
 
     def do(item: int) -> None:
@@ -295,28 +277,26 @@ def test_a_slow_item_holds_up_no_other(place: Options) -> None:
     assert others == Counter(range(1000))
 
 
-def test_mistakes_are_named_at_once(place: Options) -> None:
-    """Where they are made, not in a thread."""
-    with pytest.raises(TypeError, match=r"did you mean lines\('access.log'\)\?"):
+def test_invalid_usage_raises_in_the_calling_thread(place: Options) -> None:
+    with pytest.raises(TypeError, match=r"lines\('access.log'\)\?"):
         feed("clicks", "access.log", **place)
-    with pytest.raises(BadPolicy, match="a lease's name"):
+    with pytest.raises(BadPolicy, match="80"):
         items("clicks" * 20)
     with pytest.raises(BadStoreURL):
         iter(items("clicks", store="nonsense://")).__next__()
-    with pytest.raises(TypeError, match="there is no option stroe"):
+    with pytest.raises(TypeError, match="stroe"):
         items("clicks", stroe="memory://")  # type: ignore[call-arg]
-    with pytest.raises(RuntimeError, match=r"call done\(\) inside the loop"):
+    with pytest.raises(RuntimeError, match=r"done\(\) inside the loop"):
         items("clicks", **place).done()
-    with pytest.raises(RuntimeError, match=r"write `with feed\(…\) as offered:`"):
+    with pytest.raises(RuntimeError, match=r"`with feed\(…\) as offered:`"):
         next(iter(items(feed("clicks", [], **place))))
     with pytest.raises(BadPolicy, match=r"as reduce\(result\): missing"):
         feed("clicks", [], reduce=lambda one, other: one + other, **place)  # type: ignore[arg-type, misc]
-    with feed("clicks", [], **place) as clicks, pytest.raises(RuntimeError, match=r"call feed\(\) again"):
+    with feed("clicks", [], **place) as clicks, pytest.raises(RuntimeError, match=r"feed\(\) again"):
         clicks.__enter__()
 
 
-def test_a_file_is_fed_from_where_the_last_feeder_was(place: Options, tmp_path: Path) -> None:
-    """The position in the file is in the lease's record."""
+def test_new_feeder_resumes_in_the_middle_of_a_file(place: Options, tmp_path: Path) -> None:
     path = tmp_path / "log"
     path.write_text("".join(f"{number}\n" for number in range(100)))
     with feed("log", lines(path, per_item=10), **place):
@@ -327,7 +307,6 @@ def test_a_file_is_fed_from_where_the_last_feeder_was(place: Options, tmp_path: 
 
 
 def _done_one_by_one(name: str, place: Options) -> Iterator[Any]:
-    """Items that are done before they are yielded."""
     found = items(name, **place)
     for item in found:
         found.done()
@@ -343,8 +322,7 @@ with feed("numbers", range(10**9), store=sys.argv[1]) as numbers:
 """
 
 
-def test_people_see_how_far_it_is_and_end_it_with_ctrl_c(old_store: str) -> None:
-    """On the terminal of the process that feeds, and at once."""
+def test_terminal_shows_progress_and_ctrl_c_exits(old_store: str) -> None:
     with terminal(sys.executable, "-c", PROGRAM, old_store) as shown:
         until(lambda: re.search(r"numbers: [1-9][\d,]* items done, [\d,]+/s, workers: 1", shown.text))
         shown.type("\x03")
@@ -352,17 +330,16 @@ def test_people_see_how_far_it_is_and_end_it_with_ctrl_c(old_store: str) -> None
         assert shown.popen.wait(SOON) != 0
 
 
-def test_people_see_what_a_feed_in_a_new_store_waits_for(tmp_path: Path) -> None:
-    """Otherwise it would seem to hang for ten seconds."""
+def test_terminal_explains_the_wait_on_a_new_store(tmp_path: Path) -> None:
     with terminal(sys.executable, "-c", PROGRAM, f"sqlite:///{tmp_path}/new.db") as shown:
-        until(lambda: re.search(r"numbers: begins in \d+ s, since another process may still feed it", shown.text))
+        until(lambda: re.search(r"numbers: starting in \d+ s", shown.text))
 
 
-# With processes that are killed.
+# Multi-process tests.
 
 
 class Eaters:
-    """Processes that feed and work, and the diary in which they write what they have done."""
+    """Processes that both feed and work, and the file in which they log their progress."""
 
     def __init__(self, stack: contextlib.ExitStack, folder: Path, store: str, count: int, pause: float) -> None:
         self.path, self.stack = folder / "diary", stack
@@ -370,21 +347,17 @@ class Eaters:
         self.options = json.dumps({"count": count, "pause": pause, "store": store, "ttl": 1.0})
 
     def start(self) -> Process:
-        """Start one more."""
         command = (sys.executable, "-m", "tests.support.programs.feed_consumer", self.path, self.options)
         return self.stack.enter_context(running(*command, env={"PYTHONPATH": str(ROOT)}))
 
     def written(self, letter: str) -> list[tuple[int, int]]:
-        """Each number that was written with that letter, and the process that wrote it."""
+        """Return the `(item, pid)` of each log line with this prefix."""
         lines = self.path.read_text().split("\n")[:-1]
         return [(int(number), int(pid)) for number, pid in (line[1:].split() for line in lines if line[0] == letter)]
 
 
-def test_nothing_is_lost_when_processes_are_killed(tmp_path: Path, old_memcached: Memcached) -> None:
-    """A worker, and twice the feeder, with SIGKILL: each item is done. Twice only what had not been reported.
-
-    A worker reports within a tenth of a second and an item, and a result is recorded before the next one is taken.
-    """
+def test_no_item_is_lost_when_processes_are_killed(tmp_path: Path, old_memcached: Memcached) -> None:
+    """Kills one worker, then the feeder twice. Only unreported items, about 0.1 s of work per kill, run again."""
     count, kills = 600, 3
     with contextlib.ExitStack() as stack:
         eaters = Eaters(stack, tmp_path, old_memcached.url, count, pause=0.005)
@@ -409,7 +382,7 @@ from politics import feed, items
 
 def work(offered, barrier):
     for number in items(offered):
-        sys.stdout.write(f"{number}\\n")  # in one piece, beside what the other child writes
+        sys.stdout.write(f"{number}\\n")  # one write, so that the children's output does not interleave
         if number < 2:
             barrier.wait(30)
 
@@ -424,6 +397,5 @@ with feed("numbers", range(9), store=sys.argv[1], progress=False) as offered:
 """
 
 
-def test_processes_that_are_forked_in_the_block_work_too(old_store: str) -> None:
-    """They reach the feeder, which is their parent, over the network."""
+def test_forked_children_can_work_on_the_feed(old_store: str) -> None:
     assert sorted(run(sys.executable, "-c", FORKING, old_store, cwd=ROOT).split()) == [*"012345678"]

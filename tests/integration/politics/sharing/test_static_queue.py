@@ -1,4 +1,4 @@
-"""Workers that share the buckets of each slot, in processes that die, stop politely or fall asleep."""
+"""`StaticQueueWorker` processes that are killed, stopped or paused."""
 
 import json
 import re
@@ -23,14 +23,14 @@ Share = Callable[..., Stage]
 
 @pytest.fixture
 def share(make_stage: MakeStage) -> Share:
-    """Make the stage of this test; its workers share sixteen buckets in each slot. Their leases outlast it."""
+    """A stage whose workers share sixteen buckets, with leases that outlast the test."""
     return partial(
         make_stage, program="tests.support.programs.bucket_worker", buckets=BUCKETS, seconds=0.05, lease_ttl=600.0
     )
 
 
 def kill(stage: Stage, process: Process) -> Event:
-    """Kill a process in the middle of a bucket; return what the diary says of its beginning."""
+    """Kill a process in the middle of a bucket, and return that bucket's start event."""
     seen = len(stage.events("bucket", who=process.name))
     until(lambda: len(stage.events("bucket", who=process.name)) > seen)
     process.send(signal.SIGKILL)
@@ -40,19 +40,18 @@ def kill(stage: Stage, process: Process) -> Event:
 
 
 def count(stage: Stage, event: str, slot: int) -> Counter[int]:
-    """How often each bucket of a slot has such an event."""
+    """Count one kind of event per bucket in an iteration."""
     return Counter(each["bucket"] for each in stage.events(event, slot=slot))
 
 
-def test_every_bucket_is_done_and_none_twice_but_those_whose_workers_died(
+def test_all_buckets_finish_and_only_those_of_killed_workers_repeat(
     share: Share, old_memcached: Memcached
 ) -> None:
-    """Four processes; one is killed in a bucket, and then the leader in another one."""
-    until(lambda: int(old_memcached.stats()["uptime"]) > 7, "a store that knows that nobody has led before")
+    until(lambda: int(old_memcached.stats()["uptime"]) > 7, "a store old enough to rule out an earlier leader")
     stage = share(old_memcached.url, iteration_length=0.8, sticky=True, lease_ttl=2.0)
     stage.start(4)
     leader, _ = stage.elected()
-    until(lambda: any(each["slot"] > 1 for each in stage.events("done")))  # a busy machine may leave out the second
+    until(lambda: any(each["slot"] > 1 for each in stage.events("done")))  # a busy host may skip iteration 2
     other = next(process for process in stage.processes.values() if process is not leader)
     killed = [kill(stage, other), kill(stage, leader)]
     until(lambda: max(each["slot"] for each in stage.events("done")) > killed[-1]["slot"] + 1)
@@ -64,10 +63,9 @@ def test_every_bucket_is_done_and_none_twice_but_those_whose_workers_died(
         assert {(slot, bucket) for bucket in begun if begun[bucket] > 1} <= twice
 
 
-def test_a_worker_that_falls_asleep_loses_its_bucket_and_knows_it_when_it_wakes(
+def test_paused_worker_loses_its_bucket_and_notices_on_resume(
     share: Share, old_memcached: Memcached
 ) -> None:
-    """SIGSTOP: somebody else gets the bucket when the session has run out, and not before."""
     stage = share(old_memcached.url, seconds=1.5, lease_ttl=1.0, buckets=4, iteration_length=1.0)
     stage.start(3)
     leader, _ = stage.elected()
@@ -82,8 +80,7 @@ def test_a_worker_that_falls_asleep_loses_its_bucket_and_knows_it_when_it_wakes(
     assert not over["valid"]
 
 
-def test_who_is_stopped_gives_its_bucket_back_and_nobody_else_loses_one(share: Share, old_store: str) -> None:
-    """A worker and then the leader are stopped, with a lease of ten minutes: nobody waits for that."""
+def test_graceful_stop_returns_only_the_workers_own_bucket(share: Share, old_store: str) -> None:
     stage = share(old_store, buckets=4, seconds=3600.0)
     workers = {worker.name: worker for worker in (stage.thread(kind=Sharer) for _ in range(4))}
     until(lambda: len(stage.events("bucket")) == 4)
@@ -93,7 +90,7 @@ def test_who_is_stopped_gives_its_bucket_back_and_nobody_else_loses_one(share: S
         (mine,) = stage.events("bucket", who=name)
         workers[name].stop()
         stage.wait("over", who=name, bucket=mine["bucket"])
-    workers[third].seconds = 0.0  # it is in a bucket, and goes on with the others after that
+    workers[third].seconds = 0.0  # finishes its current bucket, then takes the returned ones
     workers[third].go_on.set()
     again = until(lambda: len(found := stage.events("bucket", takeover=True)) == 2 and found)
     assert {each["who"] for each in again} == {third}
@@ -101,10 +98,9 @@ def test_who_is_stopped_gives_its_bucket_back_and_nobody_else_loses_one(share: S
 
 
 @pytest.mark.parametrize(("on_error", "times"), [("done", 1), ("retry", 2)])
-def test_a_bucket_whose_work_fails_is_done_or_begun_again(
+def test_failed_bucket_follows_on_error(
     share: Share, old_store: str, on_error: str, times: int
 ) -> None:
-    """As `on_error` says; the others are done meanwhile."""
     stage = share(old_store, buckets=3, seconds=0.0, on_error=on_error)
     stage.thread(kind=Sharer, fails=1)
     stage.wait("elected")
@@ -112,8 +108,7 @@ def test_a_bucket_whose_work_fails_is_done_or_begun_again(
     assert count(stage, "bucket", 1) == {0: 1, 1: times, 2: 1}
 
 
-def test_a_leader_that_does_not_work_leaves_all_buckets_to_the_others(share: Share, old_store: str) -> None:
-    """Here it is the first of two."""
+def test_leader_gets_no_buckets_without_leader_works(share: Share, old_store: str) -> None:
     stage = share(old_store, buckets=4, seconds=0.0, leader_works=False)
     stage.thread(kind=Sharer)
     leader = stage.wait("elected")["who"]
@@ -122,8 +117,7 @@ def test_a_leader_that_does_not_work_leaves_all_buckets_to_the_others(share: Sha
     assert not stage.events("bucket", who=leader)
 
 
-def test_status_shows_who_has_which_bucket_and_how_many_are_done(share: Share, old_store: str) -> None:
-    """For people and for programs."""
+def test_status_shows_bucket_holders_and_progress(share: Share, old_store: str) -> None:
     stage = share(old_store, buckets=3, seconds=3600.0)
     worker = stage.thread(kind=Sharer)
     stage.wait("bucket")
@@ -131,20 +125,19 @@ def test_status_shows_who_has_which_bucket_and_how_many_are_done(share: Share, o
     known = until(lambda: (row := json.loads(politics(*command, "--json").out)[0]["buckets"])["items"] and row)
     (name,) = known["hands"]
     assert known == {"items": 3, "done": 0, "hands": {name: [0]}}
-    said = until(lambda: "0 of 3" in (said := politics(*command).said) and said)  # a busy leader may answer too late
+    said = until(lambda: "0 of 3" in (said := politics(*command).said) and said)  # a busy leader may time out
     assert "buckets: 0 of 3 done" in said
     assert re.search(f"{name} (leads|works), on bucket 0", said)
 
 
-def test_a_worker_with_another_number_of_buckets_gets_none(
+def test_worker_with_another_bucket_count_gets_none(
     share: Share, old_store: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The same bucket would be other work for it. When it leads, all of its own are done."""
     stage = share(old_store, seconds=0.0, lease_ttl=1.0, iteration_length=0.2, sticky=True)
     first = stage.thread(kind=Sharer, buckets=2)
     stage.wait("done", who=first.name)
     other = stage.thread(kind=Sharer, buckets=3)
-    until(lambda: "the leader has buckets=2 and this worker has 3" in caplog.text)
+    until(lambda: "the leader has buckets=2 but this worker has 3" in caplog.text)
     slot = stage.events("done")[-1]["slot"]
     until(lambda: stage.events("done")[-1]["slot"] > slot + 1)
     first.stop()

@@ -1,9 +1,9 @@
-"""How shards are divided: evenly, with the fewest moves, and whatever the members believed of each other before.
+"""Shard balancing is even, minimal in moves, and converges from any stale or wrong view.
 
-Members come and go while what they know of each other is late, partial and false. When the news is right again, all
-must come to rest, evenly, and a member that joins then must move no shard between others. Four rules are broken on
-purpose, and each is noticed.
+Members join and leave while their views are delayed, partial and wrong. Once the views are correct, the group must
+settle evenly, and a new member must move no shard between the others. Four rules are broken on purpose as a control.
 """
+
 
 import random
 from collections import Counter, deque
@@ -23,21 +23,20 @@ from politics.sharding import balance
 from politics.sharding.balance import NOBODY, AskFor, HandOver, Owner, TakeShard, next_move, read_owner, shares, spans
 
 LEASE, LEFT = 12, 5
-"""In rounds: a dead member's lease, and for how long a shard that was asked for is left to who has none."""
+"""In rounds: the lease of a dead member, and the reservation of a requested shard."""
 
 weights_of = st.dictionaries(st.text("abcdef", min_size=1), st.sampled_from([0.5, 1, 1, 1, 2, 3]), min_size=1)
 
 
 @given(st.integers(1, 300), weights_of, st.randoms(use_true_random=False))
 def test_shares_are_even(count: int, weights: dict[str, float], rng: random.Random) -> None:
-    """They add up, and moving one shard would make nobody's load smaller than the largest that it relieves."""
     found = shares(count, weights, {member: rng.randrange(count) for member in weights})
     assert sum(found.values()) == count
     assert is_even(found, weights)
 
 
 def is_even(found: Mapping[str, int], weights: Mapping[str, float]) -> bool:
-    """Whether no shard could move to a member that would then have less for its weight than its owner has now."""
+    """Whether no shard could move to a member that would then be less loaded than its owner is now."""
     return all(
         found[rich] / weights[rich] <= (found.get(poor, 0) + 1) / weights[poor] + 1e-9
         for rich, poor in permutations(weights, 2)
@@ -46,16 +45,14 @@ def is_even(found: Mapping[str, int], weights: Mapping[str, float]) -> bool:
 
 
 @given(st.integers(1, 300), weights_of)
-def test_who_joins_or_leaves_moves_no_shard_between_others(count: int, weights: dict[str, float]) -> None:
-    """Whoever has had its share keeps it, or a part of it, when somebody joins; nobody loses when somebody leaves."""
+def test_join_or_leave_moves_no_shard_between_other_members(count: int, weights: dict[str, float]) -> None:
     before = shares(count, weights, {})
     more = shares(count, {**weights, "new": 1}, before)
     assert all(more[member] <= before[member] for member in weights)
     assert all(shares(count, weights, more)[member] >= more[member] for member in weights)
 
 
-def test_what_is_done_next() -> None:
-    """Who has too many hands one over; who has too few takes a free one; who has none, and finds none, asks."""
+def test_next_move_hands_over_takes_or_asks() -> None:
     two = {"a": 1.0, "b": 1.0}
     assert next_move("aaab", two, "a", 0.99) == HandOver(2)
     assert next_move("aaab", two, "b", 0.5) is None
@@ -67,7 +64,7 @@ def test_what_is_done_next() -> None:
 
 
 class Crowd:
-    """Members that see the shards late, in part and wrongly, and act as the product does."""
+    """Members that follow `next_move` with delayed, partial and wrong views."""
 
     def __init__(self, count: int, seed: int) -> None:
         self.rng, self.now, self.moves = random.Random(seed), 0, 0
@@ -92,7 +89,7 @@ class Crowd:
         del self.seen[gone]
 
     def round(self) -> None:
-        """Each member that lives looks and acts once, in any order."""
+        """Let every live member poll and act once, in random order."""
         self.now += 1
         for shard, free_at in enumerate(self.free_at):
             if free_at and self.now >= free_at:
@@ -132,22 +129,22 @@ class Crowd:
                     return
 
     def rest(self) -> None:
-        """Let all news be right, and wait until nothing is left to do."""
+        """Make all views correct, and check that the group settles evenly."""
         self.quiet = True
         for _ in range(LEASE + 4 * LEFT):
             self.round()
         before, moves = list(self.owners), self.moves
         for _ in range(2 * LEFT):
             self.round()
-        assert (self.owners, self.moves) == (before, moves), "it never comes to rest"
+        assert (self.owners, self.moves) == (before, moves), "never settles"
         alive = {member: self.weights[member] for member in self.seen}
-        assert None not in self.owners, "a shard is left"
+        assert None not in self.owners, "a shard has no owner"
         assert is_even(Counter(filter(None, self.owners)), alive), f"uneven: {Counter(self.owners)}"
         self.quiet = False
 
 
 def attack(seed: int) -> None:
-    """Let members come and go among false news, and look at what becomes of it when the news is right."""
+    """Churn the membership under wrong views, then check the result under correct ones."""
     crowd = Crowd(seed % 60 + 1, seed)
     crowd.join()
     for _ in range(3):
@@ -159,7 +156,7 @@ def attack(seed: int) -> None:
                 crowd.leave(dead=chance < 0.13)
             crowd.round()
         crowd.rest()
-        # From here on the news is right. Only what must move does.
+        # From here on all views are correct, so only necessary moves happen.
         crowd.quiet, crowd.moves = True, 0
         before = list(crowd.owners)
         crowd.join()
@@ -175,8 +172,7 @@ def attack(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(0, 30, 2))
-def test_it_comes_to_rest_whatever_was_believed(seed: int) -> None:
-    """Members come and go while news is late, partial and false; once it is right, all is even and nothing moves."""
+def test_group_converges_from_any_view(seed: int) -> None:
     attack(seed)
 
 
@@ -184,22 +180,20 @@ _shares = shares
 
 
 def shares_by_name(count: int, weights: Mapping[str, float], held: Mapping[str, int]) -> dict[str, int]:
-    """Who has more now does not matter."""
+    """Ignores who currently holds a shard."""
     return _shares(count, weights, {})
 
 
 def shares_rounded(count: int, weights: Mapping[str, float], held: Mapping[str, int]) -> dict[str, int]:
-    """Everybody rounds down."""
     return {member: int(count * weight / sum(weights.values())) for member, weight in weights.items()}
 
 
 def shares_by_chance(count: int, weights: Mapping[str, float], held: Mapping[str, int]) -> dict[str, int]:
-    """Of two that could have the last one anybody gets it."""
+    """Breaks ties at random."""
     return _shares(count, weights, {member: random.randrange(count + 1) for member in weights})
 
 
 def without_asking(*arguments: Any) -> Any:
-    """A member that has nothing waits."""
     move = balance.next_move(*arguments)
     return None if isinstance(move, AskFor) else move
 
@@ -213,8 +207,7 @@ def without_asking(*arguments: Any) -> Any:
         ("next_move", without_asking),
     ],
 )
-def test_broken_rules_are_seen(name: str, instead: Callable[..., Any]) -> None:
-    """The same attack finds each of these within some seeds."""
+def test_broken_rules_are_detected(name: str, instead: Callable[..., Any]) -> None:
     place = patch.object(balance, name, instead) if name == "shares" else nullcontext()
     with place, patch.dict(globals(), {name: instead}), pytest.raises(AssertionError):
         deque(map(attack, range(30)), maxlen=0)
@@ -225,16 +218,14 @@ SPOILT = [("weight", 0), ("weight", "1"), ("weight", True), ("member", ""), ("me
 
 
 @pytest.mark.parametrize("note", [{}, *({**KNOWN, name: value} for name, value in SPOILT)])
-def test_a_record_names_its_owner(note: dict[str, Any]) -> None:
-    """If the note is not one of ours, it is the holder, with a weight of 1."""
+def test_owner_is_read_from_metadata_and_defaults_to_the_holder(note: dict[str, Any]) -> None:
     record = Record(1, "holder", 1, 1000, State.HELD, note=KNOWN)
     assert read_owner(record) == Owner("a", 2.5, 64)
     assert read_owner(record).note == KNOWN
     assert read_owner(replace(record, note=note)) == Owner("holder")
 
 
-def test_spans() -> None:
-    """Numbers in short, in their order."""
+def test_numbers_are_formatted_as_ranges() -> None:
     assert spans([20, 3, 0, 1, 2]) == "0-3,20"
     assert spans([]) == ""
     assert spans([5, 7]) == "5,7"

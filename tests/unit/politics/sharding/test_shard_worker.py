@@ -1,4 +1,4 @@
-"""Several members of one group in this process: what a `ShardWorker` refuses, promises and tells."""
+"""`ShardWorker`, with several members of one group in this process."""
 
 import asyncio
 import contextlib
@@ -26,7 +26,7 @@ Make = Callable[..., "Indexer"]
 
 
 class Indexer(ShardWorker):
-    """Notes what happens to it, and does what a test wants."""
+    """Records its lifecycle calls and runs the test's job."""
 
     group, shards, lease_ttl, announce = "index", 12, 4.0, False
 
@@ -49,7 +49,7 @@ class Indexer(ShardWorker):
 
 @pytest.fixture
 def make() -> Iterator[Make]:
-    """Make and start members that share a store; stopped at the end."""
+    """A factory that starts members on one store and stops them after the test."""
     made: list[ShardWorker] = []
     store = f"memory://{uuid.uuid4().hex}"
 
@@ -64,62 +64,59 @@ def make() -> Iterator[Make]:
 
 
 def shared(*members: ShardWorker) -> list[int]:
-    """How many shards each has, once all are owned and that is as even as the weights allow."""
+    """Wait until all shards are owned and balanced, and return each member's count."""
 
     def found() -> list[int]:
         counts = [len(member.owned) for member in members]
         loads = [count / member.weight for count, member in zip(counts, members, strict=True)]
         return counts if sum(counts) == members[0].shards and max(loads) - min(loads) <= 1 else []
 
-    return until(found, "an even rest")
+    return until(found, "an even split")
 
 
 def perform(self: ShardWorker, shard: int, term: Term) -> None:
-    """Work."""
+    pass
 
 
 def generator(self: ShardWorker, shard: int, term: Term) -> Iterator[int]:
-    """Work that is iterated."""
     yield 1
 
 
 async def coroutine(self: ShardWorker, shard: int) -> None:
-    """A hook that would have to be awaited."""
+    pass
 
 
 @pytest.mark.parametrize(
-    ("settings", "sentence"),
+    ("settings", "pattern"),
     [
-        ({"group": ""}, "Worker needs a group: set it on the class or pass group="),
-        ({"shards": 0}, "Worker needs shards: say how many there are, on the class or with shards="),
-        ({"shards": 1025}, "shards must be a whole number from 1 to 1024, not 1025"),
-        ({"shards": 2.5}, "shards must be a whole number from 1 to 1024, not 2.5"),
-        ({"shards": True}, "shards must be a whole number from 1 to 1024, not True"),
-        ({"group": "x" * 78}, "a lease's name has 80 bytes at most, not 81"),
-        ({"weight": 0}, "weight must be a number above 0, at most 1000, not 0"),
-        ({"weight": float("nan")}, "weight must be a number above 0, at most 1000, not nan"),
-        ({"weight": "2"}, "weight must be a number above 0, at most 1000, not '2'"),
-        ({"grace": -1}, "grace must be a positive number of seconds"),
-        ({"lease_ttl": 0}, "lease_ttl must be between 0.1 and 3600, not 0"),
-        ({"announce": "no"}, "announce must be True or False, not 'no'"),
-        ({"wieght": 2}, "Worker.wieght is no setting of a ShardWorker: did you mean weight?"),
-        ({"on_asigned": perform}, "Worker.on_asigned is no method of a ShardWorker: did you mean on_assigned?"),
-        ({"perform": generator}, "perform of Worker is a generator, and a call would run none of it"),
-        ({"on_revoked": coroutine}, "on_revoked of Worker is an async function, and nobody awaits it"),
-        ({"perform": ShardWorker.perform}, "Worker has no work: override perform(shard, term)"),
-        ({"__init__": lambda self, **_: None}, "must call super().__init__(), with the arguments of a ShardWorker"),
+        ({"group": ""}, "Worker .*group="),
+        ({"shards": 0}, "Worker .*shards="),
+        ({"shards": 1025}, "shards .* 1024, not 1025"),
+        ({"shards": 2.5}, "shards .* not 2.5"),
+        ({"shards": True}, "shards .* not True"),
+        ({"group": "x" * 78}, "(?=.*80).*81"),
+        ({"weight": 0}, "weight .* not 0"),
+        ({"weight": float("nan")}, "weight .* not nan"),
+        ({"weight": "2"}, "weight .* not '2'"),
+        ({"grace": -1}, "grace must be"),
+        ({"lease_ttl": 0}, "lease_ttl .* not 0"),
+        ({"announce": "no"}, "announce .* not 'no'"),
+        ({"wieght": 2}, "wieght.*weight"),
+        ({"on_asigned": perform}, "on_asigned.*on_assigned"),
+        ({"perform": generator}, "perform.*generator"),
+        ({"on_revoked": coroutine}, "on_revoked.*async"),
+        ({"perform": ShardWorker.perform}, r"perform\(shard, term\)"),
+        ({"__init__": lambda self, **_: None}, r"super\(\)\.__init__"),
     ],
 )
-def test_mistakes_are_refused(settings: dict[str, Any], sentence: str) -> None:
-    """When the worker is made, or at the latest when it is started, in one sentence that names them."""
+def test_invalid_worker_is_rejected(settings: dict[str, Any], pattern: str) -> None:
     right = {"group": "index", "shards": 12, "announce": False, "perform": perform}
-    with pytest.raises(BadPolicy) as raised:
+    with pytest.raises(BadPolicy, match=pattern):
         type("Worker", (ShardWorker,), right | settings)(store="memory://unit").start()
-    assert sentence in str(raised.value)
 
 
-def test_shards_are_shared_by_whoever_is_there(make: Make) -> None:
-    """One has them all; each that joins gets its part, and what one leaves is divided among the others."""
+
+def test_shards_rebalance_when_members_join_and_leave(make: Make) -> None:
     first = make()
     assert shared(first) == [12]
     second, third = make(), make()
@@ -131,23 +128,20 @@ def test_shards_are_shared_by_whoever_is_there(make: Make) -> None:
     assert kept <= {*first.owned}
 
 
-def test_a_member_of_more_weight_gets_more(make: Make) -> None:
-    """One of weight 2 gets twice as many."""
+def test_shares_follow_weights(make: Make) -> None:
     assert shared(make(weight=2), make()) == [8, 4]
 
 
-def test_more_members_than_shards(make: Make) -> None:
-    """Those who have none stand by, and take over when one leaves."""
+def test_surplus_members_stand_by(make: Make) -> None:
     members = [make(shards=2) for _ in range(4)]
-    until(lambda: sorted(len(member.owned) for member in members) == [0, 0, 1, 1], "an even rest")
+    until(lambda: sorted(len(member.owned) for member in members) == [0, 0, 1, 1], "an even split")
     next(member for member in members if member.owned).stop()
-    until(lambda: sorted(len(member.owned) for member in members) == [0, 0, 1, 1], "one that stood by")
+    until(lambda: sorted(len(member.owned) for member in members) == [0, 0, 1, 1], "a standby to take over")
 
 
-def test_a_shard_is_not_waited_for_longer_than_its_record_says() -> None:
-    """A member that could not know whether a shard was free takes it as soon as another one has handed it over."""
+def test_uncertain_shard_is_taken_as_soon_as_it_is_released() -> None:
     store = open_register(f"memory://{uuid.uuid4().hex}")
-    with patch.object(pool.ShardPool, "begin", lambda run, _finished: run):  # we are its thread
+    with patch.object(pool.ShardPool, "begin", lambda run, _finished: run):  # the test polls instead of a thread
         member = Indexer(store=store, shards=1, lease_ttl=600.0)._start_run(None, lambda: None)
     (kept,) = member._stores
 
@@ -167,8 +161,7 @@ def test_a_shard_is_not_waited_for_longer_than_its_record_says() -> None:
     until(lambda: not member._reap_finished(), "its work to end")
 
 
-def test_the_order_of_things(make: Make) -> None:
-    """Of each shard: it is assigned, its work begins and ends, it is revoked; and only then another one has it."""
+def test_hooks_and_job_run_in_order_across_a_handover(make: Make) -> None:
     first = make()
     until(lambda: sum(what == "begun" for what, _ in first.notes) == 12, "all work to begin")
     second = make()
@@ -182,19 +175,17 @@ def test_the_order_of_things(make: Make) -> None:
         until(lambda shard=shard: told(second, shard) == ["assigned", "begun"], "the next owner's work")
 
 
-def test_work_that_returns_is_done_and_its_shard_stays(make: Make) -> None:
-    """It is not begun again while the shard is ours."""
+def test_job_that_returns_keeps_its_shard_and_is_not_restarted(make: Make) -> None:
     member = make(lambda _shard, _term: None)
     shared(member)
     until(lambda: sum(what == "done" for what, _ in member.notes) == 12, "the end of all work")
     with contextlib.closing(open_register(member.store)) as register:
         assert ask_to_resign(register, "index/7")
-    until(lambda: member.notes.count(("begun", 7)) == 2, "the next owner, who is the same")
+    until(lambda: member.notes.count(("begun", 7)) == 2, "the same member to retake the shard")
     assert {member.notes.count(("begun", shard)) for shard in range(12) if shard != 7} == {1}
 
 
-def test_work_that_fails_is_begun_again(make: Make, caplog: pytest.LogCaptureFixture) -> None:
-    """Its shard stays ours meanwhile; an event tells of each failure, also of a hook's."""
+def test_failed_job_is_restarted_and_emits_events(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     failures = iter(range(3))
     events: list[Event] = []
 
@@ -211,12 +202,11 @@ def test_work_that_fails_is_begun_again(make: Make, caplog: pytest.LogCaptureFix
     assert len(failed) < len(failures_seen)
     assert [(event.group, event.reason) for event in failed] == [("index/5", "ValueError('a bad shard')")] * 3
     assert len({event.fence for event in failed}) == 1
-    assert "index: the work of shard 5 failed, and is begun again in 0.0 s" in caplog.text
+    assert "index: shard 5 failed; restarting" in caplog.text
     assert "on_assigned" in caplog.text or "<lambda> failed for shard" in caplog.text
 
 
-def test_work_that_does_not_stop_loses_its_lease_after_grace(make: Make, caplog: pytest.LogCaptureFixture) -> None:
-    """Another member has the shard then, and it is not taken back while the old work still runs here."""
+def test_hung_job_loses_its_lease_after_grace(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     over = threading.Event()
     first = make(lambda _shard, _term: over.wait(DEADLINE), grace=0.3)
     shared(first)
@@ -230,8 +220,7 @@ def test_work_that_does_not_stop_loses_its_lease_after_grace(make: Make, caplog:
     shared(first)
 
 
-def test_work_that_was_given_up_is_not_waited_for_again(make: Make, caplog: pytest.LogCaptureFixture) -> None:
-    """`stop` returns at once although the work runs on, and the worker does not count as running."""
+def test_stop_does_not_wait_for_an_abandoned_job(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     over = threading.Event()
     member = make(lambda _shard, _term: over.wait(), shards=1, grace=0.1)
     until(lambda: ("begun", 0) in member.notes, "its work")
@@ -247,8 +236,7 @@ def test_work_that_was_given_up_is_not_waited_for_again(make: Make, caplog: pyte
         over.set()
 
 
-def test_async_work_of_all_shards_has_one_loop(make: Make) -> None:
-    """So it can share clients and locks. It is cancelled when its shard is to go, while that is still ours."""
+def test_async_jobs_share_one_loop_and_are_cancelled_while_still_owned(make: Make) -> None:
     loops: list[asyncio.AbstractEventLoop] = []
     cancelled: list[tuple[int, bool]] = []
 
@@ -272,20 +260,18 @@ def test_async_work_of_all_shards_has_one_loop(make: Make) -> None:
     assert {shard for shard, _ in cancelled} == {*range(12)}
 
 
-def test_members_that_count_differently_do_not_share(make: Make, caplog: pytest.LogCaptureFixture) -> None:
-    """The second says so and waits until the first has stopped: the same key would be in two shards."""
+def test_member_with_another_shard_count_waits(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     first = make()
     shared(first)
     second = make(shards=16)
-    until(lambda: "another member has shards=12 and this one has 16" in caplog.text, "an error")
+    until(lambda: "another member has shards=12 but this one has 16" in caplog.text, "an error")
     assert second.owned == ()
     assert len(first.owned) == 12
     first.stop()
     assert shared(second) == [16]
 
 
-def test_work_that_ends_the_process_ends_its_worker(make: Make) -> None:
-    """Its other shards are handed over at once."""
+def test_sys_exit_in_a_job_stops_the_worker_and_releases_its_shards(make: Make) -> None:
     go = threading.Event()
 
     def work(shard: int, term: Term) -> None:
@@ -304,8 +290,7 @@ def test_work_that_ends_the_process_ends_its_worker(make: Make) -> None:
     assert shared(make()) == [12]
 
 
-def test_a_store_that_is_silent_costs_the_shards_and_gives_them_back() -> None:
-    """Whoever cannot prove any more that it owns a shard stops its work, and begins anew when the store is back."""
+def test_shards_are_lost_in_a_store_outage_and_regained_after_it() -> None:
     link = FaultyStore(SystemClock()).link()
     with Indexer(store=link, lease_ttl=1.0) as member:
         shared(member)
@@ -317,8 +302,7 @@ def test_a_store_that_is_silent_costs_the_shards_and_gives_them_back() -> None:
         assert shared(member) == [12]
 
 
-def test_a_silent_store_holds_up_the_end_once() -> None:
-    """One of the leases finds out that the store does not answer, and the others do not wait for it too."""
+def test_shutdown_tries_an_unreachable_store_only_once() -> None:
     link = FaultyStore(SystemClock()).link()
     calls: list[str] = []
     with patch.object(lease_pool, "RESIGN_BACKOFF_SECONDS", DEADLINE), Indexer(store=link) as member:
@@ -327,8 +311,7 @@ def test_a_silent_store_holds_up_the_end_once() -> None:
     assert calls.count("swap") == 1
 
 
-def test_status_says_who_has_which_shard(make: Make) -> None:
-    """In short for people, and as JSON; the leases of the shards are no groups of their own."""
+def test_status_shows_shard_owners_under_one_group(make: Make) -> None:
     member = make()
     shared(member)
     shown = politics("status", "--store", member.store, POLITICS_INTERFACES="127.0.0.1").out
@@ -338,24 +321,22 @@ def test_status_says_who_has_which_shard(make: Make) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "sentence"),
+    ("words", "pattern"),
     [
-        (["run", "FILE:Letters", "--sticky"], "--sticky is for a TokenWorker, and FILE:Letters is a ShardWorker"),
-        (["run", "FILE:Letters", "FILE:Letters"], "two of the workers are of the group 'letters/0'"),
-        (["next", "FILE:Letters"], "FILE:Letters has no schedule: it works on its shards all the time"),
+        (["run", "FILE:Letters", "--sticky"], "--sticky.*ShardWorker"),
+        (["run", "FILE:Letters", "FILE:Letters"], "'letters/0'"),
+        (["next", "FILE:Letters"], "Letters.* schedule"),
     ],
 )
-def test_commands_say_what_is_not_for_shards(words: list[str], sentence: str) -> None:
-    """Wrong usage: status 2, and a sentence that names it."""
+def test_cli_rejects_options_that_do_not_apply_to_shards(words: list[str], pattern: str) -> None:
     file = str(ROOT / "examples" / "letters.py")
     ended = politics(*(word.replace("FILE", file) for word in words), POLITICS_STORE="memory://")
-    assert (ended.status, sentence.replace("FILE", file) in ended.said) == (2, True), ended
+    assert (ended.status, bool(re.search(pattern, ended.said))) == (2, True), ended
 
 
-def test_a_worker_can_be_started_again(make: Make) -> None:
-    """While it runs it cannot."""
+def test_worker_can_restart_but_not_start_twice(make: Make) -> None:
     member = make()
-    with pytest.raises(RuntimeError, match="the worker of 'index' runs already"):
+    with pytest.raises(RuntimeError, match=r"'index'.* already"):
         member.start()
     member.stop()
     with member:

@@ -1,4 +1,4 @@
-"""Which consumer gets which item, and when an item is assigned again."""
+"""Assignment and reassignment of items."""
 
 import math
 
@@ -19,7 +19,7 @@ TIMEOUT, FENCE = 10.0, first_fence(7)
 
 
 def table(progress: Progress | None = None, size: int = 4, now: float = 0.0, again: bool = True) -> AssignmentTable:
-    """A table with two consumers, a and b, who have just come."""
+    """A table with new sessions for consumers a and b."""
     made = AssignmentTable(progress or Progress(), size=size, fence=FENCE, timeout=TIMEOUT, now=now, again=again)
     for consumer in "ab":
         made.join(consumer, f"host:{consumer}", {}, now)
@@ -27,12 +27,10 @@ def table(progress: Progress | None = None, size: int = 4, now: float = 0.0, aga
 
 
 def numbers(assignments: list[ItemAssignment]) -> list[int]:
-    """The items alone."""
     return [assignment.number for assignment in assignments]
 
 
-def test_each_item_is_assigned_once_in_order_and_with_a_larger_fence() -> None:
-    """Nobody gets what somebody else has, and the fences are above all of earlier leaders."""
+def test_items_are_assigned_once_in_order_with_increasing_fences() -> None:
     shared = table()
     assignments = shared.assign("a", 1, 0) + shared.assign("b", 2, 0) + shared.assign("a", 5, 0)
     assert numbers(assignments) == [0, 1, 2, 3]
@@ -41,8 +39,7 @@ def test_each_item_is_assigned_once_in_order_and_with_a_larger_fence() -> None:
     assert shared.assign("b", 1, 0) == []
 
 
-def test_it_is_over_when_all_items_are_done() -> None:
-    """In whichever order, and however often that is said."""
+def test_table_finishes_in_any_order_and_ignores_duplicate_reports() -> None:
     shared = table()
     for left, (number, fence, *_) in reversed([*enumerate(shared.assign("a", 4, 0))]):
         assert not shared.over
@@ -53,9 +50,8 @@ def test_it_is_over_when_all_items_are_done() -> None:
     assert shared.progress() == Progress(4, 4)
 
 
-@pytest.mark.parametrize("silent", [False, True], ids=["who has left", "who is silent"])
-def test_the_items_of_a_session_that_has_ended_are_assigned_again_as_takeovers(silent: bool) -> None:
-    """At once if the consumer has left. If it is silent, when its session has run out, and not before."""
+@pytest.mark.parametrize("silent", [False, True], ids=["left", "unresponsive"])
+def test_items_of_an_ended_session_are_reassigned_as_takeovers(silent: bool) -> None:
     shared = table()
     (first,) = shared.assign("a", 1, 0)
     shared.renew("b", 5)
@@ -70,8 +66,7 @@ def test_the_items_of_a_session_that_has_ended_are_assigned_again_as_takeovers(s
     assert not shared.renew("a", now)
 
 
-def test_work_that_is_done_counts_unless_somebody_else_has_it_now() -> None:
-    """A consumer that was silent comes back, and reports two items. One of them was assigned to another consumer."""
+def test_late_result_counts_unless_the_item_was_reassigned() -> None:
     shared = table()
     mine = shared.assign("a", 2, 0)
     shared.renew("b", 5)
@@ -81,8 +76,7 @@ def test_work_that_is_done_counts_unless_somebody_else_has_it_now() -> None:
     assert shared.progress().unfinished() == [0]
 
 
-def test_an_item_that_failed_is_assigned_to_others_first_after_pauses_that_grow() -> None:
-    """So no process spins on an item that always fails, and another one may be able to do it."""
+def test_failed_item_backs_off_and_goes_to_other_consumers_first() -> None:
     shared = table(size=1)
     (assignment,) = shared.assign("a", 1, 0)
     shared.end("a", 0, assignment.fence, ItemOutcome.FAILED, 0)
@@ -95,8 +89,7 @@ def test_an_item_that_failed_is_assigned_to_others_first_after_pauses_that_grow(
     assert shared.assign("a", 1, 3 * FIRST_PAUSE)
 
 
-def test_an_interrupted_item_is_given_up_where_nothing_may_run_twice() -> None:
-    """It counts as done, and this is reported."""
+def test_interrupted_item_counts_as_done_without_reassignment() -> None:
     shared = table(again=False, size=2)
     shared.assign("a", 1, 0)
     shared.leave("a", 0)
@@ -105,11 +98,10 @@ def test_an_interrupted_item_is_given_up_where_nothing_may_run_twice() -> None:
 
 
 OLD = Progress(mark=1, assigned=5, done=0b100, free=(4,))
-"""From an earlier leader: 0 and 3 are done, 4 is free, and 1 and 2 are in doubt."""
+"""From a previous leader: 0 and 3 are done, 4 is free, and 1 and 2 are in doubt."""
 
 
-def test_a_new_leader_waits_before_it_assigns_what_is_in_doubt() -> None:
-    """Until all sessions with the earlier leader have run out. It assigns all other items at once."""
+def test_new_leader_waits_only_for_items_in_doubt() -> None:
     shared = table(OLD, size=7)
     assert [assignment[::2] for assignment in shared.assign("a", 9, 0)] == [(4, True), (5, False), (6, False)]
     assert shared.assign("b", 9, TIMEOUT - 0.1) == []
@@ -117,8 +109,7 @@ def test_a_new_leader_waits_before_it_assigns_what_is_in_doubt() -> None:
     assert [assignment[::2] for assignment in shared.assign("b", 2, TIMEOUT)] == [(1, True), (2, True)]
 
 
-def test_work_on_an_item_in_doubt_counts_when_nobody_has_claimed_the_item() -> None:
-    """The consumer was silent for so long that another one may have got its item."""
+def test_result_for_an_item_in_doubt_counts_only_if_unclaimed() -> None:
     shared = table(Progress(assigned=2), size=2)
     for number in (0, 1):
         shared.end("a", number, 55, ItemOutcome.DONE, 1.0)
@@ -129,8 +120,7 @@ def test_work_on_an_item_in_doubt_counts_when_nobody_has_claimed_the_item() -> N
     assert (shared.progress().unfinished(), shared.returns) == ([1], [])
 
 
-def test_a_consumer_keeps_the_items_that_it_claims_in_time() -> None:
-    """With their fences. It cannot claim items that are done, free, or with another consumer."""
+def test_only_items_in_doubt_can_be_claimed() -> None:
     shared = table(OLD, size=7)
     assert shared.join("c", "host:c", {1: 55, 3: 56, 4: 57}, 1.0) == [1]
     assert shared.join("d", "host:d", {1: 55, 2: 58}, 1.0) == [2]
@@ -140,8 +130,7 @@ def test_a_consumer_keeps_the_items_that_it_claims_in_time() -> None:
     assert numbers(shared.assign("b", 9, TIMEOUT)) == [4, 5, 6]
 
 
-def test_a_consumer_whose_session_has_run_out_gets_no_items() -> None:
-    """It needs a new session. No item is lost."""
+def test_expired_session_gets_no_items() -> None:
     shared = table(size=1)
     with pytest.raises(LookupError):
         shared.assign("a", 1, TIMEOUT)
@@ -149,16 +138,14 @@ def test_a_consumer_whose_session_has_run_out_gets_no_items() -> None:
     assert numbers(shared.assign("a", 1, TIMEOUT)) == [0]
 
 
-def test_a_consumer_with_a_new_session_keeps_only_the_items_that_it_claims() -> None:
-    """It does not know of an item whose answer was lost."""
+def test_new_session_keeps_only_claimed_items() -> None:
     shared = table()
     (known,), _lost = shared.assign("a", 1, 0), shared.assign("a", 1, 0)
     assert shared.join("a", "host:a", {0: known.fence, 3: 1}, 1.0) == [0]
     assert numbers(shared.assign("b", 1, 1.0)) == [1]
 
 
-def test_the_items_of_the_leader_itself_end_with_its_lease() -> None:
-    """So its session never runs out, and its items are free for the next leader."""
+def test_leaders_own_session_never_expires_and_its_items_are_recorded_as_free() -> None:
     shared = table()
     shared.join("me", "host:me", {}, 0, own=True)
     assert numbers(shared.assign("me", 1, 0) + shared.assign("a", 1, 0)) == [0, 1]
@@ -168,8 +155,7 @@ def test_the_items_of_the_leader_itself_end_with_its_lease() -> None:
     assert shared.due(1000 * TIMEOUT) == math.inf
 
 
-def test_items_stay_within_a_window_above_the_first_that_is_not_done() -> None:
-    """So their progress fits into a record, however many items there are."""
+def test_assignments_stay_within_the_window() -> None:
     shared = table(size=3 * WINDOW)
     first, *_ = shared.assign("a", 3 * WINDOW, 0)
     assert shared.progress().assigned == WINDOW
@@ -177,8 +163,7 @@ def test_items_stay_within_a_window_above_the_first_that_is_not_done() -> None:
     assert numbers(shared.assign("a", 9, 0)) == [WINDOW]
 
 
-def test_a_leader_that_has_used_up_its_fences_assigns_no_more() -> None:
-    """The fences of the next leader are larger."""
+def test_leader_stops_assigning_when_out_of_fencing_tokens() -> None:
     shared = table(size=FENCES)
     shared.fence += FENCES - 2
     assert (numbers(shared.assign("a", 5, 0)), shared.spent) == ([0], True)

@@ -1,4 +1,4 @@
-"""What becomes of an item whose work fails: who tries it next, after which pause, and when it is set aside."""
+"""Retries and dead-lettering of failed feed items."""
 
 import inspect
 import json
@@ -23,7 +23,7 @@ TIMEOUT = 60.0
 
 
 def table(loops: str, items: int = 1, attempts: int = 3) -> GrowingTable:
-    """A table with so many items, and loops that were there before its feeder."""
+    """A table whose loops predate its feeder."""
     made = GrowingTable(Progress(), size=0, fence=first_fence(1), timeout=TIMEOUT, now=0.0, attempts=attempts)
     for loop in loops:
         made.join(loop, f"{loop}:1", {}, 0.0)
@@ -33,7 +33,7 @@ def table(loops: str, items: int = 1, attempts: int = 3) -> GrowingTable:
 
 
 def fail(found: GrowingTable, loop: str, now: float, *, ends: bool) -> ItemAttempts:
-    """Let a loop take the one item that is ready, and fail; `ends`: the error ends the loop."""
+    """Fail the one ready item on a loop. With `ends`, the error also ends the loop."""
     (assignment,) = found.assign(loop, 1, now)
     assert found.accept(loop, assignment.number, assignment.fence)
     trial = found.tried(assignment.number, loop, "host:1", "ValueError", None)
@@ -43,8 +43,7 @@ def fail(found: GrowingTable, loop: str, now: float, *, ends: bool) -> ItemAttem
     return trial
 
 
-def test_an_item_that_always_fails_is_set_aside() -> None:
-    """After pauses that grow, shorter for others than for the loop that has failed. Then the table is over."""
+def test_failing_item_is_dead_lettered_after_growing_backoffs() -> None:
     found = table("ab")
     fail(found, "a", 0.0, ends=False)
     assert found.assign("b", 1, 0.9 * FIRST_PAUSE) == found.assign("a", 1, 1.9 * FIRST_PAUSE) == []
@@ -54,8 +53,8 @@ def test_an_item_that_always_fails_is_set_aside() -> None:
     assert (trial.state, trial.attempts, found.aside, found.all_done) == (AttemptState.ASIDE, 3, 1, True)
 
 
-def test_nothing_is_set_aside_while_nothing_is_done() -> None:
-    """Unless all that are left have failed. A database may be restarted, and then every item fails."""
+def test_nothing_is_dead_lettered_until_another_item_succeeds() -> None:
+    """A database restart makes every item fail."""
     found = table("ab", items=3)
     for now in (0.0, 10.0, 20.0, 30.0):
         assert fail(found, "a", now, ends=False).state is AttemptState.TRIED
@@ -64,14 +63,13 @@ def test_nothing_is_set_aside_while_nothing_is_done() -> None:
         found.end("b", each.number, each.fence, ItemOutcome.DONE, 30.0)
     trial = fail(found, "a", 50.0, ends=False)
     assert (trial.state, trial.attempts) == (AttemptState.ASIDE, 5)
-    trials = [ItemAttempts(0, attempts=2, consumer="a")]  # and the feeder has died of it, too
+    trials = [ItemAttempts(0, attempts=2, consumer="a")]  # the item also crashed the previous feeder
     after = GrowingTable(Progress(), size=2, fence=first_fence(2), timeout=TIMEOUT, now=0.0, trials=trials, attempts=3)
     after.join("new", "new:1", {}, 0.0)
     assert fail(after, "new", 0.0, ends=False).state is AttemptState.TRIED
 
 
-def test_a_bad_item_does_not_end_all_loops() -> None:
-    """One other loop tries it, and then only loops that begin later. If none comes, it is set aside."""
+def test_poison_item_does_not_end_all_loops() -> None:
     found = table("abcd", attempts=9)
     fail(found, "a", 0.0, ends=True)
     fail(found, "b", 10.0, ends=True)
@@ -87,8 +85,7 @@ def test_a_bad_item_does_not_end_all_loops() -> None:
     assert trial.state is AttemptState.ASIDE
 
 
-def test_the_last_loop_is_spared() -> None:
-    """An item that has ended the other one would end it, too. But a process may die for any reason."""
+def test_last_loop_retries_after_a_crash_but_not_after_an_error() -> None:
     found = table("ab")
     fail(found, "a", 0.0, ends=True)
     assert found.assign("b", 1, 30.0) == []
@@ -100,8 +97,7 @@ def test_the_last_loop_is_spared() -> None:
     assert found.assign("b", 1, 0.0)
 
 
-def test_the_items_of_a_dead_worker_are_dealt_one_by_one() -> None:
-    """So we learn of which it has died. What it had not yet reported may be quick."""
+def test_items_of_a_dead_worker_are_assigned_singly() -> None:
     found = table("ab", 20)
     assert len(found.assign("a", 9, 0.0)) == 9
     found.leave("a", 0.0)
@@ -109,8 +105,7 @@ def test_the_items_of_a_dead_worker_are_dealt_one_by_one() -> None:
     assert [len(found.assign("b", 9, 0.0)) for _ in range(10)] == [1] * 9 + [9]
 
 
-def test_the_longest_trial_fits_into_a_record() -> None:
-    """And what nobody of us has written is ignored."""
+def test_largest_failure_history_fits_a_record_and_malformed_ones_are_ignored() -> None:
     trial = ItemAttempts(2**53, "p" * (MAX_POSITION - 2), 99, "ä" * 999, "h" * 64 + ":4194304", "c" * 16, order="f" * 8)
     shelf = FailureStore(open_register("memory://shelf"), "f" * 80)
     shelf.keep(trial)
@@ -123,15 +118,14 @@ def test_the_longest_trial_fits_into_a_record() -> None:
     assert place_of("letters", 0) == "letters/failed item 0"
 
 
-def test_an_error_is_told_in_a_line() -> None:
-    """With its cause."""
+def test_error_is_described_in_one_line_with_its_cause() -> None:
     error = ValueError("line 7\nand more")
     error.__cause__ = KeyError("name")
     assert told(error) == "ValueError: line 7 (caused by KeyError: 'name')"
 
 
 def left(seen: list[str]) -> Iterator[int]:
-    """Numbers, and why the loop over them is left."""
+    """Yield numbers, and record why the loop exited."""
     before = unowned()
     try:
         yield from range(3)
@@ -177,8 +171,7 @@ def returning(seen: list[str]) -> None:
 
 
 @pytest.mark.parametrize("loop", [raising, refused, wrapped, breaking, returning])
-def test_it_is_known_why_a_loop_was_left(loop: Callable[[list[str]], None]) -> None:
-    """Python does not say it: an error in the body looks like `break`."""
+def test_exception_in_a_loop_is_distinguished_from_break(loop: Callable[[list[str]], None]) -> None:
     seen: list[str] = []
     if loop in (breaking, returning):
         loop(seen)
@@ -201,8 +194,7 @@ def exiting(seen: list[str]) -> None:
 
 
 @pytest.mark.parametrize("loop", [interrupted, exiting])
-def test_ctrl_c_and_sys_exit_are_no_failures_of_an_item(loop: Callable[[list[str]], None]) -> None:
-    """So it has as many attempts as before."""
+def test_ctrl_c_and_sys_exit_are_not_item_failures(loop: Callable[[list[str]], None]) -> None:
     seen: list[str] = []
     with pytest.raises((KeyboardInterrupt, SystemExit)):
         loop(seen)

@@ -1,4 +1,4 @@
-"""What a consumer does with its items when coordinators change, or do not answer."""
+"""How a consumer handles coordinator changes and outages."""
 
 import threading
 from collections.abc import Mapping
@@ -17,7 +17,7 @@ TIMEOUT = 20.0
 
 
 class FakeConnection:
-    """A connection to a coordinator that answers as the test says."""
+    """A connection with scripted responses."""
 
     own = False
 
@@ -44,14 +44,14 @@ class FakeConnection:
         return [self.assignments.pop(0)] if wanted else []
 
     def cancel(self) -> None:
-        """Nothing waits."""
+        pass
 
     def close(self) -> None:
         self.closed.set()
 
 
 class Scene:
-    """A consumer and its connections. The test does what its two threads do."""
+    """A consumer and its connections, driven by the test instead of by threads."""
 
     def __init__(self) -> None:
         self.clock = FakeClock()
@@ -61,21 +61,19 @@ class Scene:
         )
 
     def join(self, notice: Notice, *assignments: ItemAssignment) -> FakeConnection:
-        """Let the consumer join a coordinator that has these items for it."""
+        """Join a coordinator that will hand out these assignments."""
         connection = self.connections[notice.address] = FakeConnection(self.clock, notice, [*assignments])
         self.consumer.hear(notice)
         self.consumer._join(notice)
         return connection
 
     def take(self) -> ItemTerm:
-        """Return the next item, which must be there."""
         item = self.consumer.take()
         assert item
         return item
 
 
-def test_a_consumer_keeps_its_item_when_its_coordinator_dies() -> None:
-    """It claims the item from the next coordinator. Then the session with that one counts."""
+def test_item_is_claimed_from_the_next_coordinator() -> None:
     scene = Scene()
     first = scene.join(Notice("one", 5, 7), ItemAssignment(3, 55, False))
     item = scene.take()
@@ -88,8 +86,7 @@ def test_a_consumer_keeps_its_item_when_its_coordinator_dies() -> None:
     assert not item.valid
 
 
-def test_an_item_whose_session_has_run_out_is_never_ours_again() -> None:
-    """We do not claim it, and its work is told to stop."""
+def test_item_is_lost_permanently_when_its_session_expires() -> None:
     scene = Scene()
     scene.join(Notice("one", 5, 7), ItemAssignment(3, 55, False))
     item = scene.take()
@@ -98,8 +95,7 @@ def test_an_item_whose_session_has_run_out_is_never_ours_again() -> None:
     assert (second.claims, item.valid, item.lost.is_set()) == ({}, False, True)
 
 
-def test_a_session_is_kept_when_the_record_says_nothing_new() -> None:
-    """The coordinator may have told us of the next round before the record did."""
+def test_stale_record_does_not_close_the_session() -> None:
     scene = Scene()
     connection = scene.join(Notice("one", 5, 7), ItemAssignment(3, 55, False))
     connection.notice = Notice("one", 5, 8)
@@ -113,8 +109,7 @@ def test_a_session_is_kept_when_the_record_says_nothing_new() -> None:
     assert connection.closed.is_set()
 
 
-def test_an_item_is_kept_when_the_machine_of_its_coordinator_gets_another_address() -> None:
-    """The consumer claims it at the new address, and only then ends the connection to the old one."""
+def test_item_is_kept_when_the_coordinator_changes_address() -> None:
     scene = Scene()
     before = scene.join(Notice("one", 5, 7), ItemAssignment(3, 55, False))
     item = scene.take()
@@ -124,8 +119,7 @@ def test_an_item_is_kept_when_the_machine_of_its_coordinator_gets_another_addres
     assert (before.closed.is_set(), after.claims, item.proof) == (True, {3: 55}, after.session_proof)
 
 
-def test_the_results_of_one_round_are_not_reported_in_the_next() -> None:
-    """There the same numbers stand for other work."""
+def test_results_are_not_reported_in_the_next_round() -> None:
     scene = Scene()
     scene.join(Notice("one", 5, 7), ItemAssignment(3, 55, False))
     scene.consumer.end(scene.take(), ItemOutcome.DONE)
@@ -135,7 +129,7 @@ def test_the_results_of_one_round_are_not_reported_in_the_next() -> None:
 
 
 class Silent:
-    """A connection to a coordinator that hangs as soon as somebody waits for an item."""
+    """A connection whose coordinator hangs at the first `exchange`."""
 
     own = False
 
@@ -146,29 +140,24 @@ class Silent:
     def join(
         self, _consumer: str, _session: int, _number: int, _claims: Mapping[int, int]
     ) -> tuple[int, int, list[int]]:
-        """Begin a session while the coordinator still answers."""
         return 1, 1, []
 
     def renew(self) -> None:
-        """Get no answer."""
         self.waited_for.wait()
         raise CoordinatorLost("silent")
 
     def exchange(self, _ended: FinishedItems, _wanted: int) -> list[ItemAssignment]:
-        """Wait for an answer that does not come."""
         self.waited_for.set()
         self.cancelled.wait()
         raise CoordinatorLost("cancelled")
 
     def cancel(self) -> None:
-        """End the wait."""
         self.cancelled.set()
 
     close = cancel
 
 
-def test_a_consumer_stops_at_once_while_it_waits_for_a_coordinator_that_hangs() -> None:
-    """Also when it knows that its session is lost, and there is no other coordinator."""
+def test_stop_interrupts_a_request_to_a_hung_coordinator() -> None:
     silent, looked_again = Silent(), threading.Event()
     connections = [silent]
 

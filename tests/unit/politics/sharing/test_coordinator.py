@@ -1,4 +1,4 @@
-"""When a coordinator keeps, prolongs and ends the sessions of consumers."""
+"""The lifecycle of sessions on a coordinator."""
 
 import pytest
 
@@ -13,13 +13,12 @@ TIMEOUT = 20.0
 
 @pytest.fixture
 def lead() -> LeaseTerm:
-    """The lease of a leader."""
     return World().leader()
 
 
 @pytest.fixture
 def coordinator(lead: LeaseTerm) -> Coordinator:
-    """A coordinator with four items, and no consumer yet."""
+    """A coordinator with four items and no consumers."""
     table = AssignmentTable(Progress(), size=4, fence=first_fence(lead.fence), timeout=TIMEOUT, now=lead._clock.now())
     return Coordinator(
         lead, table, 7, "own", works=True, record=lambda: lead.valid, clock=lead._clock, returned=lambda _returns: None
@@ -27,13 +26,11 @@ def coordinator(lead: LeaseTerm) -> Coordinator:
 
 
 def items(coordinator: Coordinator) -> dict[str, list[int]]:
-    """The items of each process."""
     found: dict[str, list[int]] = coordinator.look()["hands"]
     return found
 
 
-def test_a_session_ends_when_its_connection_is_closed_in_order(coordinator: Coordinator) -> None:
-    """Then the consumer has left. If the connection breaks, it may go on with its item."""
+def test_session_ends_on_a_clean_close_but_not_on_a_broken_connection(coordinator: Coordinator) -> None:
     for consumer, left, stays in (("a", False, True), ("b", True, False)):
         session = SessionStream(coordinator, consumer, f"host:{consumer}", 0, {})
         assert session.next_batch() == [coordinator.lead.fence, 7, []]
@@ -45,8 +42,7 @@ def test_a_session_ends_when_its_connection_is_closed_in_order(coordinator: Coor
         assert items(coordinator).get(f"host:{consumer}") == ([assignment.number] if stays else None)
 
 
-def test_a_consumer_cannot_end_a_session_that_it_never_knew_of(coordinator: Coordinator) -> None:
-    """It got no answer in time, and closed the connection. It still works on an item of its earlier session."""
+def test_closing_an_unconfirmed_session_keeps_its_items(coordinator: Coordinator) -> None:
     SessionStream(coordinator, "a", "host:a", 0, {}).next_batch()
     (assignment,) = coordinator.exchange("a", [], 1) or [None]
     assert assignment
@@ -57,8 +53,7 @@ def test_a_consumer_cannot_end_a_session_that_it_never_knew_of(coordinator: Coor
     assert items(coordinator) == {"host:a": [0]}
 
 
-def test_what_a_consumer_asked_in_an_earlier_session_is_refused(coordinator: Coordinator) -> None:
-    """It gets no item, nothing counts as done, and its old claims change nothing."""
+def test_requests_from_an_earlier_session_are_rejected(coordinator: Coordinator) -> None:
     SessionStream(coordinator, "a", "host:a", 7, {}, 2).next_batch()
     with pytest.raises(LookupError):
         coordinator.exchange("a", [(0, 1, "done", None)], 1, 1)
@@ -70,8 +65,7 @@ def test_what_a_consumer_asked_in_an_earlier_session_is_refused(coordinator: Coo
     assert items(coordinator) == {"host:a": [assignment.number]}
 
 
-def test_a_coordinator_refuses_everything_after_its_lease(coordinator: Coordinator) -> None:
-    """It neither prolongs sessions, nor begins new ones, nor assigns items."""
+def test_all_requests_are_rejected_after_the_lease_ends(coordinator: Coordinator) -> None:
     session = SessionStream(coordinator, "a", "host:a", 0, {})
     session.next_batch()
     coordinator.lead.resign()
@@ -83,8 +77,7 @@ def test_a_coordinator_refuses_everything_after_its_lease(coordinator: Coordinat
         SessionStream(coordinator, "b", "host:b", 0, {}).next_batch()
 
 
-def test_a_leader_that_hands_over_assigns_nothing_more(coordinator: Coordinator) -> None:
-    """The answer might not arrive, and the next leader would have to wait for two leases."""
+def test_nothing_is_assigned_during_a_handover(coordinator: Coordinator) -> None:
     SessionStream(coordinator, "a", "host:a", 0, {}).next_batch()
     coordinator.lead.ask_to_stop("asked to stop")
     coordinator.run()

@@ -1,4 +1,4 @@
-"""What a feeder writes into the record and reads there, and what its table does that one for buckets does not."""
+"""The feeder: its stored state, its assignment table and its coordinator."""
 
 import contextlib
 import json
@@ -35,7 +35,7 @@ TIMEOUT = 2.0
 
 
 def record(note: dict[str, Any], state: State = State.HELD) -> Record:
-    """A record with the longest of everything else."""
+    """A record whose other fields are as long as possible."""
     text = {"holder": "h" * 16, "host": "x" * MAX_HOST_LENGTH, "store": "s" * MAX_GENERATION_LENGTH}
     return Record(
         MAX_NUMBER - 1, seq=MAX_NUMBER, ttl_ms=3_600_000, state=state, pid=4**11, at_ms=2**41, note=note, **text
@@ -43,8 +43,7 @@ def record(note: dict[str, Any], state: State = State.HELD) -> Record:
 
 
 @pytest.mark.parametrize("over", [False, "w" * MAX_REASON])
-def test_the_longest_note_fits_into_the_longest_record(over: bool | str) -> None:
-    """So a feed never stops because its position is long, or its window full of gaps."""
+def test_largest_state_fits_the_largest_record(over: bool | str) -> None:
     mark = MAX_NUMBER - 2 * WINDOW
     full = Progress(mark, mark + WINDOW, (1 << WINDOW) - 32, tuple(range(mark, mark + MOST_FREE)))
     position = "p" * (MAX_POSITION - 2)
@@ -59,22 +58,20 @@ def test_the_longest_note_fits_into_the_longest_record(over: bool | str) -> None
     )
 
 
-def test_what_comes_before_a_position_has_a_sign_in_the_record() -> None:
-    """Beside the position, since earlier versions know the bare number only, and may feed next."""
+def test_checksum_is_stored_beside_the_bare_position() -> None:
+    """Older versions read only the number, and may become the next feeder."""
     note = json.loads(json.dumps(FeedState(Progress(3, 3), SignedPosition(300, 77)).note("")))
     found = FeedState.of(Record("x", "me", 1, 1, 1.0, State.HELD, note=note)).position
     assert (note["at"], found, found.sign) == (300, 300, 77)
 
 
-def test_a_vacant_record_may_be_older_than_the_last_assignment() -> None:
-    """Then no item counts as free, and nothing new is assigned for a while."""
+def test_vacant_record_marks_the_state_as_lost() -> None:
     state = FeedState(Progress(3, 9, free=(4, 5)), 3)
     assert FeedState.of(record(state.note("a"))) == state
     assert FeedState.of(record(state.note("a"), State.VACANT)) == replace(state, progress=Progress(3, 9), lost=True)
 
 
-def test_a_standby_remembers_what_the_store_has_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It goes on from the record that it has last seen, and not from an older one or from an empty cell."""
+def test_standby_resumes_from_the_last_state_it_saw_when_the_record_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     standby = feed("numbers", [], store="memory://lost")
     monkeypatch.setattr(standby, "_network", SimpleNamespace(address="a"), raising=False)
     seen = FeedState(Progress(30, 31, free=(30,)), 30)
@@ -85,13 +82,12 @@ def test_a_standby_remembers_what_the_store_has_lost(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("note", [{}, {"dealt": [1, 2]}, {"dealt": [0, 0, ""], "over": 7}, {"slot": 3}])
-def test_a_note_that_no_feeder_has_written_is_ignored(note: dict[str, Any]) -> None:
-    """The feed begins at the beginning."""
+def test_malformed_metadata_starts_a_new_feed(note: dict[str, Any]) -> None:
     assert FeedState.of(record(note)) == FeedState.of(None) == FeedState()
 
 
 def grown(size: int, progress: Progress = Progress()) -> GrowingTable:  # noqa: B008 - it is frozen
-    """A table with so many items, and two consumers."""
+    """A table with `size` items and consumers a and b."""
     table = GrowingTable(progress, size=progress.mark, fence=first_fence(1), timeout=TIMEOUT, now=0.0)
     for consumer in "ab":
         table.join(consumer, consumer, {}, 0.0)
@@ -100,8 +96,7 @@ def grown(size: int, progress: Progress = Progress()) -> GrowingTable:  # noqa: 
     return table
 
 
-def test_a_table_is_not_over_while_there_may_be_more() -> None:
-    """Only the source knows where the end is."""
+def test_table_is_not_finished_until_the_source_ends() -> None:
     table = grown(1)
     (assignment,) = table.assign("a", 1, 0)
     table.end("a", 0, assignment.fence, ItemOutcome.DONE, 0)
@@ -110,14 +105,12 @@ def test_a_table_is_not_over_while_there_may_be_more() -> None:
     assert table.over
 
 
-def test_no_consumer_gets_more_than_its_share() -> None:
-    """So all of them work, even if there are few items."""
+def test_consumer_gets_at_most_an_equal_share() -> None:
     table = grown(5)
     assert [len(table.assign(consumer, 256, 0)) for consumer in "abab"] == [3, 1, 1, 0]
 
 
-def test_reading_ahead_has_a_limit() -> None:
-    """For the items that wait, and for those above the low-water mark."""
+def test_read_ahead_is_limited() -> None:
     table = grown(3)
     assert not table.grow(3)
     table.assign("a", 1, 0)
@@ -125,16 +118,14 @@ def test_reading_ahead_has_a_limit() -> None:
     assert not grown(WINDOW).grow(2 * WINDOW)
 
 
-def test_a_free_item_is_assigned_when_it_has_been_read_again() -> None:
-    """The record has told the new feeder the number of the item, but not the item itself."""
+def test_free_item_is_assigned_only_after_it_is_reread() -> None:
     table = grown(0, Progress(2, 5, free=(2, 3)))
     assert table.assign("a", 9, 0) == []
     table.grow(9)
     assert [assignment.number for assignment in table.assign("a", 9, 0)] == [2]
 
 
-def test_a_result_counts_once() -> None:
-    """While the result is used, nobody gets the item, and a second report of it changes nothing."""
+def test_result_is_accepted_once() -> None:
     table = grown(1)
     (assignment,) = table.assign("a", 1, 0)
     assert table.accept("a", 0, assignment.fence)
@@ -145,8 +136,7 @@ def test_a_result_counts_once() -> None:
     assert not table.accept("a", 0, assignment.fence)
 
 
-def test_an_item_whose_result_is_refused_is_assigned_again() -> None:
-    """After a pause, as if the work had failed."""
+def test_item_is_retried_after_reduce_fails() -> None:
     table = grown(1)
     (assignment,) = table.assign("a", 1, 0)
     assert table.accept("a", 0, assignment.fence)
@@ -155,8 +145,7 @@ def test_an_item_whose_result_is_refused_is_assigned_again() -> None:
     assert [again.number for again in table.assign("b", 1, FIRST_PAUSE)] == [0]
 
 
-def test_an_item_that_was_not_begun_is_assigned_again_silently() -> None:
-    """There is no reason to report it."""
+def test_unstarted_item_is_reassigned_without_a_reason() -> None:
     table = grown(1)
     (assignment,) = table.assign("a", 1, 0)
     table.end("a", 0, assignment.fence, ItemOutcome.UNTOUCHED, 0)
@@ -165,13 +154,11 @@ def test_an_item_that_was_not_begun_is_assigned_again_silently() -> None:
 
 
 @given(st.integers(0, 256), st.floats(0, 1e6), st.integers(1, 256))
-def test_a_batch_is_never_empty_nor_too_long(done: int, seconds: float, most: int) -> None:
-    """And at most twice as long as the last one."""
+def test_batch_size_is_bounded_and_at_most_doubles(done: int, seconds: float, most: int) -> None:
     assert 1 <= batch(done, seconds, most) <= max(1, min(most, 2 * done))
 
 
-def test_a_batch_is_a_twentieth_of_a_second_of_work() -> None:
-    """Quick items come together, slow ones alone."""
+def test_batch_size_targets_50_ms_of_work() -> None:
     assert [batch(8, seconds, 256) for seconds in (0.0, 0.05, 0.1, 8.0)] == [16, 8, 4, 1]
 
 
@@ -183,7 +170,7 @@ def coordinator(
     attempts: int = 5,
     store: str = "memory://feeding",
 ) -> Iterator[FeedCoordinator]:
-    """A feeder of numbers, with the consumers a and b."""
+    """A running feeder with consumers a and b."""
     with Candidate(open_register(store), "numbers").campaign() as lead:
         source, clock = as_source(numbers), SystemClock()
         shelf = FailureStore(open_register(store), "numbers")
@@ -208,8 +195,7 @@ def coordinator(
         thread.join()
 
 
-def test_an_item_that_was_given_back_goes_to_a_consumer_that_waits() -> None:
-    """At once, although nothing is reported."""
+def test_returned_item_goes_to_a_waiting_consumer() -> None:
     with coordinator(range(1)) as feeding:
         assignments = feeding.exchange("a", [], 1)
         assert assignments
@@ -221,8 +207,7 @@ def test_an_item_that_was_given_back_goes_to_a_consumer_that_waits() -> None:
         assert again[0].data == "0"
 
 
-def test_a_result_is_used_before_the_record_says_that_its_item_is_done() -> None:
-    """So a feeder that dies at any moment loses no result. A second report changes nothing."""
+def test_result_is_reduced_once_before_its_item_is_recorded_as_done() -> None:
     seen: list[tuple[int, int]] = []
     with coordinator(range(3), lambda result: seen.append((result, feeding.state().progress.count()))) as feeding:
         ended: list[tuple[int, int, str, str | None]] = []
@@ -232,8 +217,7 @@ def test_a_result_is_used_before_the_record_says_that_its_item_is_done() -> None
         assert feeding.state().over is True
 
 
-def test_others_end_what_a_new_feeder_has_not_read_again() -> None:
-    """The record goes on from what was read. What has failed meanwhile is found again, when that is ordered."""
+def test_items_can_finish_or_fail_before_the_new_feeder_rereads_them() -> None:
     read = threading.Event()
 
     def slowly() -> Iterator[int]:
@@ -255,8 +239,7 @@ def test_others_end_what_a_new_feeder_has_not_read_again() -> None:
         assert (again.number, again.data) == (6, "106")
 
 
-def test_a_source_may_leave_out_what_is_done() -> None:
-    """As files that are moved away. Nobody gets an item that somebody has, and none is left out."""
+def test_source_may_omit_finished_items() -> None:
     left = [0, 2, 4, 5]
     newest = [each[1] for each in as_source(range(6)).begin(None) if each][-1]
     state = FeedState(Progress(0, 5, 0b01010, free=(0, 4)), newest=newest)
@@ -274,8 +257,7 @@ def test_a_source_may_leave_out_what_is_done() -> None:
         assert given == ["0", "4", "5"]
 
 
-def test_what_has_failed_is_known_again_where_others_are_left_out() -> None:
-    """So a bad file that has ended two loops does not end a third one."""
+def test_failure_history_survives_renumbering() -> None:
     source = as_source(range(6))
     first = source.start
     newest = [each[1] for each in source.begin(first) if each][-1]
@@ -289,8 +271,7 @@ def test_what_has_failed_is_known_again_where_others_are_left_out() -> None:
         assert [*feeding._table.trials] == [0]
 
 
-def test_a_source_may_leave_out_what_is_done_and_have_others() -> None:
-    """As a folder into which files are put meanwhile. The first item, which was not done, is found again."""
+def test_source_may_omit_finished_items_and_add_new_ones() -> None:
     files = ["a", "b", "c"]
     with coordinator(lambda: [*files], store="memory://more") as feeding:
         first, *others = [each for _ in range(3) for each in feeding.exchange("a", [], 1) or ()]
@@ -304,8 +285,7 @@ def test_a_source_may_leave_out_what_is_done_and_have_others() -> None:
 
 
 @pytest.mark.parametrize("number", [0.0, False, Decimal(0)])
-def test_a_stranger_cannot_make_an_item_disappear(number: Any) -> None:
-    """A value that is equal to the number of an item, but of another type, is refused. Then the item is still there."""
+def test_non_integer_item_number_is_rejected_and_the_item_is_kept(number: Any) -> None:
     with Candidate(open_register("memory://strangers"), "numbers").campaign() as lead:
         source, clock = as_source(range(1)), SystemClock()
         shelf = FailureStore(open_register("memory://strangers"), "numbers")
@@ -327,7 +307,7 @@ def test_a_stranger_cannot_make_an_item_disappear(number: Any) -> None:
         endpoint.join("stranger", "host:1", 0, []).next_batch()
         first = endpoint.exchange("stranger", [], 1)
         assert first
-        with pytest.raises(ValueError, match="whole numbers"):
+        with pytest.raises(ValueError, match="integers"):
             endpoint.exchange("stranger", [[number, first[0][1], "done", None]], 0)
         endpoint.join("stranger", "host:1", 0, []).next_batch()
         again = endpoint.exchange("stranger", [], 1)
@@ -339,7 +319,6 @@ def test_a_stranger_cannot_make_an_item_disappear(number: Any) -> None:
 
 @pytest.mark.parametrize("paused_after", ["_settle", "_record"])
 def test_last_result_is_acknowledged_when_the_coordinator_exits_first(paused_after, monkeypatch):
-    """The feed finishes while the consumer's last request is in progress. The result is recorded and acknowledged."""
     exhausted, recorded = threading.Event(), []
 
     def items():
@@ -386,16 +365,14 @@ def test_last_result_is_acknowledged_when_the_coordinator_exits_first(paused_aft
         ("x", [[1, 1, 1]]),
     ],
 )
-def test_a_message_that_no_worker_sends_is_refused_at_once(consumer: Any, ended: Any) -> None:
-    """Otherwise it would be kept in memory, or hold up the coordinator."""
-    with pytest.raises(ValueError, match=r"at most|parts"):
+def test_malformed_or_oversized_request_is_rejected(consumer: Any, ended: Any) -> None:
+    with pytest.raises(ValueError, match=r"at most|values"):
         Endpoint().exchange(consumer, ended, 0)
-    with pytest.raises(ValueError, match=r"at most|parts"):
+    with pytest.raises(ValueError, match=r"at most|values"):
         Endpoint().join(consumer, "host:1", 0, ended)
 
 
-def test_what_was_with_the_process_of_a_dead_feeder_is_dealt_again_first() -> None:
-    """Nobody else tells that this process has died. What is with others may be claimed for longer."""
+def test_items_held_in_a_dead_feeders_process_are_reassigned_first() -> None:
     progress = Progress(mark=0, assigned=6, done=0b000010)
     state = FeedState(progress, near=(0, 2, 3))
     assert FeedState.of(record(state.note("a"))).near == (0, 2, 3)
@@ -406,7 +383,7 @@ def test_what_was_with_the_process_of_a_dead_feeder_is_dealt_again_first() -> No
     assert table.assign("alive", 9, 0.9) == []
     assert table.due(0.9) == 1.0
     table.expire(1.0)
-    assert table.deaths == [(0, "")], "it may have died of the first one"
+    assert table.deaths == [(0, "")], "the first item is suspected of the crash"
     table.settle(table.tried(0, "", "", "its worker has died", None), 1.0)
     assert [each.number for _ in range(2) for each in table.assign("alive", 9, 1.0)] == [0, 2]
     assert table.renew("alive", 1.5)

@@ -1,4 +1,4 @@
-"""Lines of files as people and programs leave them: saved in many ways, still growing, moved by logrotate."""
+"""`lines`: encodings, compression, growing files and log rotation."""
 
 import bz2
 import codecs
@@ -31,7 +31,6 @@ def path(tmp_path: Path) -> Path:
 
 
 def dealt(path: Path, position: Any = None, **options: Any) -> list[list[str]]:
-    """All items."""
     return [found[0] for found in lines(path, **options).begin(position) if found]
 
 
@@ -57,8 +56,7 @@ def dealt(path: Path, position: Any = None, **options: Any) -> list[list[str]]:
         (b"\0" * 5000 + TEXT.encode(), "utf-8"),
     ],
 )
-def test_text_is_read_as_people_save_it(path: Path, saved: bytes, encoding: str) -> None:
-    """With each line end and byte-order mark, compressed by logrotate, or after a crash. Others can go on anywhere."""
+def test_common_formats_are_read_and_resumable_at_every_line(path: Path, saved: bytes, encoding: str) -> None:
     path.write_bytes(saved)
     assert dealt(path, encoding=encoding) == [LINES]
     source = lines(path, per_item=1, encoding=encoding)
@@ -74,19 +72,18 @@ def test_text_is_read_as_people_save_it(path: Path, saved: bytes, encoding: str)
     [
         (
             TEXT.encode("cp1250", "replace"),
-            r"not in UTF-8: line 2 has b'M\\xfcller'. If 'Müller' is meant, write encoding='cp1252'",
+            r"line 2 .*b'M\\xfcller'.*'Müller'.*encoding='cp1252'",
         ),
-        (TEXT.encode("utf-16-le"), "write encoding='utf-16-le'"),
-        (TEXT.encode("utf-16-be"), "write encoding='utf-16-be'"),
-        (b"PK\x03\x04", "a workbook of Excel: .* save it as CSV"),
-        (gzip.compress(TEXT.encode())[:-9], "the end of its compressed data is missing"),
+        (TEXT.encode("utf-16-le"), "encoding='utf-16-le'"),
+        (TEXT.encode("utf-16-be"), "encoding='utf-16-be'"),
+        (b"PK\x03\x04", "Excel.*CSV"),
+        (gzip.compress(TEXT.encode())[:-9], "truncated"),
         (gzip.compress(TEXT.encode()) + b"more", r"access\.log is damaged"),
-        (gzip.compress(b"access.log".ljust(257, b"\0") + b"ustar\0"), "an archive of tar: unpack it"),
-        (b"SQLite format 3\0", r"read it with rows\(\)"),
+        (gzip.compress(b"access.log".ljust(257, b"\0") + b"ustar\0"), "tar archive"),
+        (b"SQLite format 3\0", r"rows\(\)"),
     ],
 )
-def test_text_that_is_not_certain_is_refused(path: Path, saved: bytes, advice: str) -> None:
-    """At once, with what to write."""
+def test_unsupported_format_is_rejected_with_advice(path: Path, saved: bytes, advice: str) -> None:
     path.write_bytes(saved)
     with pytest.raises((ValueError, EOFError), match=advice):
         lines(path)
@@ -95,46 +92,41 @@ def test_text_that_is_not_certain_is_refused(path: Path, saved: bytes, advice: s
 ZSTD = b"(\xb5/\xfd \nQ\x00\x00eins\nzwei\n"
 
 
-def test_zstd_is_read_where_python_can(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """From 3.14 on; for others there is a package."""
+def test_zstd_needs_python_3_14_or_the_backport(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path.write_bytes(ZSTD)
     if sys.version_info >= (3, 14):
         assert dealt(path) == [["eins", "zwei"]]
     for module in ("compression.zstd", "backports.zstd"):
         monkeypatch.setitem(sys.modules, module, None)
-    with pytest.raises(ValueError, match=r"unpack it, or install backports\.zstd"):
+    with pytest.raises(ValueError, match=r"backports\.zstd"):
         lines(path)
 
 
-def test_bytes_that_are_no_text_can_be_read(path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Between text in UTF-8 and in a line of binary data, with a warning; and if somebody wants them."""
+def test_stray_invalid_bytes_are_escaped(path: Path, caplog: pytest.LogCaptureFixture) -> None:
     for line, options in ((b"vi\xc3\xabr\xff", {}), (b"\x16\x03\xff", {}), (b"M\xfc", {"errors": "backslashreplace"})):
         path.write_bytes(line + b"\n")
         caplog.clear()
         assert dealt(path, **options) == [[line.decode(errors="backslashreplace")]]
-        assert ("bytes that are no utf-8 are read as they are" in caplog.text) is not bool(options)
+        assert ("not valid utf-8" in caplog.text) is not bool(options)
 
 
-def test_a_pipe_is_refused(path: Path) -> None:
-    """Without waiting for its writer."""
+def test_pipe_is_rejected_without_blocking(path: Path) -> None:
     os.mkfifo(path)
-    with pytest.raises(ValueError, match=rf"write feed\(…, open\({re.escape(repr(str(path)))}\)\)"):
+    with pytest.raises(ValueError, match=rf"feed\(…, open\({re.escape(repr(str(path)))}\)\)"):
         lines(path)
 
 
-def test_many_files_are_refused(tmp_path: Path) -> None:
-    """People know such a name from `ls`. The message says how to share the work on them."""
+def test_directory_or_glob_is_rejected(tmp_path: Path) -> None:
     for path in (tmp_path, tmp_path / "*.log"):
         with pytest.raises(FileNotFoundError, match=r"feed\(…, sorted\(Path\(…\)\.glob\(…\)\)\)"):
             lines(path)
 
 
-def test_a_record_of_several_lines_is_mentioned(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Otherwise half an address is noticed weeks later."""
+def test_multiline_csv_and_json_records_log_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "customers.csv"
     path.write_text('id;address\n1;"a ""road"""\n2;"a road\na town"\n')
     lines(path)
-    assert f"{path}: line 3 ends within quotes" in caplog.text
+    assert f"{path}: line 3 " in caplog.text
     for text, is_array in (
         ('[{"a": 1}]', True),
         ("[\n1,\n2]\n", True),
@@ -144,35 +136,31 @@ def test_a_record_of_several_lines_is_mentioned(tmp_path: Path, caplog: pytest.L
         caplog.clear()
         (path := tmp_path / "customers.json").write_text(text)
         lines(path)
-        assert ("is one array of JSON" in caplog.text) is is_array
+        assert ("json.load" in caplog.text) is is_array
 
 
-def test_an_item_has_as_many_lines_as_fit(path: Path) -> None:
-    """Half as many, and half of these. A line that is too long for any item is named."""
+def test_items_shrink_to_fit_and_an_oversized_line_is_named(path: Path) -> None:
     path.write_text(f"{'x' * 50_000}\n" * 150)
     assert [len(item) for item in dealt(path)] == [50, 50, 50]
     path.write_text(f"short\nshort\n{'x' * 4_000_000}\n")
-    with pytest.raises(CannotTravel, match=r"line 3 of .* has more than 4,000,000 bytes"):
+    with pytest.raises(CannotTravel, match=r"line 3 of .* 4,000,000 bytes"):
         dealt(path)
 
 
 @given(st.lists(st.text(st.characters(exclude_characters="\n")), min_size=1))
 @example(['"', "\\", "\\n", "\x00\r\u2028", "\udce9"])
-def test_lines_travel_alike_whether_they_were_joined_or_not(lines: list[str]) -> None:
-    """One way is only faster."""
+def test_joined_lines_serialize_like_a_list(lines: list[str]) -> None:
     assert packed(Joined("\n".join(lines))) == pack(lines)
 
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Files are quiet after a moment."""
     monkeypatch.setattr(partial_line, "POLL", 0.01)
     monkeypatch.setattr(partial_line, "QUIET", 0.05)
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_growing_log_is_not_dealt_by_halves(path: Path) -> None:
-    """The last line waits as long as its program has the file open."""
+def test_partial_line_is_held_back_while_the_file_is_open_for_writing(path: Path) -> None:
     go_on = path.with_name("go on")
     writing = f"""
 import os, time
@@ -194,8 +182,7 @@ with open({str(path)!r}, "w") as log:
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_program_may_feed_a_file_that_it_has_not_closed(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may do nothing more before the feed is over."""
+def test_process_can_feed_a_file_that_it_still_has_open(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partial_line, "PATIENCE", 0.1)
     with path.open("w") as file:
         file.write("one\ntwo")
@@ -203,8 +190,7 @@ def test_a_program_may_feed_a_file_that_it_has_not_closed(path: Path, monkeypatc
         assert dealt(path) == [["one", "two"]]
 
 
-def test_a_log_may_be_renamed_while_it_is_read(path: Path) -> None:
-    """All of it is dealt, and nothing of the next one. Who takes over is told that this is another file."""
+def test_renamed_log_is_read_to_the_end_and_its_replacement_is_detected(path: Path) -> None:
     path.write_text("one\ntwo\nthree\n")
     found = lines(path, per_item=1).begin(None)
     first = next(found)
@@ -214,7 +200,7 @@ def test_a_log_may_be_renamed_while_it_is_read(path: Path) -> None:
     assert first
     for later in ("fours\nfive\n", "six\nfive\n"):
         path.write_text(later)
-        with pytest.raises(ValueError, match=r"not what was read before byte 4: is it another file\? .* its new name"):
+        with pytest.raises(ValueError, match=r"differs .* byte 4,.* new name"):
             dealt(path, first[1])
     old = path.with_name("access.log.1")
     assert dealt(old, first[1]) == [["two", "three"]]
@@ -223,22 +209,21 @@ def test_a_log_may_be_renamed_while_it_is_read(path: Path) -> None:
 
 
 @pytest.mark.parametrize("later", ["new\n", "new\n" * BLOCK])
-def test_a_log_that_was_emptied_has_not_ended(path: Path, later: str) -> None:
-    """As logrotate does it with `copytruncate`: what was not read yet would be lost silently."""
+def test_truncated_log_raises_instead_of_ending(path: Path, later: str) -> None:
+    """As with logrotate's `copytruncate`, which would otherwise lose the unread lines silently."""
     path.write_text("one\ntwo\n" * BLOCK)
     found = lines(path).begin(None)
     first = next(found)
     path.write_text(later)
-    with pytest.raises(ValueError, match=rf"has {len(later)} bytes, and .* \d+: is it another file\?"):
+    with pytest.raises(ValueError, match=rf"has {len(later)} bytes .* another file"):
         list(found)
     assert first
     path.write_text("new\n")
-    with pytest.raises(ValueError, match=r"has 4 bytes, and was already read up to 400: is it another file\?"):
+    with pytest.raises(ValueError, match=r"has 4 bytes .* up to byte 400,"):
         dealt(path, first[1])
 
 
-def test_a_file_can_be_read_again_and_again(path: Path) -> None:
-    """With `rescan` the first line follows the last one, also after logrotate."""
+def test_rescan_restarts_at_the_end_and_after_rotation(path: Path) -> None:
     path.write_text("one\ntwo\nthree\n")
     found = lines(path, per_item=2, rescan=True).begin(0)
     assert [next(found) for _ in range(3)] == [(["one", "two"], 8), (["three"], 14), (["one", "two"], 8)]

@@ -1,4 +1,4 @@
-"""How far numbered items are: written into the record, read from it, and refused if we have not written it."""
+"""Encoding and decoding of item progress."""
 
 import json
 from typing import Any
@@ -17,7 +17,6 @@ from politics.worker.slots import MAX_ERROR_BYTES, Failures
 
 @st.composite
 def progresses(draw: st.DrawFn) -> Progress:
-    """Any state of up to so many items."""
     mark = draw(st.integers(0, 10**12))
     assigned = mark + draw(st.integers(0, WINDOW))
     done = draw(st.integers(0, (1 << (assigned - mark)) - 1))
@@ -27,8 +26,7 @@ def progresses(draw: st.DrawFn) -> Progress:
 
 
 @given(progresses())
-def test_what_is_written_is_read_again(progress: Progress) -> None:
-    """Through the JSON of a record, for any state."""
+def test_progress_round_trips_through_json(progress: Progress) -> None:
     assert read(json.loads(json.dumps(progress.note()))) == progress
 
 
@@ -41,8 +39,7 @@ def test_what_is_written_is_read_again(progress: Progress) -> None:
     ],
     ids=str,
 )
-def test_a_note_that_we_have_not_written_is_refused(note: object) -> None:
-    """As a whole: no part of it is believed."""
+def test_malformed_progress_is_rejected(note: object) -> None:
     assert read(note) is None
 
 
@@ -51,8 +48,7 @@ HALF = Progress(0, WINDOW, int("10" * (WINDOW // 2), 2), (0, 2, 4, 6))
 
 
 @pytest.mark.parametrize("skips", [0, MAX_SKIP_ENTRIES])
-def test_the_progress_of_2048_items_fits_into_any_record(skips: int) -> None:
-    """With the longest host, trigger, orders and address, on a schedule, also while skipped ticks are reported."""
+def test_largest_progress_fits_the_largest_record(skips: int) -> None:
     at = 1764036000000
     skipped = tuple(Skip(at + n, 100, "interrupted") for n in range(skips))
     tick = Tick(
@@ -67,7 +63,7 @@ def test_the_progress_of_2048_items_fits_into_any_record(skips: int) -> None:
         attempts=Attempts(4),
         succeeded=at,
     )
-    note = ItemNote(tick.note(), lambda: f"remote://192.168.100.100:54321/{'x' * 16}", HALF, WINDOW)
+    note = ItemNote(tick.note(), lambda: f"remote://255.255.255.255:54321/{'x' * 16}", HALF, WINDOW)
     written: dict[str, Any] = dict(note(0.0))
     record = Record(
         fence=at, holder="h" * 32, seq=10**9, ttl_ms=3_600_000, state=State.HELD, host="h" * 64, pid=4_194_304,
@@ -75,16 +71,15 @@ def test_the_progress_of_2048_items_fits_into_any_record(skips: int) -> None:
     )  # fmt: skip
     data = record.encode()
     assert len(data) <= MAX_RECORD_BYTES
-    assert json.loads(data)["orders"] == record.orders, "they were left out, for want of room"
+    assert json.loads(data)["orders"] == record.orders, "the orders were dropped for lack of space"
     found = read(written[PROGRESS])
     assert found
     assert (found.mark, found.assigned, found.done) == (HALF.mark, HALF.assigned, HALF.done)
     assert written[COORDINATOR_KEY].startswith("remote://")
 
 
-def test_a_usual_note_leaves_nothing_out() -> None:
-    """Sixteen buckets and a skipped tick leave room for all."""
+def test_typical_metadata_is_not_trimmed() -> None:
     tick = Tick(1764036000000, skipped=(Skip(1764035000000, 3, "overrun"),), following=1764037000000)
     progress = Progress(3, 16, 0b1010, (3, 5))
-    written = ItemNote(tick.note(), lambda: "remote://10.0.0.5:54321/abcdefghijklmnop", progress, 16)(0.0)
+    written = ItemNote(tick.note(), lambda: "remote://192.0.2.5:54321/abcdefghijklmnop", progress, 16)(0.0)
     assert (written["skipped"], read(written[PROGRESS])) == ([[1764035000000, 3, "overrun"]], progress)

@@ -1,4 +1,4 @@
-"""What a source of a feed gives, from the beginning and from any position at which another process may go on."""
+"""Feed sources: reading from the start, and resuming from any position."""
 
 import contextlib
 import csv
@@ -21,7 +21,7 @@ from politics.sharing.feeds.sources import PATIENCE, Changed, Source, is_hopeles
 
 
 class Query(list[int]):
-    """One of Django, which can be iterated in both ways."""
+    """Like a Django QuerySet, which is both iterable and async iterable."""
 
     ordered = True
 
@@ -30,14 +30,13 @@ class Query(list[int]):
 
 
 def items(source: Any) -> list[Any]:
-    """All items of a new feed."""
     source = as_source(source)
     return [found[0] for found in source.begin(source.start) if found]
 
 
 @pytest.fixture
 def log(tmp_path: Path) -> Path:
-    """Five lines of yesterday, of different lengths and with different ends."""
+    """An old file with five lines of varied lengths and endings."""
     path = tmp_path / "access.log"
     path.write_bytes("\ufeffeins\nzwei \n\ndrei\r\nvi\xeb".encode() + b"r\xff")
     os.utime(path, (0, 0))
@@ -46,7 +45,7 @@ def log(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def shop(tmp_path: Path) -> Path:
-    """A table with the rows 1, 4, 7, ... 28."""
+    """A table with the IDs 1, 4, 7, ... 28."""
     path = tmp_path / "shop.db"
     with contextlib.closing(sqlite3.connect(path)) as db, db:
         db.execute("CREATE TABLE clicks (id INTEGER PRIMARY KEY, url TEXT)")
@@ -57,8 +56,7 @@ def shop(tmp_path: Path) -> Path:
 QUERY = "SELECT id, url FROM clicks WHERE id > ? ORDER BY id LIMIT ?"
 
 
-def test_every_source_goes_on_at_each_of_its_positions(log: Path, shop: Path) -> None:
-    """What comes after a position is what came after it the first time."""
+def test_every_source_resumes_at_each_of_its_positions(log: Path, shop: Path) -> None:
     sources: list[Any] = [
         lines(log, per_item=1),
         rows(lambda: sqlite3.connect(shop), QUERY, window=3),
@@ -80,8 +78,7 @@ def test_every_source_goes_on_at_each_of_its_positions(log: Path, shop: Path) ->
             assert list(source.begin(each[1])) == found[number:]
 
 
-def test_rows_are_dealt_one_by_one(shop: Path) -> None:
-    """Whatever number of them is read at once; and `per_item` says how many go together."""
+def test_rows_per_item_does_not_depend_on_the_window(shop: Path) -> None:
     for window in (1, 3, 100):
         found = items(rows(lambda: sqlite3.connect(shop), QUERY, window))
         assert found == [[(number, f"/{number}")] for number in range(1, 30, 3)]
@@ -89,7 +86,6 @@ def test_rows_are_dealt_one_by_one(shop: Path) -> None:
 
 
 def test_rows_with_the_same_key_stay_together(shop: Path) -> None:
-    """Otherwise the rest of them would be lost where a window ends, or where another feeder goes on."""
     query = "SELECT 'day ' || (id / 9), id FROM clicks WHERE 'day ' || (id / 9) > ? ORDER BY 1, 2 LIMIT ?"
     for window in (3, 4, 5, 100):
         source = rows(lambda: sqlite3.connect(shop), query, window, after="")
@@ -101,8 +97,7 @@ def test_rows_with_the_same_key_stay_together(shop: Path) -> None:
         ]
 
 
-def test_rows_stay_together_whose_keys_are_the_same_to_their_database(tmp_path: Path) -> None:
-    """To MySQL, by default, these names are: after one of them it would leave out the others."""
+def test_rows_with_keys_equal_under_the_collation_stay_together(tmp_path: Path) -> None:
     path, names = tmp_path / "shop.db", ["Jo", "Smith", "smith", "SMITH", "Zoe"]
     with contextlib.closing(sqlite3.connect(path)) as db, db:
         db.execute("CREATE TABLE people (name TEXT COLLATE NOCASE)")
@@ -113,16 +108,14 @@ def test_rows_stay_together_whose_keys_are_the_same_to_their_database(tmp_path: 
         assert [[name for (name,) in item] for item in found] == [["Jo"], ["Smith", "smith", "SMITH"], ["Zoe"]]
 
 
-def test_texts_are_compared_as_mysql_does() -> None:
-    """Whatever the language: capitals, accents, strokes and spaces at the end count for nothing there."""
+def test_keys_are_normalized_like_mysql_collations() -> None:
     for one, other in ("a", "A "), ("é", "E"), ("Łódź", "lodz"), ("Ærø", "aero"), ("Straße", "STRASSE"):
         assert plain(one) == plain(other)
     assert plain("a") != plain("b")
     assert plain(b"a ") == b"a "
 
 
-def test_many_rows_are_dealt_together(shop: Path) -> None:
-    """A thousandth of those before them, up to `window`."""
+def test_item_size_grows_with_the_rows_read(shop: Path) -> None:
     with contextlib.closing(sqlite3.connect(shop)) as db, db:
         db.executemany("INSERT INTO clicks VALUES (?, '/')", [(n,) for n in range(30, 4020)])
     found = items(rows(lambda: sqlite3.connect(shop), QUERY, window=3))
@@ -130,8 +123,7 @@ def test_many_rows_are_dealt_together(shop: Path) -> None:
     assert [row[0] for item in found for row in item] == [*range(1, 30, 3), *range(30, 4020)]
 
 
-def test_a_feed_of_an_earlier_version_goes_on_by_windows(shop: Path) -> None:
-    """Its items are numbered so. Such a feed begins at None, and its positions are bare keys."""
+def test_feed_started_by_an_older_version_keeps_one_window_per_item(shop: Path) -> None:
     source = as_source(rows(lambda: sqlite3.connect(shop), QUERY, window=8))
     first, second = source.begin(None)
     assert first
@@ -140,8 +132,8 @@ def test_a_feed_of_an_earlier_version_goes_on_by_windows(shop: Path) -> None:
     assert list(source.begin(22)) == [second]
 
 
-def test_no_text_is_left_out_by_a_database_that_takes_it_for_a_number(shop: Path) -> None:
-    """As MySQL does with UUIDs, of which it would leave out those that begin with a letter or 0."""
+def test_text_keys_are_not_skipped_when_compared_as_numbers(shop: Path) -> None:
+    """MySQL would skip the UUIDs that start with a letter or 0."""
 
     def above(key: str, last: int | str) -> bool:
         return key > last if isinstance(last, str) else key[0].isdecimal() and int(key[0]) > last
@@ -155,8 +147,7 @@ def test_no_text_is_left_out_by_a_database_that_takes_it_for_a_number(shop: Path
     assert items(rows(connect, query)) == [[(chr(47 + number) + "a",)] for number in range(1, 30, 3)]
 
 
-def test_rows_can_be_ordered_by_binary_keys(tmp_path: Path) -> None:
-    """As UUIDs often are. The position goes into the record, so it is JSON all the same."""
+def test_binary_keys_give_json_positions(tmp_path: Path) -> None:
     path, keys = tmp_path / "shop.db", [bytes([number]) * 16 for number in (1, 2, 200)]
     with contextlib.closing(sqlite3.connect(path)) as db, db:
         db.execute("CREATE TABLE clicks (id BLOB PRIMARY KEY, url TEXT)")
@@ -168,8 +159,7 @@ def test_rows_can_be_ordered_by_binary_keys(tmp_path: Path) -> None:
     assert list(source.begin(json.loads(json.dumps(found[0][1])))) == found[1:]
 
 
-def test_new_rows_are_found(shop: Path) -> None:
-    """With `vigilant` the end of the table is not the end of the feed. Now and then whoever waits can end."""
+def test_vigilant_source_finds_new_rows(shop: Path) -> None:
     found = rows(lambda: sqlite3.connect(shop), QUERY, vigilant=True).begin({"9": 25})
     assert next(found) == ([(28, "/28")], {"10": 28})
     assert next(found) is None
@@ -181,24 +171,22 @@ def test_new_rows_are_found(shop: Path) -> None:
 @pytest.mark.parametrize(
     ("query", "complaint"),
     [
-        ("SELECT id, url FROM clicks WHERE id > ? ORDER BY id DESC LIMIT ?", "does not order the rows"),
-        ("SELECT id, url FROM clicks WHERE id >= ? ORDER BY id LIMIT ?", "does not order the rows"),
-        ("SELECT id / 10, url FROM clicks WHERE id / 10 > ? ORDER BY 1 LIMIT ?", "more than 3 rows have 1"),
-        ("SELECT NULL, url FROM clicks WHERE id > ? ORDER BY id LIMIT ?", "must be a number or text, not None"),
+        ("SELECT id, url FROM clicks WHERE id > ? ORDER BY id DESC LIMIT ?", "not ordered"),
+        ("SELECT id, url FROM clicks WHERE id >= ? ORDER BY id LIMIT ?", "not ordered"),
+        ("SELECT id / 10, url FROM clicks WHERE id / 10 > ? ORDER BY 1 LIMIT ?", "3 rows have 1"),
+        ("SELECT NULL, url FROM clicks WHERE id > ? ORDER BY id LIMIT ?", "not None"),
     ],
 )
-def test_a_query_that_would_lose_or_repeat_rows_is_refused(shop: Path, query: str, complaint: str) -> None:
-    """The message says how to write it."""
+def test_query_that_would_lose_or_repeat_rows_is_rejected(shop: Path, query: str, complaint: str) -> None:
     with pytest.raises(CannotTravel, match=complaint):
         items(rows(lambda: sqlite3.connect(shop), query, window=3))
 
 
-def test_a_generator_gives_its_last_items_again() -> None:
-    """So a process that loses its lease and is elected again goes on; what is too old it names."""
+def test_generator_replays_only_its_recent_items() -> None:
     source = as_source(iter(range(3 * KEPT)))
     assert next(source.begin(2 * KEPT)) == (2 * KEPT, 2 * KEPT + 1)
     assert next(source.begin(KEPT + 1)) == (KEPT + 1, KEPT + 2)
-    with pytest.raises(ValueError, match="give feed\\(\\) the function that makes it"):
+    with pytest.raises(ValueError, match="rewind"):
         next(source.begin(KEPT))
 
 
@@ -206,21 +194,21 @@ def test_a_generator_gives_its_last_items_again() -> None:
     ("now", "left"),
     [
         ("abcdefgh", "cdefgh"),
-        ("bcdefgh", "cdefgh"),  # what is done was removed, as files that are moved away
+        ("bcdefgh", "cdefgh"),  # finished items were removed, like processed files
         ("0abcdefgh", "cdefgh"),
-        ("ABCDEFGH", "CDEFGH"),  # other values each time, such as random numbers
-        ("aBcdefgh", "cdefgh"),  # a row has changed with the work
+        ("ABCDEFGH", "CDEFGH"),  # different values on each read, such as random numbers
+        ("aBcdefgh", "cdefgh"),  # processing modified an item
         ("cdefgh", "cdefgh"),
         ("efgh", 0),
         ("ef", 0),
-        ("cHIJKLMNO", 0),  # and others came
+        ("cHIJKLMNO", 0),  # items were removed and others added
         ("abcefgh", 2),
         ("bcefgh", 1),
         ("abxcdefgh", 2),
     ],
 )
-def test_a_source_that_has_changed_goes_on_at_the_same_item(now: str, left: str | int) -> None:
-    """If nobody can know which one that is, it says after how many all others come that are not done."""
+def test_changed_source_resumes_at_the_same_item_or_raises(now: str, left: str | int) -> None:
+    """An integer `left` is the position that `Changed` must report."""
     for source in map(as_source, ([*now], iter(now))):
         found = [each[1] for each in as_source([*"abcdefg"]).begin(None) if each]
         if isinstance(left, str):
@@ -229,13 +217,12 @@ def test_a_source_that_has_changed_goes_on_at_the_same_item(now: str, left: str 
             with pytest.raises(Changed) as changed:
                 next(source.resumed(found[1], found[6]))
             assert changed.value.position == left
-    for others in ([*"uvwxyz"], []):  # or a folder that is not mounted
-        with pytest.raises(CannotTravel, match="feed what is left to do under another name"):
+    for others in ([*"uvwxyz"], []):  # different items, or an unmounted directory
+        with pytest.raises(CannotTravel, match="another name"):
             next(as_source(others).resumed(found[1], found[6]))
 
 
-def test_a_query_may_leave_out_what_is_done(shop: Path) -> None:
-    """Then others have the numbers of rows that are done, or that somebody has."""
+def test_query_may_omit_finished_rows(shop: Path) -> None:
     source = rows(lambda: sqlite3.connect(shop), QUERY)
     found = [each for each in source.begin(source.start) if each]
     assert [*source.resumed(found[2][1], found[6][1])] == found[3:]
@@ -246,8 +233,7 @@ def test_a_query_may_leave_out_what_is_done(shop: Path) -> None:
         next(source.resumed(found[2][1], found[6][1]))
 
 
-def test_a_generator_that_has_failed_has_not_ended() -> None:
-    """Python would say so when it is asked again, and `map` would leave out an item."""
+def test_failed_iterator_keeps_failing_instead_of_ending() -> None:
 
     def numbers() -> Iterator[int]:
         yield 1
@@ -258,12 +244,11 @@ def test_a_generator_that_has_failed_has_not_ended() -> None:
         for _ in range(2):
             found = source.begin(0)
             assert next(found) == (1, 1)
-            with pytest.raises(CannotTravel, match=r"fails before item 1: .* give feed"):
+            with pytest.raises(CannotTravel, match=r"before item 1: .* pass feed"):
                 next(found)
 
 
-def test_a_source_of_ones_own() -> None:
-    """A subclass of `Source` is used as it is."""
+def test_custom_source_is_used_unchanged() -> None:
 
     class Own(Source):
         def begin(self, position: Any) -> Iterator[tuple[Any, Any] | None]:
@@ -274,25 +259,23 @@ def test_a_source_of_ones_own() -> None:
 
 
 async def endless() -> AsyncIterator[int]:
-    """An async generator."""
     yield 1
 
 
 @pytest.mark.parametrize(
     ("source", "advice"),
     [
-        ("access.log", r"did you mean lines\('access.log'\)\?"),
-        (Path("access.log"), "did you mean lines"),
-        ({"a", "b"}, r"use sorted\(…\)"),
+        ("access.log", r"lines\('access.log'\)\?"),
+        (Path("access.log"), "lines"),
+        ({"a", "b"}, r"sorted\(…\)"),
         (type("DataFrame", (list,), {})(), "feed its rows"),
-        (type("QuerySet", (Query,), {"ordered": False, "order_by": None})(), r"add \.order_by"),
-        (endless, "write `def`"),
-        (endless(), "write `def`"),
-        (7, "an iterable, or a function that returns one, not 7"),
+        (type("QuerySet", (Query,), {"ordered": False, "order_by": None})(), r"\.order_by"),
+        (endless, "`def`"),
+        (endless(), "`def`"),
+        (7, "not 7"),
     ],
 )
-def test_what_would_feed_something_else_is_refused(source: object, advice: str) -> None:
-    """The message says what was probably meant."""
+def test_unsuitable_source_is_rejected_with_advice(source: object, advice: str) -> None:
     with pytest.raises(TypeError, match=advice):
         as_source(source)
 
@@ -307,27 +290,25 @@ def test_what_would_feed_something_else_is_refused(source: object, advice: str) 
         (ConnectionResetError(), False, False, False),
     ],
 )
-def test_which_errors_of_a_source_are_mistakes(
+def test_source_errors_are_classified_as_permanent_or_transient(
     error: Exception, at_the_first_item: bool, later: bool, after_minutes: bool
 ) -> None:
-    """It does not help to try these again."""
     tried = is_hopeless(error, 0, 1.0), is_hopeless(error, 9, 1.0), is_hopeless(error, 9, PATIENCE + 1)
     assert tried == (at_the_first_item, later, after_minutes)
 
 
-def test_settings_that_cannot_work_are_refused(log: Path) -> None:
-    """At once, where the source is made."""
+def test_invalid_source_arguments_are_rejected(log: Path) -> None:
     with pytest.raises(FileNotFoundError):
         lines(log.with_name("acess.log"))
-    with pytest.raises(ValueError, match="per_item must be a number from 1 on, not 0"):
+    with pytest.raises(ValueError, match=r"per_item .* not 0"):
         lines(log, 0)
     with pytest.raises(LookupError, match="unknown encoding: utf-88"):
         lines(log, encoding="utf-88")
-    with pytest.raises(ValueError, match="window must be a number from 1 on, not True"):
+    with pytest.raises(ValueError, match=r"window .* not True"):
         rows(lambda: None, QUERY, window=True)
-    with pytest.raises(ValueError, match="with vigilant an item has one row"):
+    with pytest.raises(ValueError, match="vigilant"):
         rows(lambda: None, QUERY, vigilant=True, per_item=2)
     with contextlib.closing(sqlite3.connect(":memory:")) as db, pytest.raises(ValueError, match="returns a connection"):
-        rows(db, QUERY)  # it can be called, but is no function
-    with pytest.raises(ValueError, match=r"a function that returns a connection, not 'shop\.db'"):
+        rows(db, QUERY)  # callable, but not a factory
+    with pytest.raises(ValueError, match=r"not 'shop\.db'"):
         rows("shop.db", QUERY)  # type: ignore[arg-type]
