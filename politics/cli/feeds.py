@@ -45,7 +45,7 @@ def list_(
         is_known = found or register.shard(feed).read(feed)
     if as_json:
         keys = ("item", "state", "attempts", "who", "error", "at")
-        out.print(json.dumps([{key: item.note()[key] for key in keys} for item in found]))
+        out.print(json.dumps([{key: item.encode()[key] for key in keys} for item in found]))
         return
     header = ("item", "state", "attempts", "worker", "error")
     rows = [(str(item.number), str(item.state), str(item.attempts), item.who or "-", item.error) for item in found]
@@ -68,7 +68,9 @@ def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption 
     Example: politics feeds retry letters
     """
     with open_store(store, servers) as register:
-        count = sum(item.state is AttemptState.ASIDE for item in FailureStore(register, check_name(feed)).read())
+        count = sum(
+            item.state is AttemptState.DEAD_LETTERED for item in FailureStore(register, check_name(feed)).read()
+        )
         number = secrets.token_hex(4)
         record = (
             write_orders(register, feed, lambda record: {**record.orders, RETRY_REQUEST_KEY: number}) if count else None

@@ -16,7 +16,7 @@ from typing import Any
 
 from election.record import Record
 
-NOBODY = ""
+RESERVED = ""
 """Stands in for the owner of a free shard that is currently left to other members."""
 
 
@@ -72,7 +72,7 @@ class AskFor:
 Move = TakeShard | HandOver | AskFor
 
 
-def shares(count: int, weights: Mapping[str, float], held: Mapping[str, int]) -> dict[str, int]:
+def fair_shares(count: int, weights: Mapping[str, float], held: Mapping[str, int]) -> dict[str, int]:
     """Return each member's share of `count` shards.
 
     Uses the D'Hondt method: each shard in turn goes to the member with the highest weight per shard, counting that
@@ -86,49 +86,49 @@ def shares(count: int, weights: Mapping[str, float], held: Mapping[str, int]) ->
     """
     total = math.fsum(weights.values())
     # Start from a lower bound, so that only a few shards are allocated one by one.
-    found = {member: math.floor(count * weight / total) for member, weight in weights.items()}
+    result = {member: math.floor(count * weight / total) for member, weight in weights.items()}
 
-    def place(member: str) -> tuple[float, bool, str]:
-        part = found[member]
+    def priority(member: str) -> tuple[float, bool, str]:
+        part = result[member]
         return -weights[member] / (part + 1), held.get(member, 0) <= part, member
 
-    queue = [place(member) for member in found]
+    queue = [priority(member) for member in result]
     heapq.heapify(queue)
-    for _ in range(count - sum(found.values())):
+    for _ in range(count - sum(result.values())):
         member = queue[0][-1]
-        found[member] += 1
-        heapq.heapreplace(queue, place(member))
-    return found
+        result[member] += 1
+        heapq.heapreplace(queue, priority(member))
+    return result
 
 
-def next_move(owners: Sequence[str | None], weights: Mapping[str, float], me: str, chance: float) -> Move | None:
+def next_move(owners: Sequence[str | None], weights: Mapping[str, float], me: str, draw: float) -> Move | None:
     """Return the next move of member `me`, or None if it has its share or must wait.
 
     Args:
-        owners: the owner of each shard; None if it is free, `NOBODY` if it is left to others.
+        owners: the owner of each shard; None if it is free, `RESERVED` if it is left to others.
         weights: the weights of all owners and of `me`.
         me: this member's ID.
         draw: a random number in [0, 1), so that members pick different shards.
     """
     held = Counter(owner for owner in owners if owner)
-    share = shares(len(owners), weights, held)
+    share = fair_shares(len(owners), weights, held)
 
     def one_of(wanted: Iterable[str | None]) -> int | None:
-        found = [shard for shard, owner in enumerate(owners) if owner in wanted]
-        return found[int(chance * len(found))] if found else None
+        result = [shard for shard, owner in enumerate(owners) if owner in wanted]
+        return result[int(draw * len(result))] if result else None
 
     if held[me] > share[me] and (shard := one_of([me])) is not None:
         return HandOver(shard)
     if held[me] < share[me]:
         if (shard := one_of([None])) is not None:
             return TakeShard(shard)
-        rich = [member for member in weights if held[member] > share[member]]
-        if not held[me] and (shard := one_of(rich)) is not None:
+        overloaded = [member for member in weights if held[member] > share[member]]
+        if not held[me] and (shard := one_of(overloaded)) is not None:
             return AskFor(shard)
     return None
 
 
-def spans(numbers: Iterable[int]) -> str:
+def format_ranges(numbers: Iterable[int]) -> str:
     """Format numbers as sorted ranges, such as `0-15,20`."""
     runs = [[number for _, number in run] for _, run in groupby(enumerate(sorted(numbers)), lambda p: p[1] - p[0])]
     return ",".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)

@@ -6,31 +6,40 @@ from typing import Any
 from election import BadPolicy
 from election.errors import BadRecord
 from election.record import Record, State
-from politics.sharding.balance import read_owner, shard_lease_name, spans
+from politics.sharding.balance import format_ranges, read_owner, shard_lease_name
 
-Look = Callable[[str], Record | None]
-"""Returns a lease's record, like `election.look`."""
+RecordReader = Callable[[str], Record | None]
+"""Returns a lease's record, like `election.read_record`."""
 
-TRIES = 3
+SHARD_COUNT_PROBES = 3
 """How many records to try for the shard count, since the store may have lost the first."""
 
 
-def count_shards(look: Look, group: str) -> int:
+def count_shards(read_record: RecordReader, group: str) -> int:
     """Return a group's shard count, or 0 if it is not known to be sharded.
 
     Raises:
         StoreUnavailable: the store is unreachable.
     """
-    return next((count for shard in range(TRIES) if (count := _count(_try(look, shard_lease_name(group, shard))))), 0)
+    return next(
+        (
+            count
+            for shard in range(SHARD_COUNT_PROBES)
+            if (count := _shard_count(_read_or_none(read_record, shard_lease_name(group, shard))))
+        ),
+        0,
+    )
 
 
-def read_shard_records(look: Look, group: str) -> list[Record | None]:
+def read_shard_records(read_record: RecordReader, group: str) -> list[Record | None]:
     """Return the record of each shard in order, with None for missing or unreadable ones.
 
     Raises:
         StoreUnavailable: the store is unreachable.
     """
-    return [_try(look, shard_lease_name(group, shard)) for shard in range(count_shards(look, group))]
+    return [
+        _read_or_none(read_record, shard_lease_name(group, shard)) for shard in range(count_shards(read_record, group))
+    ]
 
 
 def describe_ownership(records: Sequence[Record | None], now: float) -> dict[str, Any]:
@@ -48,18 +57,18 @@ def describe_ownership(records: Sequence[Record | None], now: float) -> dict[str
             "pid": held[0][1].pid,
             "weight": read_owner(held[0][1]).weight,
             "count": len(held),
-            "shards": spans(shard for shard, _ in held),
+            "shards": format_ranges(shard for shard, _ in held),
         }
         for held in owners.values()
     ]
     return {
         "count": len(records),
-        "free": spans(free),
+        "free": format_ranges(free),
         "owners": sorted(rows, key=lambda row: (row["host"], row["pid"])),
     }
 
 
-def groups_of(look: Look, names: Iterable[str]) -> set[str]:
+def groups_of(read_record: RecordReader, names: Iterable[str]) -> set[str]:
     """Return the groups that own these leases, collapsing the leases of shards into their group.
 
     Raises:
@@ -69,17 +78,17 @@ def groups_of(look: Look, names: Iterable[str]) -> set[str]:
     for name in names:
         group, _, shard = name.rpartition("/")
         if shard.isdecimal() and group and group not in known:
-            known[group] = bool(count_shards(look, group))
+            known[group] = bool(count_shards(read_record, group))
         found.add(group if shard.isdecimal() and known.get(group) else name)
     return found
 
 
-def _try(look: Look, name: str) -> Record | None:
+def _read_or_none(read_record: RecordReader, name: str) -> Record | None:
     try:
-        return look(name)
+        return read_record(name)
     except (BadRecord, BadPolicy):  # a store may also list keys that are not valid group names
         return None
 
 
-def _count(record: Record | None) -> int:
+def _shard_count(record: Record | None) -> int:
     return read_owner(record).shards if record else 0

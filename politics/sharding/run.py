@@ -30,16 +30,16 @@ from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
 from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, WorkDeadline
 from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, close_stale_django_connections, run_work
 from politics.sharding.balance import (
-    NOBODY,
+    RESERVED,
     AskFor,
     HandOver,
     Move,
     Owner,
     TakeShard,
+    format_ranges,
     next_move,
     read_owner,
     shard_lease_name,
-    spans,
 )
 from politics.worker.agenda import Assignment
 from politics.worker.campaign import Announcer
@@ -50,14 +50,14 @@ log = logging.getLogger("politics")
 
 ShardWork = Callable[[int, Term], object]
 
-FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
+FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 1.0, 60.0
 """The backoff before a shard's failed job is restarted."""
 RESERVED_POLLS = 5
 """How long a requested shard is reserved for members that have none.
 
 Otherwise its last owner, which is the first to see it free, would take it back.
 """
-UNWANTED_POLLS = 10
+UNCLAIMED_POLLS = 10
 """Any member takes a shard that has been free this long: its rightful owner may be stuck in a hung job."""
 
 
@@ -89,13 +89,13 @@ class ShardWatch(LeaseWatch):
         """Whether the previous owner may have been interrupted mid-job."""
         self.asked = False
         """Whether the shard is being handed over on request."""
-        self.try_at = 0.0
+        self.retry_at = 0.0
         """The clock time of the next attempt to take the shard."""
         self.hook_failures = 0
         """How many times in a row `on_assigned` has raised for this shard."""
         self.offered = False
         """Whether the shard was released because of that, and no other member has kept it since."""
-        self.end_by = math.inf
+        self.stop_deadline = math.inf
         """The deadline for the job to return, once it has been asked to stop."""
 
     def owner(self, now: float) -> Owner | None:
@@ -106,13 +106,13 @@ class ShardWatch(LeaseWatch):
         return read_owner(view.record)
 
     @property
-    def is_asked_for(self) -> bool:
+    def is_requested(self) -> bool:
         """Whether a handover request for this shard is pending."""
         return self.candidate.view.record is not None and self.candidate.view.record.asked
 
     def may_take(self, now: float, me: str, idle: bool) -> bool:
         """Return whether this member may try to take the shard once it is free. `idle` means that it holds none."""
-        if now < max(self.try_at, self.pause_until) or self.abandoned or self.bad_record.trouble:
+        if now < max(self.retry_at, self.pause_until) or self.abandoned or self.bad_record.trouble:
             return False
         view, policy = self.candidate.view, self.candidate.policy
         if view.record is None or not view.record.note.get("asked") or now >= view.since + RESERVED_POLLS * policy.poll:
@@ -127,15 +127,15 @@ class ShardWatch(LeaseWatch):
         if not is_own_takeover(view, self.candidate.id):
             if not wanted:
                 return None
-            silent = view.record is not None and view.record.state is State.HELD
-            self.takeover = silent or may_be_lost(view.fence > 0, view, self.candidate.policy, now)
+            expired = view.record is not None and view.record.state is State.HELD
+            self.takeover = expired or may_be_lost(view.fence > 0, view, self.candidate.policy, now)
             self.asked = False
         return lambda _now: {**owner.note, "asked": True} if self.asked else owner.note
 
     def end(self) -> None:
         """Record that the job has ended."""
         super().end()
-        self.end_by = math.inf
+        self.stop_deadline = math.inf
 
 
 class ShardPool(MultiLeaseRun[ShardWatch]):
@@ -184,9 +184,9 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         )
         self._worker, self._work_on, self._limit = worker, work, limit
         self._owner = Owner(member, worker.weight, worker.shards)
-        self._asked: dict[PolledStore[ShardWatch], tuple[ShardWatch, int]] = {}
-        self._told: tuple[int, ...] = ()
-        self._other_count = LogThrottle(log, clock)
+        self._requested: dict[PolledStore[ShardWatch], tuple[ShardWatch, int]] = {}
+        self._logged_shards: tuple[int, ...] = ()
+        self._mismatch_log = LogThrottle(log, clock)
 
     @property
     def owned(self) -> tuple[int, ...]:
@@ -207,21 +207,21 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             if watch.lead:
                 leaving |= self._is_leaving(watch, watch.lead, now)
             elif watch.changed:
-                self._look(watch, wanted=False)
+                self._poll_shard(watch, wanted=False)
         while not self._stop.is_set():
             match self._next_move(store):
-                case TakeShard(place):
-                    self._look(store.watches[place], wanted=True)
+                case TakeShard(index):
+                    self._poll_shard(store.watches[index], wanted=True)
                 # One handover at a time: the next starts once this lease is released, taken by another member or not.
-                case HandOver(place) if not leaving and (lead := store.watches[place].lead):
+                case HandOver(index) if not leaving and (lead := store.watches[index].lead):
                     lead.ask_to_stop("another member is to have this shard")
                     return
-                case AskFor(place):
-                    self._ask(store, store.watches[place])
+                case AskFor(index):
+                    self._request_shard(store, store.watches[index])
                     return
                 case _:
                     break
-        self._tell()
+        self._log_owned()
 
     def _seconds_until_next(self, store: PolledStore[ShardWatch]) -> float:
         return max(0.0, store.next_poll_at - self._clock.now())
@@ -230,8 +230,8 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         """Return whether a shard's job has to stop, and abandon the lease if its grace period is over."""
         if not lead.lost.is_set():
             return False
-        watch.end_by = min(watch.end_by, now + self.grace)
-        if now >= watch.end_by:
+        watch.stop_deadline = min(watch.stop_deadline, now + self.grace)
+        if now >= watch.stop_deadline:
             if lead.reason == TIME_LIMIT_EXCEEDED:
                 self._kill_children(lead)
             self._give_up(lead)
@@ -260,28 +260,28 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
                 weights.setdefault(owner.member, owner.weight)
                 if owner.shards not in (0, self._owner.shards):
                     other_count = owner.shards
-            if owner and (watch.lead or not watch.is_asked_for):
+            if owner and (watch.lead or not watch.is_requested):
                 owners.append(owner.member)
             else:
-                owners.append(None if not owner and watch.may_take(now, me, idle) else NOBODY)
+                owners.append(None if not owner and watch.may_take(now, me, idle) else RESERVED)
         if not other_count:
-            return next_move(owners, weights, me, self._rng()) or self._next_unwanted(store, owners, now)
-        if self._other_count.due(str(other_count)):
+            return next_move(owners, weights, me, self._rng()) or self._next_unclaimed(store, owners, now)
+        if self._mismatch_log.due(str(other_count)):
             log.error(
                 "%s: another member has shards=%d but this one has %d; waiting until the others stop, to avoid "
                 "duplicate work", self.group, other_count, self._owner.shards,
             )  # fmt: skip
         return None
 
-    def _next_unwanted(self, store: PolledStore[ShardWatch], owners: list[str | None], now: float) -> TakeShard | None:
+    def _next_unclaimed(self, store: PolledStore[ShardWatch], owners: list[str | None], now: float) -> TakeShard | None:
         """Take a shard that has been free for too long. The resulting surplus is handed over later."""
-        wait = UNWANTED_POLLS * self._policy.poll
-        for place, (owner, watch) in enumerate(zip(owners, store.watches, strict=True)):
+        wait = UNCLAIMED_POLLS * self._policy.poll
+        for index, (owner, watch) in enumerate(zip(owners, store.watches, strict=True)):
             if owner is None and now >= watch.candidate.view.free_at(self._policy) + wait:
-                return TakeShard(place)
+                return TakeShard(index)
         return None
 
-    def _look(self, watch: ShardWatch, *, wanted: bool) -> None:
+    def _poll_shard(self, watch: ShardWatch, *, wanted: bool) -> None:
         """Read a shard's lease, and take it if it is free and wanted."""
         now = self._clock.now()
         lead = self._attempt(watch, functools.partial(watch.plan, wanted=wanted, now=now, owner=self._owner))
@@ -290,26 +290,26 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         if lead:
             self._take(watch, lead)
         elif wanted and not watch.owner(now):  # another member is taking it, or it is not provably free yet
-            watch.try_at = max(now + self._poll_interval, watch.candidate.view.free_at(self._policy))
+            watch.retry_at = max(now + self._poll_interval, watch.candidate.view.free_at(self._policy))
         else:  # the record has changed, so the wait is over
-            watch.try_at = 0.0
+            watch.retry_at = 0.0
 
-    def _ask(self, store: PolledStore[ShardWatch], watch: ShardWatch) -> None:
+    def _request_shard(self, store: PolledStore[ShardWatch], watch: ShardWatch) -> None:
         """Request a shard from its owner, unless the previous request is still pending."""
-        asked, fence = self._asked.get(store, (watch, 0))
+        asked, fence = self._requested.get(store, (watch, 0))
         record = asked.candidate.view.record
         if asked.owner(self._clock.now()) and record and record.fence == fence:
             return
         if found := ask_to_resign(store.register, watch.name, clock=self._clock):
             log.info("%s: asking %s for shard %d", self.group, found, watch.shard)
-            self._asked[store] = watch, found.fence
+            self._requested[store] = watch, found.fence
 
-    def _tell(self) -> None:
+    def _log_owned(self) -> None:
         """Log the owned shards if they have changed."""
         ours = tuple(watch.shard for watch in self._watches if watch.lead)
-        if ours != self._told:
-            self._told = ours
-            text = f"{len(ours)} of {self._owner.shards} shards: {spans(ours) or 'none'}"
+        if ours != self._logged_shards:
+            self._logged_shards = ours
+            text = f"{len(ours)} of {self._owner.shards} shards: {format_ranges(ours) or 'none'}"
             log.info("%s: %s", self.group, text)
             self._print_if_no_logging(text)
 
@@ -321,14 +321,14 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         term = Term(lead, _assignment(shard, watch.takeover))
         try:
             with self._holding(lead):
-                error = self._call(self._worker.on_assigned, shard, term)
+                error = self._call_hook(self._worker.on_assigned, shard, term)
                 try:
                     if not self._leaves_to_others(watch, term, error):
-                        self._work_while_ours(shard, term)
+                        self._run_job(shard, term)
                     if lead.reason == TIME_LIMIT_EXCEEDED:  # another member may do better
-                        watch.pause_until = self._clock.now() + 2 * UNWANTED_POLLS * self._policy.poll
+                        watch.pause_until = self._clock.now() + 2 * UNCLAIMED_POLLS * self._policy.poll
                 finally:
-                    self._call(self._worker.on_revoked, shard)
+                    self._call_hook(self._worker.on_revoked, shard)
                     watch.asked = lead.reason == RESIGN_REQUESTED
         finally:
             self._ended.append(watch.end)
@@ -345,11 +345,11 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         if watch.offered:
             return False
         watch.hook_failures, watch.offered = watch.hook_failures + 1, True
-        extra = backoff(watch.hook_failures, self._rng(), first=FIRST_PAUSE, longest=LONGEST_PAUSE)
-        watch.pause_until = self._clock.now() + 2 * UNWANTED_POLLS * self._policy.poll + extra
+        extra = backoff(watch.hook_failures, self._rng(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
+        watch.pause_until = self._clock.now() + 2 * UNCLAIMED_POLLS * self._policy.poll + extra
         return True
 
-    def _work_while_ours(self, shard: int, term: Term) -> None:
+    def _run_job(self, shard: int, term: Term) -> None:
         """Run the job until the shard is lost, restarting it with backoff after a failure.
 
         A failure does not move the shard. The other member would hand over a healthy shard in exchange, and with a
@@ -357,7 +357,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
         """
         failures = 0
         while not term.lost.is_set():
-            begun = self._clock.now()
+            started_at = self._clock.now()
             # `_is_leaving` abandons a job that overruns, just as it does during a handover.
             watch = WorkDeadline(self._watchdog, term._lease, limit=self._limit, grace=math.inf)
             try:
@@ -369,9 +369,9 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
             except BaseException as exc:  # Rust panics and gevent timeouts do not derive from Exception
                 if isinstance(exc, LeadershipLost) and term.lost.is_set():
                     return
-                seconds = self._clock.now() - begun
-                failures = 1 if seconds > LONGEST_PAUSE else failures + 1
-                pause = backoff(failures, self._rng(), first=FIRST_PAUSE, longest=LONGEST_PAUSE)
+                seconds = self._clock.now() - started_at
+                failures = 1 if seconds > MAX_RETRY_SECONDS else failures + 1
+                pause = backoff(failures, self._rng(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
                 event = Event(
                     EventKind.SLOT_FAILED,
                     shard_lease_name(self.group, shard),
@@ -384,7 +384,7 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
                 log.exception(text, self.group, shard, then, extra=emit_event(self._on_event, event))
                 term.lost.wait(pause)
 
-    def _call(self, hook: Callable[..., object], *arguments: object) -> str:
+    def _call_hook(self, hook: Callable[..., object], *arguments: object) -> str:
         """Call a subclass hook. Log any error and return its description, or return an empty string."""
         close_stale_django_connections()
         try:

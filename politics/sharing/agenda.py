@@ -10,8 +10,8 @@ from election.record import Record, State
 from election.rules import View, is_own_takeover
 from election.term import Note, metadata_at
 from politics.leading.lease_server import OTHERS, address_in, written
-from politics.sharing.consumer import Notice
-from politics.sharing.progress import Progress, read
+from politics.sharing.consumer import CoordinatorInfo
+from politics.sharing.progress import Progress, decode_progress
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import CRASHES
 from politics.worker.slots import ERROR, FAILURES, SUCCEEDED
@@ -19,15 +19,15 @@ from politics.worker.slots import ERROR, FAILURES, SUCCEEDED
 # Metadata keys in the lease record. They are shared with older versions and must not change.
 COORDINATOR_KEY = "dealer"
 """The coordinator's address, which includes an unguessable ID."""
-PROGRESS = "dealt"
+PROGRESS_KEY = "dealt"
 """The encoded `Progress`."""
-ITEMS = "n"
+ITEM_COUNT_KEY = "n"
 """The number of items. Version 0.2.0 does not write it."""
-ROOM = 590
+MAX_METADATA_CHARS = 590
 """Metadata of this length fits into any record."""
 
 
-class ItemNote:
+class ItemMetadata:
     """The metadata of a round, evaluated by the lease renewer on every write.
 
     When space is short, it omits the free items and the unreported skipped ticks first. The next leader then waits
@@ -40,20 +40,20 @@ class ItemNote:
         self._inner, self._address, self._size = inner, address, size
         self.start, self.lost = progress, lost
         """The progress when this leader started the round, and whether the latest assignments may be unknown."""
-        self.progress: Callable[[], list[Any]] = progress.note
+        self.progress: Callable[[], list[Any]] = progress.encode
         """Returns the current encoded progress. Replaced once the coordinator exists."""
 
     def __call__(self, now: float) -> Mapping[str, Any]:
         progress = self.progress()
-        where = written(COORDINATOR_KEY, self._address())
-        note = {**metadata_at(self._inner, now), **where, PROGRESS: progress, ITEMS: self._size}
-        if len(str(note)) > ROOM:
-            for each in ("skipped", "due", FAILURES, ERROR, SUCCEEDED):
-                note.pop(each, None)
-            note[PROGRESS] = progress[:3]
-        if len(str(note)) > ROOM:
+        address_fields = written(COORDINATOR_KEY, self._address())
+        note = {**metadata_at(self._inner, now), **address_fields, PROGRESS_KEY: progress, ITEM_COUNT_KEY: self._size}
+        if len(str(note)) > MAX_METADATA_CHARS:
+            for key in ("skipped", "due", FAILURES, ERROR, SUCCEEDED):
+                note.pop(key, None)
+            note[PROGRESS_KEY] = progress[:3]
+        if len(str(note)) > MAX_METADATA_CHARS:
             note.pop(OTHERS, None)
-        if len(str(note)) > ROOM:
+        if len(str(note)) > MAX_METADATA_CHARS:
             note.pop(CRASHES, None)
         return note
 
@@ -82,13 +82,19 @@ class ItemAgenda:
         address: Callable[[], str],
         *,
         remembers: Callable[[], bool],
-        heard: Callable[[Notice], object],
+        on_leader: Callable[[CoordinatorInfo], object],
     ) -> None:
         self.keeps_lease, self.unit = inner.keeps_lease, inner.unit
-        self._inner, self._size, self._address, self._remembers, self._heard = inner, size, address, remembers, heard
+        self._inner, self._size, self._address, self._remembers, self._on_leader = (
+            inner,
+            size,
+            address,
+            remembers,
+            on_leader,
+        )
         self._known: tuple[int, Progress] | None = None
-        self._certain = False
-        self.note: ItemNote | None = None
+        self._record_is_current = False
+        self.note: ItemMetadata | None = None
         """The metadata of the current round, or None if the round is skipped."""
 
     def learn(self, view: View, me: str) -> None:
@@ -98,16 +104,18 @@ class ItemAgenda:
             return
         record = view.record
         # A vacant record may predate the last assignment. A record restored by the store counts as vacant.
-        self._certain = record is not None and record.state is not State.VACANT
+        self._record_is_current = record is not None and record.state is not State.VACANT
         if record is None:
             return
-        items = record.note.get(ITEMS)
+        items = record.note.get(ITEM_COUNT_KEY)
         if items not in (None, self._size):
             self._known = None
-        elif progress := read(record.note.get(PROGRESS)):
-            self._known = _number(record), progress
+        elif progress := decode_progress(record.note.get(PROGRESS_KEY)):
+            self._known = _round_number(record), progress
         if record.state is State.HELD:
-            self._heard(Notice(address_in(record.note, COORDINATOR_KEY), record.fence, _number(record), items))
+            self._on_leader(
+                CoordinatorInfo(address_in(record.note, COORDINATOR_KEY), record.fence, _round_number(record), items)
+            )
 
     def take(self, view: View) -> Assignment:
         """Return the round to start with.
@@ -116,7 +124,7 @@ class ItemAgenda:
             StoreUnavailable: the store had to be queried and is unreachable.
         """
         inner = self._inner.take(view)
-        lost = not self._certain and inner.run and (inner.takeover or not self._remembers())
+        lost = not self._record_is_current and inner.run and (inner.takeover or not self._remembers())
         return self._with_items(inner, lost=lost)
 
     def next(self, orders: Mapping[str, Any]) -> Assignment:
@@ -126,7 +134,7 @@ class ItemAgenda:
     def begin(self, assignment: Assignment) -> None:
         """Record that the round has started."""
         self._inner.begin(assignment.state)
-        self.note = assignment.note if isinstance(assignment.note, ItemNote) else None
+        self.note = assignment.note if isinstance(assignment.note, ItemMetadata) else None
 
     def end(self, assignment: Assignment, error: str = "") -> Assignment:
         """Record that all items of the round are done."""
@@ -156,10 +164,10 @@ class ItemAgenda:
             start = replace(start, assigned=max(self._size, start.assigned), free=())
         elif not inner.takeover:
             start = Progress()
-        return replace(inner, state=inner, note=ItemNote(inner.note, self._address, start, self._size, lost=lost))
+        return replace(inner, state=inner, note=ItemMetadata(inner.note, self._address, start, self._size, lost=lost))
 
 
-def _number(record: Record) -> int:
+def _round_number(record: Record) -> int:
     """Return the iteration or tick number in a record, or -1."""
     number = record.note.get("slot", record.note.get("tick"))
     return number if type(number) is int else -1

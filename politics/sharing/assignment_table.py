@@ -14,20 +14,20 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from politics.sharing.progress import WINDOW, Progress
+from politics.sharing.progress import WINDOW_ITEMS, Progress
 
-FENCES = 2**20
+FENCES_PER_LEADER = 2**20
 """Fencing tokens available to one leader. When they run out it resigns, so that tokens keep increasing."""
-FIRST_PAUSE, LONGEST_PAUSE = 0.5, 60.0
+FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.5, 60.0
 """The backoff before a failed item is reassigned. It doubles with each failure."""
 
-AT_ONCE = 0.05
+BATCH_TARGET_SECONDS = 0.05
 """How much work a consumer requests per batch when items are fast. It reports back within twice this time."""
 
 
-def batch(done: int, seconds: float, most: int) -> int:
+def next_batch_size(done: int, seconds: float, max_batch: int) -> int:
     """Return the size of the next batch, given that the last `done` items took `seconds`."""
-    return max(1, min(most, 2 * done, int(done * AT_ONCE / max(seconds, 1e-6))))
+    return max(1, min(max_batch, 2 * done, int(done * BATCH_TARGET_SECONDS / max(seconds, 1e-6))))
 
 
 def first_fence(leader: int) -> int:
@@ -35,7 +35,7 @@ def first_fence(leader: int) -> int:
 
     `leader` is the fencing token of the leader's lease. With current tokens the result has 61 bits and fits a `BIGINT`.
     """
-    return leader * FENCES
+    return leader * FENCES_PER_LEADER
 
 
 class ItemOutcome(enum.StrEnum):
@@ -59,22 +59,22 @@ class ItemAssignment(NamedTuple):
     data: Any = None
 
 
-class Return(NamedTuple):
+class ReturnedItem(NamedTuple):
     """An unfinished item. `reason` is empty if it never started, and appears in events, so its wording is stable."""
 
     number: int
-    why: str
-    again: bool
+    reason: str
+    reassign: bool
 
 
-class Free(NamedTuple):
+class Availability(NamedTuple):
     """When a free item can be assigned: at `failed_after` to the consumer it `failed` on, at `after` to the others."""
 
     after: float
     failed: str = ""
     failed_after: float = 0.0
 
-    def begins(self, consumer: str) -> float:
+    def available_at(self, consumer: str) -> float:
         """Return when the item can be assigned to this consumer."""
         return self.failed_after if consumer == self.failed else self.after
 
@@ -90,7 +90,7 @@ class Session:
         fences: the fencing token of each item that it holds.
     """
 
-    who: str
+    worker: str
     until: float
     number: int = 1
     fences: dict[int, int] = field(default_factory=dict)
@@ -105,29 +105,29 @@ class AssignmentTable:
         progress: the progress to resume from.
         size: the number of items.
         fence: the last fencing token used, initially `first_fence(...)`.
-        timeout: seconds until an unrenewed session expires; see `session_distrusted`.
+        timeout: seconds until an unrenewed session expires; see `session_timeout_seconds`.
         now: any time after this leader's election.
         reassign: whether to reassign an item that may have been started. Otherwise it counts as done.
     """
 
     def __init__(
-        self, progress: Progress, *, size: int, fence: int, timeout: float, now: float, again: bool = True
+        self, progress: Progress, *, size: int, fence: int, timeout: float, now: float, reassign: bool = True
     ) -> None:
         self.size, self.sessions = size, dict[str, Session]()
-        self.returns: list[Return] = []
+        self.returns: list[ReturnedItem] = []
         """Items that came back unfinished. The reader clears the list."""
-        self.fence, self._timeout, self._again = fence, timeout, again
+        self.fence, self._timeout, self._reassign = fence, timeout, reassign
         self._mark, self._done, self._assigned = progress.mark, progress.done, progress.assigned
-        self._free: dict[int, Free] = {}
+        self._free: dict[int, Availability] = {}
         self._failures: dict[int, int] = {}
         self._in_doubt = dict.fromkeys(set(progress.unfinished()) - set(progress.free), False)
         """The items in doubt. True if a consumer reported the item as done without claiming it."""
-        self._doubt_ends = now + timeout
+        self._claim_deadline = now + timeout
         for number in progress.free:
-            self._give_back(number, "an earlier leader has ended with it", Free(now))
+            self._return_item(number, "an earlier leader has ended with it", Availability(now))
 
     @property
-    def over(self) -> bool:
+    def complete(self) -> bool:
         """Whether all items are done."""
         return self._mark >= self.size
 
@@ -137,9 +137,9 @@ class AssignmentTable:
         return len(self._in_doubt)
 
     @property
-    def spent(self) -> bool:
+    def out_of_fences(self) -> bool:
         """Whether this leader has run out of fencing tokens."""
-        return self.fence % FENCES == FENCES - 1
+        return self.fence % FENCES_PER_LEADER == FENCES_PER_LEADER - 1
 
     def progress(self, own: str = "") -> Progress:
         """Return the progress to record. Items of the leader's `own` consumer expire with the lease, so are free."""
@@ -149,7 +149,7 @@ class AssignmentTable:
     def join(
         self,
         consumer: str,
-        who: str,
+        worker: str,
         claims: Mapping[int, int],
         now: float,
         session_number: int = 1,
@@ -172,18 +172,18 @@ class AssignmentTable:
             LookupError: the consumer has a newer session, so this request is stale.
         """
         self.expire(now)
-        before = self.sessions.get(consumer)
-        if before and before.number > session_number:
+        previous = self.sessions.get(consumer)
+        if previous and previous.number > session_number:
             raise LookupError("This consumer has a newer session")
-        made = self.sessions[consumer] = Session(who, math.inf if own else now + self._timeout, session_number)
+        session = self.sessions[consumer] = Session(worker, math.inf if own else now + self._timeout, session_number)
         for number, fence in claims.items():
-            if number in self._in_doubt or (before and before.fences.get(number) == fence):
+            if number in self._in_doubt or (previous and previous.fences.get(number) == fence):
                 self._in_doubt.pop(number, None)
-                made.fences[number] = fence
-        if before:
-            for number in before.fences.keys() - made.fences.keys():
-                self._give_back(number, f"{who} does not know of it", Free(now))
-        return list(made.fences)
+                session.fences[number] = fence
+        if previous:
+            for number in previous.fences.keys() - session.fences.keys():
+                self._return_item(number, f"{worker} does not know of it", Availability(now))
+        return list(session.fences)
 
     def renew(self, consumer: str, now: float) -> bool:
         """Extend a session. Return False if it has already ended."""
@@ -193,11 +193,11 @@ class AssignmentTable:
             session.until = max(session.until, now + self._timeout)
         return session is not None
 
-    def leave(self, consumer: str, now: float, why: str = "has ended") -> None:
+    def leave(self, consumer: str, now: float, reason: str = "has ended") -> None:
         """End a session immediately and reassign its items. The consumer must have stopped working."""
         if session := self.sessions.pop(consumer, None):
             for number in session.fences:
-                self._give_back(number, f"{session.who} {why}", Free(now))
+                self._return_item(number, f"{session.worker} {reason}", Availability(now))
 
     def end(self, consumer: str, number: int, fence: int, outcome: ItemOutcome, now: float) -> None:
         """Record the outcome of an item. Idempotent.
@@ -210,25 +210,25 @@ class AssignmentTable:
         if session and held:
             del session.fences[number]
             if outcome is ItemOutcome.FAILED:
-                self.fail(number, f"its work failed on {session.who}", now, consumer)
+                self.fail(number, f"its work failed on {session.worker}", now, consumer)
             elif outcome is ItemOutcome.UNTOUCHED:
-                self._free[number] = Free(now)
-                self.returns.append(Return(number, "", again=True))
+                self._free[number] = Availability(now)
+                self.returns.append(ReturnedItem(number, "", reassign=True))
             elif outcome is ItemOutcome.INTERRUPTED:
-                self._give_back(number, f"its work was interrupted on {session.who}", Free(now))
+                self._return_item(number, f"its work was interrupted on {session.worker}", Availability(now))
         if outcome is ItemOutcome.DONE and (held or number in self._free):
             self._finish(number)
         elif outcome is ItemOutcome.DONE and number in self._in_doubt:
             self._in_doubt[number] = True
 
-    def fail(self, number: int, why: str, now: float, consumer: str = "") -> None:
+    def fail(self, number: int, reason: str, now: float, consumer: str = "") -> None:
         """Reassign an item after an exponential backoff, which is twice as long for the consumer that it failed on.
 
         Retries are unlimited: the next round starts only when all items are done.
         """
         failures = self._failures[number] = self._failures.get(number, 0) + 1
-        pause = min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** min(failures - 1, 30))
-        self._give_back(number, why, Free(now + pause, consumer, now + 2 * pause))
+        pause = min(MAX_RETRY_SECONDS, FIRST_RETRY_SECONDS * 2 ** min(failures - 1, 30))
+        self._return_item(number, reason, Availability(now + pause, consumer, now + 2 * pause))
 
     def assign(self, consumer: str, wanted: int, now: float) -> list[ItemAssignment]:
         """Return up to `wanted` items for a consumer.
@@ -241,33 +241,33 @@ class AssignmentTable:
             raise LookupError("Unknown or expired session")
         ready = sorted((number for number in self._free if self._is_ready(number, consumer, now)), reverse=True)
         assignments: list[ItemAssignment] = []
-        while len(assignments) < wanted and not self.spent:
+        while len(assignments) < wanted and not self.out_of_fences:
             takeover = bool(ready)
             if ready:
                 number = ready.pop()
                 del self._free[number]
-            elif self._assigned < min(self.size, self._mark + WINDOW):
+            elif self._assigned < min(self.size, self._mark + WINDOW_ITEMS):
                 number = self._assigned
                 self._assigned += 1
             else:
                 break
             self.fence += 1
-            assignments.append(ItemAssignment(number, self.fence, takeover, self._what(number)))
+            assignments.append(ItemAssignment(number, self.fence, takeover, self._payload(number)))
             self.sessions[consumer].fences[number] = self.fence
         return assignments
 
-    def _what(self, number: int) -> Any:
+    def _payload(self, number: int) -> Any:
         """Return the payload to send with an item, if any."""
         return None
 
     def _is_ready(self, number: int, consumer: str, now: float) -> bool:
-        return self._free[number].begins(consumer) <= now and number < self.size
+        return self._free[number].available_at(consumer) <= now and number < self.size
 
     def expire(self, now: float) -> None:
         """Expire the sessions that were not renewed in time, and release unclaimed items once their wait is over."""
         for consumer in [consumer for consumer, session in self.sessions.items() if session.until <= now]:
             self.leave(consumer, now, "has been silent")
-        if self._in_doubt and self._doubt_ends <= now:
+        if self._in_doubt and self._claim_deadline <= now:
             self._end_doubt(sorted(self._in_doubt), now)
 
     def _end_doubt(self, numbers: Iterable[int], now: float) -> None:
@@ -276,18 +276,18 @@ class AssignmentTable:
             if self._in_doubt.pop(number):
                 self._finish(number)
             else:
-                self._give_back(number, "an earlier leader dealt it, and nobody has claimed it", Free(now))
+                self._return_item(number, "an earlier leader dealt it, and nobody has claimed it", Availability(now))
 
     def due(self, now: float) -> float:
         """Return the next time at which an item may become assignable."""
         times = [session.until for session in self.sessions.values()]
         times += [at for free in self._free.values() for at in (free.after, free.failed_after) if at > now]
-        times += [self._doubt_ends] if self._in_doubt else []
+        times += [self._claim_deadline] if self._in_doubt else []
         return min(times, default=math.inf)
 
-    def _give_back(self, number: int, why: str, free: Free) -> None:
-        self.returns.append(Return(number, why, self._again))
-        if self._again:
+    def _return_item(self, number: int, reason: str, free: Availability) -> None:
+        self.returns.append(ReturnedItem(number, reason, self._reassign))
+        if self._reassign:
             self._free[number] = free
         else:
             self._finish(number)

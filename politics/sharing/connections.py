@@ -13,16 +13,16 @@ from discovery.remote.client import Call, Client, RemoteStream
 from election import LeasePolicy
 from election.clock import Clock
 from politics.leading.lease_server import LeaseServer, address_in
-from politics.sharing.agenda import COORDINATOR_KEY, PROGRESS
+from politics.sharing.agenda import COORDINATOR_KEY, PROGRESS_KEY
 from politics.sharing.assignment_table import ItemAssignment, Session
-from politics.sharing.consumer import LAST_WORD, CoordinatorLost
-from politics.sharing.coordinator import Coordinator, Endpoint, FinishedItems, shown
+from politics.sharing.consumer import FINAL_REPORT_SECONDS, CoordinatorLost
+from politics.sharing.coordinator import Coordinator, Endpoint, FinishedItems, sanitize_worker_name
 from politics.sharing.item_term import Proof, SessionLease, session_validity_seconds
-from politics.sharing.progress import read
+from politics.sharing.progress import decode_progress
 
 
 @contextlib.contextmanager
-def asking() -> Iterator[None]:
+def coordinator_request() -> Iterator[None]:
     """Convert any error in a coordinator request to `CoordinatorLost`."""
     try:
         yield
@@ -31,12 +31,12 @@ def asking() -> Iterator[None]:
         raise CoordinatorLost(str(exc) or repr(exc)) from exc.with_traceback(None)
 
 
-def own_name() -> str:
+def worker_name() -> str:
     """Return this process's `host:pid`."""
-    return shown(f"{socket.gethostname()}:{os.getpid()}")
+    return sanitize_worker_name(f"{socket.gethostname()}:{os.getpid()}")
 
 
-def look(note: Mapping[str, Any], within: float) -> dict[str, Any] | None:
+def query_coordinator(note: Mapping[str, Any], within: float) -> dict[str, Any] | None:
     """Query a leader for its `Coordinator.status`. Return None if it does not distribute items.
 
     If the leader is unreachable, the result comes from its record: `done` is set, `items` is None and `hands` is empty.
@@ -45,16 +45,16 @@ def look(note: Mapping[str, Any], within: float) -> dict[str, Any] | None:
         note: the metadata of the leader's record.
         within: the timeout in seconds; 0 skips the query.
     """
-    progress, address = read(note.get(PROGRESS)), address_in(note, COORDINATOR_KEY)
+    progress, address = decode_progress(note.get(PROGRESS_KEY)), address_in(note, COORDINATOR_KEY)
     if progress is None or not address:
         return None
     if within:
-        with contextlib.suppress(CoordinatorLost), asking(), Client(connect_timeout=within) as client:
-            told = client.call(Address.parse(address), "look", within=within)
-            hands = {shown(who): [*map(int, items)] for who, items in told["hands"].items()}
+        with contextlib.suppress(CoordinatorLost), coordinator_request(), Client(connect_timeout=within) as client:
+            status = client.call(Address.parse(address), "look", within=within)
+            hands = {sanitize_worker_name(name): [*map(int, items)] for name, items in status["hands"].items()}
             return {
-                "items": None if told["items"] is None else int(told["items"]),
-                "done": int(told["done"]),
+                "items": None if status["items"] is None else int(status["items"]),
+                "done": int(status["done"]),
                 "hands": hands,
             }
     return {"items": None, "done": progress.count(), "hands": {}}
@@ -87,11 +87,11 @@ class RemoteConnection:
     own = False
 
     def __init__(self, client: Client, address: str, clock: Clock, policy: LeasePolicy) -> None:
-        with asking():
+        with coordinator_request():
             self._address = Address.parse(address)
         self._session_proof = SessionLease(clock, session_validity_seconds(policy))
         self.proof: Proof = self._session_proof
-        self._client, self._clock, self._within = client, clock, policy.renew_every
+        self._client, self._clock, self._timeout = client, clock, policy.renew_every
         self._consumer, self._session_number = "", 0
         self._stream: RemoteStream | None = None
         self._call: Call | None = None
@@ -101,37 +101,37 @@ class RemoteConnection:
         self, consumer: str, session_number: int, round_number: int, claims: Mapping[int, int]
     ) -> tuple[int, int, list[int]]:
         """See `Connection.join`."""
-        asked, self._consumer, self._session_number = self._clock.now(), consumer, session_number
-        with asking():
-            arguments = [consumer, own_name(), round_number, [*map(list, claims.items())], session_number]
-            self._stream = self._client.stream(self._address, "join", arguments, within=self._within)
-            fence, current, held = self._stream.next_batch(self._within)
-            self._session_proof.prolong(asked)
+        requested_at, self._consumer, self._session_number = self._clock.now(), consumer, session_number
+        with coordinator_request():
+            arguments = [consumer, worker_name(), round_number, [*map(list, claims.items())], session_number]
+            self._stream = self._client.stream(self._address, "join", arguments, within=self._timeout)
+            fence, current, held = self._stream.next_batch(self._timeout)
+            self._session_proof.extend(requested_at)
             return int(fence), int(current), [*map(int, held)]
 
     def renew(self) -> None:
         """See `Connection.renew`."""
-        asked = self._clock.now()
-        with asking():
+        requested_at = self._clock.now()
+        with coordinator_request():
             assert self._stream
-            if self._stream.next_batch(max(0.05, min(self._within, self.proof.remaining()))) is None:
+            if self._stream.next_batch(max(0.05, min(self._timeout, self.proof.remaining()))) is None:
                 raise CoordinatorLost("The coordinator closed the session")
-            self._session_proof.prolong(asked)
+            self._session_proof.extend(requested_at)
 
-    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, finished: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """See `Connection.exchange`."""
-        with asking():
-            arguments = [self._consumer, [*map(list, ended)], wanted, self._session_number]
-            within = None if wanted else min(self._within, LAST_WORD)
+        with coordinator_request():
+            arguments = [self._consumer, [*map(list, finished)], wanted, self._session_number]
+            within = None if wanted else min(self._timeout, FINAL_REPORT_SECONDS)
             call = Call(self._client, self._address, "exchange", arguments, within=within)
             if wanted:  # other calls do not block, and must not replace another thread's blocking `_call`
                 self._call = call
                 if self._cancelled:
                     call.cancel()
-            answer = call.result()
-            if answer is None:
+            response = call.result()
+            if response is None:
                 return None
-            return [ItemAssignment(int(n), int(fence), bool(takeover), data) for n, fence, takeover, data in answer]
+            return [ItemAssignment(int(n), int(fence), bool(takeover), data) for n, fence, takeover, data in response]
 
     def cancel(self) -> None:
         """See `Connection.cancel`."""
@@ -152,7 +152,7 @@ class LocalConnection:
     own = True
 
     def __init__(self, coordinator: Coordinator) -> None:
-        self.proof: Proof = coordinator.lead
+        self.proof: Proof = coordinator.lease_term
         self._coordinator, self._consumer, self._session_number = coordinator, "", 0
         self._session: Session | None = None
         self._cancelled = False
@@ -162,20 +162,20 @@ class LocalConnection:
     ) -> tuple[int, int, list[int]]:
         """See `Connection.join`."""
         self._consumer, self._session_number = consumer, session_number
-        with asking():
-            self._session, held = self._coordinator.join(consumer, own_name(), round_number, claims, session_number)
-            return self._coordinator.lead.fence, self._coordinator.round, held
+        with coordinator_request():
+            self._session, held = self._coordinator.join(consumer, worker_name(), round_number, claims, session_number)
+            return self._coordinator.lease_term.fence, self._coordinator.round, held
 
     def renew(self) -> None:
         """See `Connection.renew`."""
-        with asking():
+        with coordinator_request():
             self._coordinator.renew(self._consumer)
 
-    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, finished: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """See `Connection.exchange`."""
-        with asking():
+        with coordinator_request():
             return self._coordinator.exchange(
-                self._consumer, ended, wanted, self._session_number, lambda: self._cancelled
+                self._consumer, finished, wanted, self._session_number, lambda: self._cancelled
             )
 
     def cancel(self) -> None:

@@ -20,19 +20,19 @@ from typing import NamedTuple, Protocol
 from election import LeasePolicy
 from election.clock import Clock
 from election.retries import LogThrottle, backoff
-from politics.sharing.assignment_table import AT_ONCE, ItemAssignment, ItemOutcome, batch
+from politics.sharing.assignment_table import BATCH_TARGET_SECONDS, ItemAssignment, ItemOutcome, next_batch_size
 from politics.sharing.coordinator import FinishedItems
 from politics.sharing.item_term import ItemTerm, Proof
 
 log = logging.getLogger("politics")
 
-LAST_WORD = 1.0
+FINAL_REPORT_SECONDS = 1.0
 """How long a stopping consumer waits for a coordinator to accept its last report."""
-PATIENCE = 3
+WARN_AFTER_LEASES = 3
 """Warn when no coordinator has been reachable for this long. An election takes much less."""
 
 
-class Notice(NamedTuple):
+class CoordinatorInfo(NamedTuple):
     """The coordinator that a lease record points to.
 
     Attributes:
@@ -47,12 +47,12 @@ class Notice(NamedTuple):
     round: int
     items: object = None
 
-    def is_later(self, other: Notice) -> bool:
+    def is_later(self, other: CoordinatorInfo) -> bool:
         """Return whether this is more recent than `other`."""
         return (self.fence, self.round, not self.address) > (other.fence, other.round, not other.address)
 
 
-LAST = Notice("", sys.maxsize, 0)
+CLOSED = CoordinatorInfo("", sys.maxsize, 0)
 """Newer than any real coordinator, so a closed consumer never reconnects."""
 
 
@@ -91,7 +91,7 @@ class Connection(Protocol):
         """Extend the session."""
         ...
 
-    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, finished: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """Report finished items and wait for more. Return None when the round is complete."""
         ...
 
@@ -107,7 +107,7 @@ class Connection(Protocol):
 class Consumer:
     """Takes items from the current coordinator, and keeps them across a failover.
 
-    With `max_batch` above 1, fast items are fetched in batches of about `AT_ONCE` of work. If a batch
+    With `max_batch` above 1, fast items are fetched in batches of about `BATCH_TARGET_SECONDS` of work. If a batch
     takes twice that long, its unstarted items are returned; the session thread does this if one item blocks. So no
     item waits behind a slow one, and little work is repeated if this process dies.
 
@@ -126,116 +126,121 @@ class Consumer:
     def __init__(
         self,
         name: str,
-        connect: Callable[[Notice], Connection],
+        connect: Callable[[CoordinatorInfo], Connection],
         policy: LeasePolicy,
         clock: Clock,
         rng: Callable[[], float] = random.random,
         *,
-        most: int = 1,
+        max_batch: int = 1,
         once: bool = False,
     ) -> None:
         self.id = secrets.token_urlsafe(12)
         self._name, self._connect, self._policy, self._clock, self._rng = name, connect, policy, clock, rng
         self._lock = threading.Lock()  # never held while blocking
-        self._news, self._ready = threading.Event(), threading.Event()  # wake `keep_session` and `take`
-        self._notice = Notice("", 0, -1)
+        self._wakeup, self._ready = threading.Event(), threading.Event()  # wake `keep_session` and `take`
+        self._info = CoordinatorInfo("", 0, -1)
         self._connection: Connection | None = None
         self._previous: Connection | None = None  # kept open until replaced, because closing it ends the session
         self._items: dict[int, ItemTerm] = {}  # held, or finished but not yet reported
-        self._next: deque[ItemTerm] = deque()  # held but not started
-        self._most, self._once, self._begun = most, once, clock.now()
-        self._batch = 0  # size of the last batch
-        self._round, self._sessions = -1, 0
+        self._queued: deque[ItemTerm] = deque()  # held but not started
+        self._max_batch, self._once, self._batch_started_at = max_batch, once, clock.now()
+        self._batch_size = 0  # size of the last batch
+        self._round, self._session_number = -1, 0
         self._failures, self._failing_since, self._retry_at = 0, 0.0, 0.0
-        self._trouble = LogThrottle(log, clock)
+        self._outage_log = LogThrottle(log, clock)
         self._stop_reason, self._closed = "", False
 
-    def hear(self, notice: Notice) -> None:
+    def follow(self, info: CoordinatorInfo) -> None:
         """Follow the coordinator in a lease record.
 
         Newer information means a new leader or a finished round, and closes the current session. Otherwise only the
         coordinator's address can have changed, and the same session continues at the new address.
         """
         with self._lock:
-            if not notice.is_later(self._notice):
-                known = self._notice.address
-                if notice.fence == self._notice.fence and known and notice.address not in ("", known):
-                    self._notice, self._retry_at = self._notice._replace(address=notice.address), 0.0
+            if not info.is_later(self._info):
+                known = self._info.address
+                if info.fence == self._info.fence and known and info.address not in ("", known):
+                    self._info, self._retry_at = self._info._replace(address=info.address), 0.0
                     self._connection, self._previous = None, self._connection or self._previous
-                    self._news.set()
+                    self._wakeup.set()
                 return
-            self._notice, self._retry_at = notice, 0.0
+            self._info, self._retry_at = info, 0.0
             connections, self._connection, self._previous = [self._connection, self._previous], None, None
         for connection in connections:
             if connection:
                 connection.close()
-        self._news.set()
+        self._wakeup.set()
 
     def take(self) -> ItemTerm | None:
         """Report finished items and wait for the next one. Return None once this consumer has to stop."""
         end = math.inf
         while True:
-            if not self._next:
+            if not self._queued:
                 self._ready.clear()
-            item, connection, ended = self._look()
+            item, connection, finished = self._next_local_item()
             if item:
                 return item
             if self._stop_reason:
-                end = min(end, self._clock.now() + LAST_WORD)
-                if not ended or self._closed or self._clock.now() >= end:
+                end = min(end, self._clock.now() + FINAL_REPORT_SECONDS)
+                if not finished or self._closed or self._clock.now() >= end:
                     return None
             if connection is None:
                 self._clock.wait(self._ready, end - self._clock.now())
                 continue
-            wanted = batch(len(ended), self._clock.now() - self._begun, self._most)
+            wanted = next_batch_size(len(finished), self._clock.now() - self._batch_started_at, self._max_batch)
             try:
-                assignments = connection.exchange([each.report for each in ended], 0 if self._stop_reason else wanted)
+                assignments = connection.exchange(
+                    [item.report for item in finished], 0 if self._stop_reason else wanted
+                )
             except CoordinatorLost as exc:
-                self._lose(connection, exc)
+                self._on_connection_lost(connection, exc)
                 continue
-            self._receive(connection, ended, assignments)
+            self._receive(connection, finished, assignments)
 
-    def _look(self) -> tuple[ItemTerm | None, Connection | None, list[ItemTerm]]:
+    def _next_local_item(self) -> tuple[ItemTerm | None, Connection | None, list[ItemTerm]]:
         """Return the next local item, or else the connection and the finished items to report."""
         with self._lock:
-            late = len(self._next) < self._batch and self._clock.now() - self._begun > 2 * AT_ONCE
+            late = (
+                len(self._queued) < self._batch_size
+                and self._clock.now() - self._batch_started_at > 2 * BATCH_TARGET_SECONDS
+            )
             if self._stop_reason or late:  # a slow batch is cut short and reported now
-                self._let_go()
-            while self._next:
-                item = self._next.popleft()
+                self._release_unstarted()
+            while self._queued:
+                item = self._queued.popleft()
                 if item.held:
                     return item, None, []
                 item.outcome = ItemOutcome.UNTOUCHED  # expired here, but the coordinator may not know yet
-            ended = [item for item in self._items.values() if item.outcome]
+            finished = [item for item in self._items.values() if item.outcome]
             if self._connection:  # drop results of earlier rounds, where the numbers meant different work
-                for item in [item for item in ended if item.round != self._round]:
-                    ended.remove(item)
+                for item in [item for item in finished if item.round != self._round]:
+                    finished.remove(item)
                     del self._items[item.assignment.number]
-            return None, self._connection, ended
+            return None, self._connection, finished
 
     def _receive(
         self, connection: Connection, reported: list[ItemTerm], assignments: list[ItemAssignment] | None
     ) -> None:
         """Handle a response, which acknowledges `reported` and carries new `assignments`."""
-        self._succeed()
+        self._reset_failures()
         with self._lock:
             self._forget(reported)
             if self._connection is not connection:
                 return  # that session is gone, and the new one did not claim these items
             if assignments is None:
-                self._notice, self._connection = self._notice._replace(address=""), None
+                self._info, self._connection = self._info._replace(address=""), None
             for assignment in assignments or ():
                 item = self._items[assignment.number] = ItemTerm(assignment, self._round, connection.proof, self._clock)
-                self._next.append(item)
-            self._batch, self._begun = len(self._next), self._clock.now()
+                self._queued.append(item)
+            self._batch_size, self._batch_started_at = len(self._queued), self._clock.now()
         if assignments is None:
             connection.close()
             if self._once:
                 self.close()
 
-    def _let_go(self) -> list[ItemTerm]:
+    def _release_unstarted(self) -> list[ItemTerm]:
         """Give up the unstarted items and return them. The caller holds the lock."""
-        waiting, self._next = [*self._next], deque()
+        waiting, self._queued = [*self._queued], deque()
         for item in waiting:
             item.outcome = ItemOutcome.UNTOUCHED
         return waiting
@@ -271,76 +276,80 @@ class Consumer:
         self.ask_to_stop(reason := "its worker has ended")
         for item in tuple(self._items.values()):
             item.drop(reason)
-        self.hear(LAST)
+        self.follow(CLOSED)
 
-    def keep(self) -> None:
+    def keep_session(self) -> None:
         """Maintain a session with the current coordinator until `close`."""
-        proven: Connection | None = None
+        confirmed: Connection | None = None
         while not self._closed:
-            self._news.clear()
+            self._wakeup.clear()
             with self._lock:
-                connection, notice, now = self._connection, self._notice, self._clock.now()
+                connection, info, now = self._connection, self._info, self._clock.now()
                 next_at = max(now, self._retry_at)
             try:
                 if connection:
                     connection.renew()
-                    if connection is proven:
-                        self._succeed()
-                    self._share(connection)
-                    proven, next_at = connection, now + self._policy.renew_every
-                elif not notice.address:
+                    if connection is confirmed:
+                        self._reset_failures()
+                    self._return_queued_items(connection)
+                    confirmed, next_at = connection, now + self._policy.renew_every
+                elif not info.address:
                     next_at = math.inf
                 elif now >= next_at:
-                    self._join(notice)  # the immediate renewal that follows confirms the session
+                    self._join(info)  # the immediate renewal that follows confirms the session
             except CoordinatorLost as exc:
-                self._lose(connection, exc)
+                self._on_connection_lost(connection, exc)
                 continue
-            self._clock.wait(self._news, next_at - self._clock.now())
+            self._clock.wait(self._wakeup, next_at - self._clock.now())
 
-    def _join(self, notice: Notice) -> None:
+    def _join(self, info: CoordinatorInfo) -> None:
         """Start a session and claim the items still held."""
-        connection = self._connect(notice)
+        connection = self._connect(info)
         with self._lock:
             held = [item for item in self._items.values() if item.held]
         if connection.own:  # before the response: the next leader does not wait for this process's items
             for item in held:
                 item.proof = connection.proof
         claims = {item.assignment.number: item.fence for item in held if item.round == self._round}
-        self._sessions += 1
+        self._session_number += 1
         try:
-            fence, current, kept = connection.join(self.id, self._sessions, self._round, claims)
+            fence, current, accepted = connection.join(self.id, self._session_number, self._round, claims)
         except CoordinatorLost:
             connection.close()
             raise
-        found = notice._replace(fence=fence, round=current)
+        joined = info._replace(fence=fence, round=current)
         with self._lock:
-            before: Connection | None = connection
-            if not self._notice.is_later(found):
+            obsolete: Connection | None = connection
+            if not self._info.is_later(joined):
                 for item in held:
-                    if item.assignment.number not in kept:
+                    if item.assignment.number not in accepted:
                         item.drop("somebody else may have it")
                     elif item.held:
                         item.proof = connection.proof
-                before, self._previous, self._connection = self._previous, None, connection
-                self._notice, self._round = found, current
-        if before:
-            before.close()
+                obsolete, self._previous, self._connection = self._previous, None, connection
+                self._info, self._round = joined, current
+        if obsolete:
+            obsolete.close()
         self._ready.set()
 
-    def _share(self, connection: Connection) -> None:
+    def _return_queued_items(self, connection: Connection) -> None:
         """Return the items queued behind a slow one, so that other consumers get them."""
         with self._lock:
-            waiting = self._let_go() if self._clock.now() - self._begun > self._policy.renew_every else []
+            waiting = (
+                self._release_unstarted()
+                if self._clock.now() - self._batch_started_at > self._policy.renew_every
+                else []
+            )
         if waiting:
-            connection.exchange([each.report for each in waiting], 0)
+            connection.exchange([item.report for item in waiting], 0)
             with self._lock:
                 self._forget(waiting)
 
-    def _succeed(self) -> None:
+    def _reset_failures(self) -> None:
         self._failures = 0
-        self._trouble.over()
+        self._outage_log.over()
 
-    def _lose(self, connection: Connection | None, why: CoordinatorLost) -> None:
+    def _on_connection_lost(self, connection: Connection | None, error: CoordinatorLost) -> None:
         """Handle a failed connection, or a failure to connect if `connection` is None.
 
         The first retry is immediate, and later ones back off. The session may still be valid, so it stays open.
@@ -349,15 +358,15 @@ class Consumer:
             if self._connection is not connection:
                 return
             self._connection, self._previous = None, connection or self._previous
-            now, most = self._clock.now(), self._policy.renew_every
+            now, max_batch = self._clock.now(), self._policy.renew_every
             if self._failures:
-                pause = backoff(self._failures, self._rng(), first=self._policy.poll, longest=most)
+                pause = backoff(self._failures, self._rng(), first=self._policy.poll, longest=max_batch)
                 self._retry_at = now + pause
             else:
                 self._failing_since = now
             self._failures += 1
-            lasts = now - self._failing_since
-        self._news.set()
-        if lasts > PATIENCE * self._policy.ttl and self._trouble.due("no coordinator"):
-            text = "%s: no response from the leader at %s for %.0f s: %s"
-            log.warning(text, self._name, self._notice.address, lasts, why)
+            duration = now - self._failing_since
+        self._wakeup.set()
+        if duration > WARN_AFTER_LEASES * self._policy.ttl and self._outage_log.due("no coordinator"):
+            message = "%s: no response from the leader at %s for %.0f s: %s"
+            log.warning(message, self._name, self._info.address, duration, error)

@@ -19,34 +19,34 @@ from election.clock import Clock
 from election.runtime.overrides import new_lock
 from election.term import LeaseTerm
 from politics.peers.peer import normalize_hostname
-from politics.sharing.assignment_table import AssignmentTable, ItemAssignment, ItemOutcome, Return, Session
-from politics.sharing.progress import WINDOW
+from politics.sharing.assignment_table import AssignmentTable, ItemAssignment, ItemOutcome, ReturnedItem, Session
+from politics.sharing.progress import WINDOW_ITEMS
 
 log = logging.getLogger("politics")
 
 FinishedItems = Sequence[tuple[int, int, str, str | None]]
 """The number, fencing token, `ItemOutcome` and result of each finished item."""
-MAX_ID = 64
+MAX_CONSUMER_ID_CHARS = 64
 
 
-def shown(who: str) -> str:
+def sanitize_worker_name(worker: str) -> str:
     """Return a `host:pid` received from a peer in a form that is safe to display and log."""
-    host, _, pid = who.rpartition(":")
+    host, _, pid = worker.rpartition(":")
     return f"{normalize_hostname(host)}:{normalize_hostname(pid)}"
 
 
-def _check(consumer: object, session_number: object, items: object, parts: int) -> None:
+def _validate_request(consumer: object, session_number: object, items: object, parts: int) -> None:
     """Validate a request up front, because a table update that failed halfway would lose items.
 
     Raises:
         ValueError: the request is malformed.
     """
-    if type(consumer) is not str or len(consumer) > MAX_ID:
-        raise ValueError(f"The consumer ID must be a string of at most {MAX_ID} characters")
+    if type(consumer) is not str or len(consumer) > MAX_CONSUMER_ID_CHARS:
+        raise ValueError(f"The consumer ID must be a string of at most {MAX_CONSUMER_ID_CHARS} characters")
     if type(session_number) is not int:
         raise ValueError("The session number must be an integer")
-    if type(items) is not list or len(items) > WINDOW:
-        raise ValueError(f"Items must be a list of at most {WINDOW} entries")
+    if type(items) is not list or len(items) > WINDOW_ITEMS:
+        raise ValueError(f"Items must be a list of at most {WINDOW_ITEMS} entries")
     for item in items:
         if type(item) is not list or len(item) != parts or not type(item[0]) is type(item[1]) is int:
             raise ValueError(f"Each item must be a list of {parts} values that starts with two integers")
@@ -71,7 +71,7 @@ class Coordinator:
 
     def __init__(
         self,
-        lead: LeaseTerm,
+        lease_term: LeaseTerm,
         table: AssignmentTable,
         round_number: int,
         own: str,
@@ -79,47 +79,47 @@ class Coordinator:
         works: bool,
         record: Callable[[], bool],
         clock: Clock,
-        returned: Callable[[list[Return]], object],
+        on_returned: Callable[[list[ReturnedItem]], object],
     ) -> None:
-        self.round, self.lead = round_number, lead
-        self._table, self._own, self._record_note, self._clock = table, own, record, clock
-        self._returned, self._works = returned, works
+        self.round, self.lease_term = round_number, lease_term
+        self._table, self._own, self._write_record, self._clock = table, own, record, clock
+        self._on_returned, self._works = on_returned, works
         self._lock = new_lock()  # guards the table; never held while blocking
         self._recording = new_lock()  # serializes writes of the record
         self._changes = self._recorded = 0
-        self._ends = self._closed = False  # draining: no new assignments; closed: no responses at all
-        self._news = threading.Event()
+        self._draining = self._closed = False  # draining: no new assignments; closed: no responses at all
+        self._wakeup = threading.Event()
         self._waiting: dict[threading.Event, None] = {}  # blocked `exchange` calls, oldest first
 
     def progress(self) -> list[Any]:
         """Return the encoded progress for the record."""
         with self._lock:
-            return self._table.progress(self._own).note()
+            return self._table.progress(self._own).encode()
 
     def run(self) -> None:
         """Block until all items are done or the lease ends.
 
         On a graceful handover, return as soon as this process's consumer is idle.
         """
-        unsubscribe = self.lead.lost.subscribe(self._news.set)
+        unsubscribe = self.lease_term.lost.subscribe(self._wakeup.set)
         try:
-            while not self._is_over():
-                self._news.clear()
+            while not self._is_complete():
+                self._wakeup.clear()
                 with self._lock:
                     now = self._clock.now()
                     self._table.expire(now)
                     due = self._table.due(now)
-                    if self._table.spent:
-                        self.lead.ask_to_stop("its fences are used up")
+                    if self._table.out_of_fences:
+                        self.lease_term.ask_to_stop("its fences are used up")
                 self._report_returns()
-                self._judge()
+                self._handle_crashes()
                 self.wake()  # a timeout may have freed an item
-                if self.lead.lost.is_set() and (not self.lead.valid or self._is_idle()):
+                if self.lease_term.lost.is_set() and (not self.lease_term.valid or self._is_idle()):
                     break
-                self._clock.wait(self._news, min(due - now, self.lead.remaining()))
+                self._clock.wait(self._wakeup, min(due - now, self.lease_term.remaining()))
             # An item assigned now might never reach its consumer, and the next leader would have to wait for it.
             with self._lock:
-                self._ends = True
+                self._draining = True
             with contextlib.suppress(LookupError):
                 self._record(self._changes)
         finally:
@@ -129,7 +129,7 @@ class Coordinator:
             self.wake()
 
     def join(
-        self, consumer: str, who: str, round_number: int, claims: Mapping[int, int], session_number: int = 1
+        self, consumer: str, worker: str, round_number: int, claims: Mapping[int, int], session_number: int = 1
     ) -> tuple[Session, list[int]]:
         """Start a session and return it with the accepted claims.
 
@@ -139,13 +139,15 @@ class Coordinator:
             LookupError: this coordinator has stopped, or the consumer has a newer session.
         """
         with self._lock:
-            if self._closed or not self.lead.valid:
+            if self._closed or not self.lease_term.valid:
                 raise LookupError("The coordinator has stopped")
             valid = claims if round_number == self.round else {}
-            held = self._table.join(consumer, who, valid, self._clock.now(), session_number, own=consumer == self._own)
-            made = self._table.sessions[consumer]
+            held = self._table.join(
+                consumer, worker, valid, self._clock.now(), session_number, own=consumer == self._own
+            )
+            session = self._table.sessions[consumer]
         self._report_returns()
-        return made, held
+        return session, held
 
     def renew(self, consumer: str) -> None:
         """Extend a session. The lease is checked last, because only a leader may grant a renewal.
@@ -156,7 +158,7 @@ class Coordinator:
         with self._lock:
             renewed = self._table.renew(consumer, self._clock.now())
         self._report_returns()
-        if not renewed or self._closed or not self.lead.valid:
+        if not renewed or self._closed or not self.lease_term.valid:
             raise LookupError("Unknown or expired session")
 
     def leave(self, consumer: str, session: Session) -> None:
@@ -165,15 +167,15 @@ class Coordinator:
             if self._table.sessions.get(consumer) is session and not self._closed:
                 self._table.leave(consumer, self._clock.now())
         self._report_returns()
-        self._news.set()
+        self._wakeup.set()
 
     def exchange(
         self,
         consumer: str,
-        ended: FinishedItems,
+        finished: FinishedItems,
         wanted: int,
         session_number: int = 1,
-        given_up: Callable[[], bool] = lambda: False,
+        cancelled: Callable[[], bool] = lambda: False,
     ) -> list[ItemAssignment] | None:
         """Record finished items, then block until there are more to assign. Return None when all are done.
 
@@ -189,43 +191,43 @@ class Coordinator:
             LookupError: the session is not current, or this coordinator has stopped. The consumer must report its
                 finished items again.
         """
-        news = threading.Event()
+        wakeup = threading.Event()
         self._check_session(consumer, session_number)
-        self._settle(consumer, ended)
+        self._apply_outcomes(consumer, finished)
         with self._lock:
-            change = self._changes if ended else 0
+            change = self._changes if finished else 0
         self._report_returns()
         if consumer == self._own:
-            self._news.set()  # `run` may be waiting for this consumer to become idle
+            self._wakeup.set()  # `run` may be waiting for this consumer to become idle
         while True:
-            news.clear()
+            wakeup.clear()
             with self._lock:
                 self._check_session(consumer, session_number)
-                stops = self._ends or (consumer == self._own and (self.lead.lost.is_set() or not self._works))
+                stops = self._draining or (consumer == self._own and (self.lease_term.lost.is_set() or not self._works))
                 assignments = self._table.assign(consumer, 0 if stops else wanted, self._clock.now())
-                change = self._change() if assignments else change
-                over = self._table.over
-                change = self._changes if over else change  # others' results may not be recorded yet
-                self._waiting[news] = None
-                closed = self._closed  # read with `over`: `run` also closes when the last item is done
+                change = self._count_change() if assignments else change
+                complete = self._table.complete
+                change = self._changes if complete else change  # others' results may not be recorded yet
+                self._waiting[wakeup] = None
+                closed = self._closed  # read with `complete`: `run` also closes when the last item is done
             try:
                 if change:
                     self._record(change)
                     change = 0
-                if assignments or over or not wanted:
-                    return None if over else assignments
-                if closed or given_up():
+                if assignments or complete or not wanted:
+                    return None if complete else assignments
+                if closed or cancelled():
                     raise LookupError("The coordinator has stopped")
-                self._clock.wait(news, math.inf)  # `run` wakes us when it ends
+                self._clock.wait(wakeup, math.inf)  # `run` wakes us when it ends
             finally:
-                self._waiting.pop(news, None)
+                self._waiting.pop(wakeup, None)
 
-    def look(self) -> dict[str, Any]:
+    def status(self) -> dict[str, Any]:
         """Return the counts of `items` and `done` items, and in `hands` the items that each process holds."""
         with self._lock:
             hands: dict[str, list[int]] = {}
             for session in self._table.sessions.values():  # a process may have several consumers
-                hands.setdefault(session.who, []).extend(session.fences)
+                hands.setdefault(session.worker, []).extend(session.fences)
             return {"items": self._table.size, "done": self._table.progress().count(), "hands": hands}
 
     def _check_session(self, consumer: str, session_number: int) -> None:
@@ -233,23 +235,23 @@ class Coordinator:
         if session is None or session.number != session_number:
             raise LookupError("Unknown or expired session")
 
-    def _settle(self, consumer: str, ended: FinishedItems) -> None:
+    def _apply_outcomes(self, consumer: str, finished: FinishedItems) -> None:
         with self._lock:
-            for number, fence, outcome, _ in ended:
+            for number, fence, outcome, _ in finished:
                 self._table.end(consumer, number, fence, ItemOutcome(outcome), self._clock.now())
-                self._change()  # under the same lock, so that the final write in `run` includes it
+                self._count_change()  # under the same lock, so that the final write in `run` includes it
 
-    def _change(self) -> int:
+    def _count_change(self) -> int:
         """Count a change and return its sequence number. The caller holds the lock."""
         self._changes += 1
         return self._changes
 
-    def _judge(self) -> None:
+    def _handle_crashes(self) -> None:
         """Hook for items whose workers died. Only `run` calls it, so Ctrl-C cannot interrupt it."""
 
-    def _is_over(self) -> bool:
+    def _is_complete(self) -> bool:
         with self._lock:
-            return self._table.over
+            return self._table.complete
 
     def _is_idle(self) -> bool:
         with self._lock:
@@ -266,7 +268,7 @@ class Coordinator:
             if self._recorded >= change:
                 return
             latest = self._changes
-            if self._closed or not self._record_note():
+            if self._closed or not self._write_record():
                 raise LookupError("This process is no longer the leader")
             self._recorded = latest
 
@@ -274,18 +276,18 @@ class Coordinator:
         """Report returned items and wake blocked calls."""
         with self._lock:
             returns, self._table.returns = self._table.returns, []
-            over = self._table.over
-        if reasons := [each for each in returns if each.why]:
-            self._returned(reasons)
-        if returns or over:
+            complete = self._table.complete
+        if reasons := [item for item in returns if item.reason]:
+            self._on_returned(reasons)
+        if returns or complete:
             self.wake()
-            self._news.set()
+            self._wakeup.set()
 
     def wake(self) -> None:
         """Wake all blocked `exchange` calls."""
-        for news in tuple(self._waiting):
-            if not news.is_set():  # cheaper than an unconditional set()
-                news.set()
+        for wakeup in tuple(self._waiting):
+            if not wakeup.is_set():  # cheaper than an unconditional set()
+                wakeup.set()
 
 
 class Endpoint:
@@ -298,7 +300,7 @@ class Endpoint:
         self.coordinator: Coordinator | None = None
 
     def join(
-        self, consumer: str, who: str, round_number: int, claims: list[tuple[int, int]], session_number: int = 1
+        self, consumer: str, worker: str, round_number: int, claims: list[tuple[int, int]], session_number: int = 1
     ) -> SessionStream:
         """Return the session as a stream.
 
@@ -308,20 +310,22 @@ class Endpoint:
         Raises:
             LookupError: this process is not the leader.
         """
-        _check(consumer, session_number, claims, 2)
-        return SessionStream(self._current(), consumer, shown(who), round_number, dict(claims), session_number)
+        _validate_request(consumer, session_number, claims, 2)
+        return SessionStream(
+            self._current(), consumer, sanitize_worker_name(worker), round_number, dict(claims), session_number
+        )
 
     def exchange(
-        self, consumer: str, ended: FinishedItems, wanted: int, session_number: int = 1
+        self, consumer: str, finished: FinishedItems, wanted: int, session_number: int = 1
     ) -> list[list[Any]] | None:
         """See `Coordinator.exchange`."""
-        _check(consumer, session_number, ended, 4)
-        assignments = self._current().exchange(consumer, ended, wanted, session_number)
+        _validate_request(consumer, session_number, finished, 4)
+        assignments = self._current().exchange(consumer, finished, wanted, session_number)
         return None if assignments is None else [*map(list, assignments)]
 
     def look(self) -> dict[str, Any]:
-        """See `Coordinator.look`."""
-        return self._current().look()
+        """See `Coordinator.status`."""
+        return self._current().status()
 
     def _current(self) -> Coordinator:
         if self.coordinator is None:
@@ -336,19 +340,19 @@ class SessionStream(Stream):
     expires. It ends early only on a clean close, which the OS also performs for a process that dies.
     """
 
-    def __init__(self, coordinator: Coordinator, *asked: Any) -> None:
-        self._coordinator, self._consumer, self._asked = coordinator, asked[0], asked
+    def __init__(self, coordinator: Coordinator, *join_arguments: Any) -> None:
+        self._coordinator, self._consumer, self._join_arguments = coordinator, join_arguments[0], join_arguments
         self._session: Session | None = None
-        self._known = False
+        self._confirmed = False
 
     def next_batch(self) -> list[Any]:
         """Start the session on the first call, and renew it on later calls."""
         if self._session:
-            self._known = True
+            self._confirmed = True
             self._coordinator.renew(self._consumer)
             return []
-        self._session, held = self._coordinator.join(*self._asked)
-        return [self._coordinator.lead.fence, self._coordinator.round, held]
+        self._session, held = self._coordinator.join(*self._join_arguments)
+        return [self._coordinator.lease_term.fence, self._coordinator.round, held]
 
     def cancel(self) -> None:
         """End the session if the consumer closed the connection after confirming the session.
@@ -356,5 +360,5 @@ class SessionStream(Stream):
         A consumer that never renewed may have timed out on the join response, and may still be working on an item from
         an earlier session. That is why consumers renew a new session immediately.
         """
-        if self.left and self._known and self._session:
+        if self.left and self._confirmed and self._session:
             self._coordinator.leave(self._consumer, self._session)

@@ -21,13 +21,13 @@ renewal was at most a third of a lease earlier.
 def session_validity_seconds(policy: LeasePolicy) -> float:
     """Return how long a consumer trusts its session, measured from just before its request.
 
-    This starts earlier than `session_distrusted` and is shorter, so the consumer always stops first, for any
+    This starts earlier than `session_timeout_seconds` and is shorter, so the consumer always stops first, for any
     message delay and any clock error within the policy's `drift`.
     """
     return SESSION_LEASES * policy.trusted
 
 
-def session_distrusted(policy: LeasePolicy) -> float:
+def session_timeout_seconds(policy: LeasePolicy) -> float:
     """Return how long a coordinator honours a session, measured from after the request arrived."""
     return policy.distrusted(SESSION_LEASES * policy.ttl)
 
@@ -57,9 +57,9 @@ class SessionLease:
         """Return the seconds of validity left, or 0.0."""
         return max(0.0, self._until - self._clock.now())
 
-    def prolong(self, asked: float) -> None:
+    def extend(self, requested_at: float) -> None:
         """Extend the session after a granted request, counting from when the request was sent."""
-        self._until = asked + self._seconds
+        self._until = requested_at + self._seconds
 
 
 class ItemTerm:

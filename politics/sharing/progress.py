@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-WINDOW = 2048
+WINDOW_ITEMS = 2048
 """The most items between the low-water mark and the last assignment. This many bits fit into a record."""
 MAX_NUMBER = 2**53 - 1
-MOST_FREE, ALL_FREE = 4, -1
+MAX_LISTED_FREE, ALL_FREE = 4, -1
 """The most free items listed in the metadata, and the marker used instead when all unfinished items are free."""
 
 
@@ -33,15 +33,15 @@ class Progress:
     done: int = 0
     free: tuple[int, ...] = ()
 
-    def note(self) -> list[Any]:
-        """Encode the progress for the record; `read` is the inverse.
+    def encode(self) -> list[Any]:
+        """Encode the progress for the record; `decode_progress` is the inverse.
 
         At most four free items are listed, unless all unfinished items are free. The next leader waits before assigning
         the unlisted ones.
         """
         bits = self.done.to_bytes((self.done.bit_length() + 7) // 8, "little")
-        all_free = MOST_FREE < len(self.free) == self.assigned - self.mark - self.done.bit_count()
-        free = [ALL_FREE] if all_free else self.free[:MOST_FREE]
+        all_free = MAX_LISTED_FREE < len(self.free) == self.assigned - self.mark - self.done.bit_count()
+        free = [ALL_FREE] if all_free else self.free[:MAX_LISTED_FREE]
         return [self.mark, self.assigned, b85encode(bits).decode(), *free]
 
     def count(self) -> int:
@@ -57,9 +57,14 @@ class Progress:
         return [self.mark + n for n in range(self.assigned - self.mark) if not self.done >> n & 1]
 
 
-def read(note: object) -> Progress | None:
+def decode_progress(note: object) -> Progress | None:
     """Decode the result of `Progress.encode`. Return None if it is malformed."""
-    if not isinstance(note, Sequence) or len(note) < 3 or type(note[2]) is not str or len(note[2]) > 2 * WINDOW // 8:
+    if (
+        not isinstance(note, Sequence)
+        or len(note) < 3
+        or type(note[2]) is not str
+        or len(note[2]) > 2 * WINDOW_ITEMS // 8
+    ):
         return None
     mark, assigned, text, *free = note
     if any(type(number) is not int for number in (mark, assigned, *free)) or not 0 <= mark <= assigned <= MAX_NUMBER:
@@ -68,7 +73,7 @@ def read(note: object) -> Progress | None:
         done = int.from_bytes(b85decode(text), "little")
     except (ValueError, binascii.Error):
         return None
-    if assigned - mark > WINDOW or done >> (assigned - mark):
+    if assigned - mark > WINDOW_ITEMS or done >> (assigned - mark):
         return None
     unfinished = Progress(mark, assigned, done).unfinished()
     free = unfinished if free == [ALL_FREE] else free

@@ -19,11 +19,11 @@ from election.retries import LogThrottle
 from politics.runtime.run import EXIT_TIMED_OUT
 from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, WorkDeadline
 from politics.sharing.agenda import ItemAgenda
-from politics.sharing.assignment_table import AssignmentTable, ItemOutcome, Return, first_fence
+from politics.sharing.assignment_table import AssignmentTable, ItemOutcome, ReturnedItem, first_fence
 from politics.sharing.connections import LocalConnection, Network
-from politics.sharing.consumer import Connection, Consumer, CoordinatorLost, Notice
+from politics.sharing.consumer import Connection, Consumer, CoordinatorInfo, CoordinatorLost
 from politics.sharing.coordinator import Coordinator, Endpoint
-from politics.sharing.item_term import ItemTerm, session_distrusted
+from politics.sharing.item_term import ItemTerm, session_timeout_seconds
 from politics.worker.agenda import Agenda, Assignment, format_instant
 from politics.worker.campaign import TokenRun, Worker, log
 from politics.worker.cron.schedule import to_datetime
@@ -31,16 +31,16 @@ from politics.worker.executor import Work, WorkExecutor, write_metadata
 from politics.worker.slots import failure_backoff, should_yield
 from politics.worker.term import Term
 
-OF_BUCKETS = {
+BUCKET_EVENT_KINDS = {
     EventKind.SLOT_STARTED: EventKind.BUCKET_STARTED,
     EventKind.SLOT_DONE: EventKind.BUCKET_DONE,
     EventKind.SLOT_FAILED: EventKind.BUCKET_FAILED,
     EventKind.SLOT_INTERRUPTED: EventKind.BUCKET_INTERRUPTED,
 }
-MOST_TOLD = 10
+MAX_WORKERS_IN_WARNING = 10
 
 
-class Sharer(Worker, Protocol):
+class BucketWorker(Worker, Protocol):
     """The settings that a run reads from its `StaticQueueWorker`."""
 
     buckets: int
@@ -65,7 +65,7 @@ class SharedRun(TokenRun):
 
     def __init__(
         self,
-        worker: Sharer,
+        worker: BucketWorker,
         work: Work,
         agenda: Agenda,
         *,
@@ -82,27 +82,27 @@ class SharedRun(TokenRun):
             worker.buckets,
             lambda: self._network.address,
             # A previous leader may lead for one lease after its last write, and its consumers for one more session.
-            remembers=lambda: remembers(policy.distrusted(policy.ttl) + session_distrusted(policy)),
-            heard=self._hear,
+            remembers=lambda: remembers(policy.distrusted(policy.ttl) + session_timeout_seconds(policy)),
+            on_leader=self._follow_leader,
         )
-        self._buckets, self._others = worker.buckets, LogThrottle(log, means["clock"])
+        self._buckets, self._mismatch_log = worker.buckets, LogThrottle(log, means["clock"])
         self._fence = 0
         limit = means.pop("limit")  # applies to each bucket, not to the round
         super().__init__(worker, self._coordinate, self._items, **means)
-        self._sharer = worker
+        self._bucket_worker = worker
         retry = worker.on_error == "retry"
-        self._performer = WorkExecutor(
+        self._bucket_executor = WorkExecutor(
             worker.group,
             work,
             self._clock,
             retry=retry,
             on_event=lambda event: worker.on_event(event),
-            kinds=OF_BUCKETS,
+            kinds=BUCKET_EVENT_KINDS,
         )
-        self._performer.deadline_for = functools.partial(self._watch_bucket, limit=limit)
+        self._bucket_executor.deadline_for = functools.partial(self._watch_bucket, limit=limit)
         name = f"politics-{worker.group}-buckets"
         self._work_thread = self._add_thread(self._work, name)
-        self._add_thread(self._consumer.keep, f"{name}-session")
+        self._add_thread(self._consumer.keep_session, f"{name}-session")
 
     def ask_to_stop(self, reason: str) -> None:
         """Set `lost` on the current bucket, and end the run once its outcome is reported."""
@@ -117,16 +117,16 @@ class SharedRun(TokenRun):
 
     # Campaign thread.
 
-    def _hear(self, notice: Notice) -> None:
+    def _follow_leader(self, info: CoordinatorInfo) -> None:
         """Follow the leader, unless its bucket count differs and the same numbers would mean different work."""
-        if notice.items not in (None, self._buckets):
-            if notice.address and self._others.due(str(notice.items)):
+        if info.items not in (None, self._buckets):
+            if info.address and self._mismatch_log.due(str(info.items)):
                 log.error(
                     "%s: the leader has buckets=%r but this worker has %d, so it gets no buckets; "
-                    "use the same number on all workers", self.group, notice.items, self._buckets,
+                    "use the same number on all workers", self.group, info.items, self._buckets,
                 )  # fmt: skip
-            notice = notice._replace(address="")
-        self._consumer.hear(notice)
+            info = info._replace(address="")
+        self._consumer.follow(info)
 
     def _has_running_work(self) -> bool:
         return self._work_thread in self._threads
@@ -138,16 +138,16 @@ class SharedRun(TokenRun):
 
     def _coordinate(self, term: Term) -> None:
         """The leader's job: assign the buckets of one round until all are done."""
-        lead, note, worker = self.lead, self._items.note, self._sharer
+        lead, note, worker = self.lead, self._items.note, self._bucket_worker
         assert lead
         assert note
         table = AssignmentTable(
             note.start,
             size=worker.buckets,
             fence=max(self._fence, first_fence(lead.fence)),
-            timeout=session_distrusted(worker.policy),
+            timeout=session_timeout_seconds(worker.policy),
             now=self._clock.now(),
-            again=worker.on_failover == "rerun",
+            reassign=worker.on_failover == "rerun",
         )
         if table.in_doubt:
             remaining = table.due(self._clock.now()) - self._clock.now()
@@ -163,73 +163,77 @@ class SharedRun(TokenRun):
             works=worker.leader_works,
             record=lambda: write_metadata(lead, note, term.label, self._clock, self._rng),
             clock=self._clock,
-            returned=lambda returns: self._report(returns, term),
+            on_returned=lambda returns: self._report_returned_buckets(returns, term),
         )
         note.progress = coordinator.progress
         self._endpoint.coordinator = coordinator
-        self._consumer.hear(Notice(self._network.address, lead.fence, term.iteration))
+        self._consumer.follow(CoordinatorInfo(self._network.address, lead.fence, term.iteration))
         unsubscribe = lead.lost.subscribe(self._consumer.wake)
         try:
             coordinator.run()
         finally:
             unsubscribe()
             self._endpoint.coordinator, self._fence = None, table.fence
-        if not table.over:
+        if not table.complete:
             term.check()
 
     def _watch(self, term: Term, *, limit: float | None) -> WorkDeadline:
         """Watch a round. This thread only waits, so an overrun warning lists who holds which buckets."""
 
         def warn(seconds: float, _: str) -> None:
-            hands = self._endpoint.coordinator.look()["hands"] if self._endpoint.coordinator else {}
-            working = [f"{who} has bucket {', '.join(map(str, numbers))}" for who, numbers in hands.items() if numbers]
-            self._executor.warn(term, seconds, "".join(f". {each}" for each in working[:MOST_TOLD]))
+            hands = self._endpoint.coordinator.status()["hands"] if self._endpoint.coordinator else {}
+            working = [
+                f"{name} has bucket {', '.join(map(str, numbers))}" for name, numbers in hands.items() if numbers
+            ]
+            self._executor.warn(term, seconds, "".join(f". {entry}" for entry in working[:MAX_WORKERS_IN_WARNING]))
 
         due = self._agenda.until_due()
         return WorkDeadline(self._watchdog, term._lease, due=due, limit=limit, grace=self.grace, warn=warn)
 
-    def _report(self, returns: list[Return], term: Term) -> None:
+    def _report_returned_buckets(self, returns: list[ReturnedItem], term: Term) -> None:
         """Log returned buckets, with one line and one event per reason."""
         reasons: dict[tuple[str, bool], list[int]] = {}
-        for number, why, again in returns:
-            reasons.setdefault((why, again), []).append(number)
-        for (why, again), buckets in reasons.items():
-            about = {**term.event_fields, "bucket": buckets[0], "count": len(buckets), "reason": why}
-            event = Event(EventKind.BUCKETS_RETURNED, self.group, term.fence, **about)
+        for number, reason, reassign in returns:
+            reasons.setdefault((reason, reassign), []).append(number)
+        for (reason, reassign), buckets in reasons.items():
+            fields = {**term.event_fields, "bucket": buckets[0], "count": len(buckets), "reason": reason}
+            event = Event(EventKind.BUCKETS_RETURNED, self.group, term.fence, **fields)
             which = f"bucket {buckets[0]}" if len(buckets) == 1 else f"{len(buckets)} buckets starting at {buckets[0]}"
-            told = (self.group, which, term.label, "reassigned" if again else "abandoned", why)
-            log.warning("%s: %s of %s %s: %s", *told, extra=emit_event(self._sharer.on_event, event))
+            log_arguments = (self.group, which, term.label, "reassigned" if reassign else "abandoned", reason)
+            log.warning("%s: %s of %s %s: %s", *log_arguments, extra=emit_event(self._bucket_worker.on_event, event))
 
     # Work thread, except for `_connect`, which runs on the session thread.
 
     def _work(self) -> None:
         try:
             while item := self._consumer.take():
-                done, failed = self._performer.perform(self._term(item))
+                done, failed = self._bucket_executor.perform(self._term(item))
                 if not item.outcome:  # already set if the job was abandoned at its time limit
-                    failed |= self._performer.will_retry  # losing another lease also retries after a backoff
+                    failed |= self._bucket_executor.will_retry  # losing another lease also retries after a backoff
                     self._consumer.end(
                         item, ItemOutcome.DONE if done else ItemOutcome.FAILED if failed else ItemOutcome.INTERRUPTED
                     )
-                if self._performer.exit and not self.failure:
-                    self._fail(self._performer.exit)
+                if self._bucket_executor.exit and not self.failure:
+                    self._fail(self._bucket_executor.exit)
                 # Without a backoff, a worker that fails instantly would get most of the buckets.
-                if should_yield(self._performer.failures, rivals=self._has_peers()):
-                    poll = self._sharer.policy.poll
-                    self._clock.wait(self._stop, failure_backoff(self._performer.failures, poll=poll, longest=4 * poll))
+                if should_yield(self._bucket_executor.failures, rivals=self._has_peers()):
+                    poll = self._bucket_worker.policy.poll
+                    self._clock.wait(
+                        self._stop, failure_backoff(self._bucket_executor.failures, poll=poll, longest=4 * poll)
+                    )
         except BaseException:  # for example, sys.exit()
             self._consumer.close()  # lets another worker take the bucket
             raise
 
     def _watch_bucket(self, term: Term, *, limit: float | None) -> WorkDeadline:
-        give_up = functools.partial(self._outlast_bucket, term)
+        give_up = functools.partial(self._abandon_bucket, term)
         return WorkDeadline(self._watchdog, term._lease, limit=limit, grace=self.grace, give_up=give_up)
 
-    def _outlast_bucket(self, term: Term, seconds: float, where: str) -> None:
+    def _abandon_bucket(self, term: Term, seconds: float, where: str) -> None:
         """Report a hung bucket as failed, and exit: the work thread is stuck and cannot take another."""
         assert isinstance(term._lease, ItemTerm)
         self._kill_children(term._lease)
-        done = self._performer.give_up(term, seconds, where)
+        done = self._bucket_executor.give_up(term, seconds, where)
         self._consumer.end(term._lease, ItemOutcome.DONE if done else ItemOutcome.FAILED)
         self._consumer.ask_to_stop(TIME_LIMIT_EXCEEDED)
         self._consumer.take()  # sends the report
@@ -238,16 +242,16 @@ class SharedRun(TokenRun):
     def _term(self, item: ItemTerm) -> Term:
         """Build the `Term` that the job receives for a bucket."""
         bucket, number = item.assignment.number, item.round
-        tick = to_datetime(number) if self._sharer.schedule else None
+        tick = to_datetime(number) if self._bucket_worker.schedule else None
         slot = {"tick": format_instant(number)} if tick else {"slot": number}
         label = f"bucket {bucket} of {' '.join(map(str, next(iter(slot.items()))))}"
-        about = {**slot, "bucket": bucket}
+        fields = {**slot, "bucket": bucket}
         takeover = item.assignment.takeover
-        return Term(item, Assignment(number, label, about, {}, False, True, takeover, tick, (), item))
+        return Term(item, Assignment(number, label, fields, {}, False, True, takeover, tick, (), item))
 
-    def _connect(self, notice: Notice) -> Connection:
-        if notice.address.rpartition("/")[2] != self._network.address.rpartition("/")[2]:  # ours may have moved
-            return self._network.connect(notice.address)
+    def _connect(self, info: CoordinatorInfo) -> Connection:
+        if info.address.rpartition("/")[2] != self._network.address.rpartition("/")[2]:  # ours may have moved
+            return self._network.connect(info.address)
         if self._endpoint.coordinator is None:
             raise CoordinatorLost("This process is no longer the leader")
         return LocalConnection(self._endpoint.coordinator)

@@ -6,7 +6,7 @@ from typing import Unpack
 from election import BadPolicy
 from election.stores import address_of
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
-from politics.sharing.progress import WINDOW
+from politics.sharing.progress import WINDOW_ITEMS
 from politics.sharing.run import SharedRun
 from politics.worker.campaign import TokenRun
 from politics.worker.term import Term
@@ -50,8 +50,10 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
             if value is not None:
                 setattr(self, name, value)
         super().__init__(**options)
-        if type(self.buckets) is not int or not 1 <= self.buckets <= WINDOW:
-            raise BadPolicy(f"{type(self).__name__} needs buckets, a number from 1 to {WINDOW}, not {self.buckets!r}")
+        if type(self.buckets) is not int or not 1 <= self.buckets <= WINDOW_ITEMS:
+            raise BadPolicy(
+                f"{type(self).__name__} needs buckets, a number from 1 to {WINDOW_ITEMS}, not {self.buckets!r}"
+            )
         if not isinstance(self.leader_works, bool):
             raise BadPolicy(f"leader_works must be True or False, not {self.leader_works!r}")
 

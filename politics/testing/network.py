@@ -68,19 +68,19 @@ class PausableConnection(LocalConnection):
         """See `Connection.join`."""
         asked = self._reach()
         answer = super().join(consumer, session_number, round_number, claims)
-        self._session_proof.prolong(asked)
+        self._session_proof.extend(asked)
         return answer
 
     def renew(self) -> None:
         """See `Connection.renew`."""
         asked = self._reach()
         super().renew()
-        self._session_proof.prolong(asked)
+        self._session_proof.extend(asked)
 
-    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, finished: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """See `Connection.exchange`."""
         self._reach()
-        return super().exchange(ended, wanted)
+        return super().exchange(finished, wanted)
 
     def _reach(self) -> float:
         """Return the time before we ask.

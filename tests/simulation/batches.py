@@ -22,11 +22,11 @@ class BatchWorld(SharingWorld):
 
     @contextlib.contextmanager
     def _reigning(self) -> Iterator[None]:
-        many = functools.partial(Consumer, most=MOST)
+        many = functools.partial(Consumer, max_batch=MOST)
         with (
             super()._reigning(),
             patch.object(politics.sharing.run, "Consumer", many),
-            patch.object(politics.sharing.consumer, "batch", lambda _done, _seconds, most: most),
-            patch.object(politics.sharing.consumer, "AT_ONCE", 0.3),
+            patch.object(politics.sharing.consumer, "next_batch_size", lambda _done, _seconds, most: most),
+            patch.object(politics.sharing.consumer, "BATCH_TARGET_SECONDS", 0.3),
         ):
             yield

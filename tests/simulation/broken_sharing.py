@@ -19,12 +19,12 @@ from tests.simulation.sharing import SharingWorld
 from tests.simulation.store import TTL
 
 _init, _with_items, _own = AssignmentTable.__init__, ItemAgenda._with_items, LocalConnection.__init__
-_look = Consumer._look
+_look = Consumer._next_local_item
 
 
 def nothing_in_doubt(self: AssignmentTable, *args: Any, **more: Any) -> None:
     _init(self, *args, **more)
-    self._doubt_ends = 0.0
+    self._claim_deadline = 0.0
 
 
 def renewed_by_anybody(self: Coordinator, consumer: str) -> None:
@@ -62,7 +62,7 @@ def forgets_what_was_lost(self: ItemAgenda, inner: Assignment, *, lost: bool) ->
 def outlives_its_lease(self: LocalConnection, coordinator: Coordinator) -> None:
     _own(self, coordinator)
     self.proof = proof = SessionLease(coordinator._clock, 20 * TTL)
-    proof.prolong(coordinator._clock.now())
+    proof.extend(coordinator._clock.now())
 
 
 def of_any_round(self: Consumer) -> tuple[ItemTerm | None, Connection | None, list[ItemTerm]]:
@@ -111,7 +111,7 @@ CAUGHT = (
         1,
         "a consumer counts its session from the answer",
         20_000,
-        (SessionLease, "prolong", from_the_answer),
+        (SessionLease, "extend", from_the_answer),
         (politics.sharing.item_term, "SESSION_LEASES", 1.0),  # so that an answer can be late enough
         first=511,
         kinds=SLOW,
@@ -143,7 +143,7 @@ CAUGHT = (
         7,
         "the results of one slot count in the next",
         20_000,
-        (Consumer, "_look", of_any_round),
+        (Consumer, "_next_local_item", of_any_round),
         first=37,
         kinds=("part",),
         seconds=30.0,

@@ -12,7 +12,7 @@ from election.record import Record, State, is_retired
 from politics.ops.overview.runs import describe_runs
 from politics.ops.overview.summaries import next_tick
 from politics.sharding import ownership
-from politics.sharing.connections import look as look_at_coordinator
+from politics.sharing.connections import query_coordinator
 from politics.sharing.feeds.position import POSITION_KEY
 from politics.sharing.feeds.state import FeedState
 from politics.worker.agenda import PAUSED, format_instant
@@ -31,7 +31,7 @@ next tick) are Unix times on the writer's clock. `describe_runs` documents the l
 
 
 def describe(
-    look: ownership.Look, group: str, where: str, now: float, timeout: float = COORDINATOR_TIMEOUT_SECONDS
+    look: ownership.RecordReader, group: str, where: str, now: float, timeout: float = COORDINATOR_TIMEOUT_SECONDS
 ) -> dict[str, Any]:
     """Return the row for one group.
 
@@ -54,9 +54,9 @@ def describe(
         return {**row, **sharded} if records else row
     slot, tick = read_note(record.note, 0.0, math.inf), ticks.read_note(record.note)
     idle, left, failures = seconds_since_write(record, now), lease_left(record, now), read_failures(record.note)
-    assigned = look_at_coordinator(record.note, timeout if left else 0.0)
+    assigned = query_coordinator(record.note, timeout if left else 0.0)
     feed = FeedState.of(record)
-    if feed.over is True:
+    if feed.complete is True:
         assigned = {"items": feed.progress.mark, "done": feed.progress.mark, "hands": {}}
     return {
         **row,
@@ -66,9 +66,9 @@ def describe(
         "slot": slot.number if slot else None,
         "work": ("done" if slot.done else "running") if slot else tick.work if tick else None,
         **(_describe_tick(tick, record.note.get("next")) if tick else {}),
-        **({"feed": {**assigned, "aside": feed.aside}} if assigned and POSITION_KEY in record.note else {}),
+        **({"feed": {**assigned, "aside": feed.dead_letters}} if assigned and POSITION_KEY in record.note else {}),
         **({"buckets": assigned} if assigned and POSITION_KEY not in record.note else {}),
-        **({"trouble": feed.over} if isinstance(feed.over, str) else {}),
+        **({"trouble": feed.complete} if isinstance(feed.complete, str) else {}),
         "failures": failures.count,
         "error": failures.error,
         **_describe_pause(record.orders.get(PAUSED)),

@@ -7,25 +7,25 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from politics.sharing.feeds.position import SignedPosition
+from politics.sharing.feeds.position import CheckedPosition
 from politics.worker.slots import first_line
 
-ATTEMPTS = 5
+DEFAULT_ATTEMPTS = 5
 """Attempts before an item is dead-lettered."""
-MOST_ASIDE = 100
+MAX_DEAD_LETTERS = 100
 """The most dead-lettered items per feed. Beyond that the items are unlikely to be at fault, so retries continue."""
-LONGEST_ERROR = 200
+MAX_ERROR_BYTES = 200
 """The most space that an error may take in a record, as JSON."""
 
 
 class AttemptState(enum.StrEnum):
     """What happens to a failed item. The values are stored."""
 
-    TRIED = "tried"
+    RETRYING = "tried"
     """It is retried after a backoff."""
-    ASIDE = "aside"
+    DEAD_LETTERED = "aside"
     """It counts as done until an operator requests a retry."""
-    AGAIN = "again"
+    REQUEUED = "again"
     """It is assigned again, although the feed's progress counts it as done."""
 
 
@@ -52,26 +52,26 @@ class ItemAttempts:
     error: str = ""
     who: str = ""
     consumer: str = ""
-    state: AttemptState = AttemptState.TRIED
-    order: str = ""
+    state: AttemptState = AttemptState.RETRYING
+    retry_request: str = ""
     skip: int = 0
 
-    def note(self) -> dict[str, Any]:
-        """Encode for a record; `read` is the inverse."""
+    def encode(self) -> dict[str, Any]:
+        """Encode for a record; `decode_attempts` is the inverse."""
         return {
             "item": self.number,
-            **SignedPosition.note(self.position),
+            **CheckedPosition.encode(self.position),
             "attempts": self.attempts,
-            "error": shortened(self.error),
+            "error": truncate_error(self.error),
             "who": self.who,
             "by": self.consumer,
             "state": str(self.state),
-            "order": self.order,
+            "order": self.retry_request,
             "skip": self.skip,
         }
 
 
-def read(note: Mapping[str, Any]) -> ItemAttempts | None:
+def decode_attempts(note: Mapping[str, Any]) -> ItemAttempts | None:
     """Decode the result of `ItemAttempts.encode`. Return None if it is malformed."""
     number, attempts, skip = note.get("item"), note.get("attempts"), note.get("skip", 0)
     texts = [note.get(key) for key in ("error", "who", "by", "state", "order")]
@@ -79,20 +79,20 @@ def read(note: Mapping[str, Any]) -> ItemAttempts | None:
         return None
     if not all(isinstance(text, str) for text in texts):
         return None
-    error, who, consumer, state, order = map(str, texts)
+    error, who, consumer, state, retry_request = map(str, texts)
     if state not in [*map(str, AttemptState)]:
         return None
     return ItemAttempts(
-        number, SignedPosition.read(note), attempts, error, who, consumer, AttemptState(state), order, skip
+        number, CheckedPosition.decode(note), attempts, error, who, consumer, AttemptState(state), retry_request, skip
     )
 
 
-def shortened(error: str) -> str:
+def truncate_error(error: str) -> str:
     """Return an error's first line, truncated to fit a record."""
-    return first_line(error, LONGEST_ERROR)
+    return first_line(error, MAX_ERROR_BYTES)
 
 
-def told(exc: BaseException) -> str:
+def describe_error(exc: BaseException) -> str:
     """Describe an exception and its causes in one line."""
     text = f"{type(exc).__name__}: {str(exc).strip().partition(chr(10))[0]}".removesuffix(": ")
-    return f"{text} (caused by {told(exc.__cause__)})" if exc.__cause__ else text
+    return f"{text} (caused by {describe_error(exc.__cause__)})" if exc.__cause__ else text

@@ -1,9 +1,9 @@
 """The elected feeder: reads a source from where the previous feeder stopped, and assigns its items.
 
-A failure is stored before its item is retried or dead-lettered; see `GrowingTable` and `FailureStore`.
+A failure is stored before its item is retried or dead-lettered; see `StreamingTable` and `FailureStore`.
 
 An item that cannot be serialized would fail in any feeder, so it ends the feed with an error for all workers once the
-earlier items are done. So does a permanent source error (see `is_hopeless`). Any other source error may be local
+earlier items are done. So does a permanent source error (see `is_permanent_error`). Any other source error may be local
 or transient: the feeder releases the lease and backs off before it campaigns again.
 """
 
@@ -23,22 +23,28 @@ from discovery.errors import CannotTravel
 from election import LeaseTerm, StoreUnavailable
 from election.clock import Clock
 from politics.runtime.user_code import user_code_failed
-from politics.sharing.assignment_table import ItemAssignment, ItemOutcome, Return, Session, first_fence
+from politics.sharing.assignment_table import ItemAssignment, ItemOutcome, ReturnedItem, Session, first_fence
 from politics.sharing.coordinator import Coordinator, FinishedItems
-from politics.sharing.feeds.attempts import ATTEMPTS, MOST_ASIDE, AttemptState, ItemAttempts, told
-from politics.sharing.feeds.encoding import keep, packed, unpack
+from politics.sharing.feeds.attempts import (
+    DEFAULT_ATTEMPTS,
+    MAX_DEAD_LETTERS,
+    AttemptState,
+    ItemAttempts,
+    describe_error,
+)
+from politics.sharing.feeds.encoding import pack_buffered, to_buffered, unpack
 from politics.sharing.feeds.failure_store import FailureStore
-from politics.sharing.feeds.sources import POLL, Changed, Found, Source, is_hopeless
+from politics.sharing.feeds.sources import POLL_SECONDS, Source, SourceChanged, SourceItems, is_permanent_error
 from politics.sharing.feeds.state import FeedState
-from politics.sharing.feeds.streaming_table import GrowingTable
-from politics.sharing.progress import WINDOW
+from politics.sharing.feeds.streaming_table import StreamingTable
+from politics.sharing.progress import WINDOW_ITEMS
 
 log = logging.getLogger("politics")
 
-MAX_POSITION, MAX_REASON = 112, 200
+MAX_POSITION_BYTES, MAX_REASON_CHARS = 112, 200
 """Limits on what the record stores: a source position, and the error that stopped the feed."""
-MAX_BATCH = 4_000_000
-AHEAD, MAX_AHEAD = WINDOW, 64_000_000
+MAX_BATCH_BYTES = 4_000_000
+READ_AHEAD_ITEMS, READ_AHEAD_BYTES = WINDOW_ITEMS, 64_000_000
 """Limits on read-ahead: the number of unassigned items, and the total size of all unfinished items."""
 
 
@@ -64,7 +70,7 @@ class FeedCoordinator(Coordinator):
 
     def __init__(
         self,
-        lead: LeaseTerm,
+        lease_term: LeaseTerm,
         state: FeedState,
         source: Source,
         *,
@@ -72,38 +78,45 @@ class FeedCoordinator(Coordinator):
         record: Callable[[], bool],
         clock: Clock,
         timeout: float,
-        near_timeout: float,
-        shelf: FailureStore,
-        attempts: int = ATTEMPTS,
+        local_timeout: float,
+        failure_store: FailureStore,
+        attempts: int = DEFAULT_ATTEMPTS,
         failing: dict[str, float] | None = None,
     ) -> None:
-        mark, trials = state.progress.mark, shelf.read()
-        table = GrowingTable(
+        mark, failed_items = state.progress.mark, failure_store.read()
+        table = StreamingTable(
             state.progress,
             size=mark,
-            fence=first_fence(lead.fence),
+            fence=first_fence(lease_term.fence),
             timeout=timeout,
             now=clock.now(),
-            trials=trials,
+            failed_items=failed_items,
             attempts=attempts,
-            near=state.near,
-            near_timeout=near_timeout,
+            local_items=state.local_items,
+            local_timeout=local_timeout,
         )
-        super().__init__(lead, table, 0, "", works=True, record=record, clock=clock, returned=self._report)
-        self._table: GrowingTable = table
+        super().__init__(
+            lease_term, table, 0, "", works=True, record=record, clock=clock, on_returned=self._log_returned_items
+        )
+        self._table: StreamingTable = table
         self.error: BaseException | None = None
         """The error that stopped the source, if any."""
-        self._source, self._reduce, self._shelf, self._order = source, reduce, shelf, state.order
+        self._source, self._reduce, self._failure_store, self._retry_request = (
+            source,
+            reduce,
+            failure_store,
+            state.retry_request,
+        )
         self._failing = {} if failing is None else failing
         is_new = state.position is None and not state.progress.assigned
         # The source position before each item, starting at the first unfinished one.
         self._positions, self._first = {mark: source.start if is_new else state.position}, mark
-        self._newest, self._ended = state.newest, state.ended
-        self._bytes = self._longest = 0
+        self._newest, self._source_ended = state.newest, state.source_ended
+        self._buffered_bytes = self._largest_item = 0
         self._grows_at = clock.now() + timeout if state.lost else 0.0  # see `FeedState.lost`
-        self._room = threading.Event()
-        self._near = set[str]()  # consumers in this process
-        self._again = list[str]()  # failed items that the changed source will yield a second time
+        self._room_available = threading.Event()
+        self._local_consumers = set[str]()  # consumers in this process
+        self._requeued = list[str]()  # failed items that the changed source will yield a second time
         self._reducing = threading.Lock()  # serializes calls of `reduce`
 
     def state(self) -> FeedState:
@@ -115,24 +128,26 @@ class FeedCoordinator(Coordinator):
             while self._first < progress.mark:
                 del self._positions[self._first]
                 self._first += 1
-            over: bool | str = self._table.over
+            complete: bool | str = self._table.complete
             if isinstance(self.error, CannotTravel) and self._table.all_done:
-                over = str(self.error)[:MAX_REASON]
-            sessions = [self._table.sessions[consumer] for consumer in self._near & self._table.sessions.keys()]
+                complete = str(self.error)[:MAX_REASON_CHARS]
+            sessions = [
+                self._table.sessions[consumer] for consumer in self._local_consumers & self._table.sessions.keys()
+            ]
             return FeedState(
                 progress,
                 self._positions[progress.mark],
-                over,
-                aside=self._table.aside,
-                order=self._order,
-                ended=self._ended and not over,
+                complete,
+                dead_letters=self._table.dead_letters,
+                retry_request=self._retry_request,
+                source_ended=self._source_ended and not complete,
                 newest=self._positions[self._table.size] if self._table.size >= progress.assigned else self._newest,
-                near=tuple(number for session in sessions for number in session.fences),
+                local_items=tuple(number for session in sessions for number in session.fences),
             )
 
-    def look(self) -> dict[str, Any]:
+    def status(self) -> dict[str, Any]:
         """See `Coordinator.status`. `items` is None until the source is exhausted."""
-        return {**super().look(), "items": None if self._table.more else self._table.size}
+        return {**super().status(), "items": None if self._table.more else self._table.size}
 
     def join(
         self, consumer: str, who: str, round_number: int, claims: Mapping[int, int], session_number: int = 1
@@ -140,98 +155,98 @@ class FeedCoordinator(Coordinator):
         """See `Coordinator.join`. A feed has only round 0; a loop that never had a session sends -1."""
         if round_number < 0:
             with self._lock:
-                self._table.began(consumer, self._clock.now())
+                self._table.note_new_loop(consumer, self._clock.now())
         return super().join(consumer, who, round_number, claims, session_number)
 
-    def renew_near(self, consumer: str) -> None:
+    def renew_local(self, consumer: str) -> None:
         """Extend the session of a loop in this process, which by now has dropped its previous session."""
         self.renew(consumer)
         with self._lock:
-            self._near.add(consumer)
+            self._local_consumers.add(consumer)
 
     def run(self) -> None:
         """Block until the lease ends or all readable items are done."""
-        threading.Thread(target=self._read, name=f"politics-{self.lead.name}-source", daemon=True).start()
+        threading.Thread(target=self._read, name=f"politics-{self.lease_term.name}-source", daemon=True).start()
         try:
             super().run()
         finally:
-            self._room.set()
+            self._room_available.set()
 
     def exchange(
         self,
         consumer: str,
-        ended: FinishedItems,
+        finished: FinishedItems,
         wanted: int,
         session_number: int = 1,
-        given_up: Callable[[], bool] = lambda: False,
+        cancelled: Callable[[], bool] = lambda: False,
     ) -> list[ItemAssignment] | None:
         """See `Coordinator.exchange`. Each assignment carries its serialized item."""
-        assignments = self.deal(consumer, ended, wanted, session_number, given_up)
-        return assignments and [each._replace(data=packed(each.data)) for each in assignments]
+        assignments = self.exchange_local(consumer, finished, wanted, session_number, cancelled)
+        return assignments and [entry._replace(data=pack_buffered(entry.data)) for entry in assignments]
 
-    def deal(
-        self, consumer: str, ended: FinishedItems, wanted: int, session_number: int, given_up: Callable[[], bool]
+    def exchange_local(
+        self, consumer: str, finished: FinishedItems, wanted: int, session_number: int, cancelled: Callable[[], bool]
     ) -> list[ItemAssignment] | None:
-        """Like `exchange`, for a loop in this process: items stay in their buffered form (see `keep`)."""
-        wanted = min(wanted, max(1, MAX_BATCH // max(1, self._longest)))
-        assignments = super().exchange(consumer, ended, wanted, session_number, given_up)
-        self._room.set()
+        """Like `exchange`, for a loop in this process: items stay in their buffered form (see `to_buffered`)."""
+        wanted = min(wanted, max(1, MAX_BATCH_BYTES // max(1, self._largest_item)))
+        assignments = super().exchange(consumer, finished, wanted, session_number, cancelled)
+        self._room_available.set()
         return assignments
 
-    def _is_over(self) -> bool:
+    def _is_complete(self) -> bool:
         with self._lock:
-            return self._table.over or (self.error is not None and self._table.all_done)
+            return self._table.complete or (self.error is not None and self._table.all_done)
 
-    def _settle(self, consumer: str, ended: FinishedItems) -> None:
-        plain, using = [], None
+    def _apply_outcomes(self, consumer: str, finished: FinishedItems) -> None:
+        settled, reducing = [], None
         try:
-            for each in ended:
-                number, fence, outcome, result = each
+            for entry in finished:
+                number, fence, outcome, result = entry
                 if outcome == ItemOutcome.FAILED or (outcome == ItemOutcome.DONE and result is not None):
                     with self._lock:
                         if not self._table.accept(consumer, number, fence):
                             continue
-                    using = number
+                    reducing = number
                     error = (
                         (result or "it failed")
                         if outcome == ItemOutcome.FAILED
-                        else self._use(number, result or "null")
+                        else self._reduce_result(number, result or "null")
                     )
                     if error:
                         self._fail(number, consumer, error)
-                    using = None
+                    reducing = None
                     if error:
                         continue
-                plain.append(each)
+                settled.append(entry)
         except BaseException:
             # Ctrl-C or a SIGTERM handler interrupted a loop in this process, which will resend the result.
-            if using is not None:
+            if reducing is not None:
                 with self._lock:
-                    self._table.fail(using, "the use of its result was interrupted", self._clock.now())
+                    self._table.fail(reducing, "the use of its result was interrupted", self._clock.now())
             raise
         finally:
-            self._end(consumer, plain)
+            self._record_outcomes(consumer, settled)
 
-    def _end(self, consumer: str, ended: FinishedItems) -> None:
+    def _record_outcomes(self, consumer: str, finished: FinishedItems) -> None:
         """Record the outcomes of items whose results, if any, have been reduced."""
-        tried = []
+        recovered = []
         with self._lock:
             now = self._clock.now()
-            for number, fence, outcome, _ in ended:
+            for number, fence, outcome, _ in finished:
                 self._table.end(consumer, number, fence, ItemOutcome(outcome), now)
-                self._change()
+                self._count_change()
                 if self._table.is_done(number):
                     self._drop(number)
-                    if self._table.trials.pop(number, None):
-                        tried.append(number)
-        self._room.set()
-        for number in tried:
-            with self._writing_down(number):
-                self._shelf.clear(number)
+                    if self._table.failed_items.pop(number, None):
+                        recovered.append(number)
+        self._room_available.set()
+        for number in recovered:
+            with self._tolerating_outage(number):
+                self._failure_store.clear(number)
         if self.error:
-            self._news.set()
+            self._wakeup.set()
 
-    def _use(self, number: int, result: str) -> str:
+    def _reduce_result(self, number: int, result: str) -> str:
         """Call `reduce` with an item's result. Return the error, or an empty string.
 
         The item is recorded as done only afterwards. A crash in between makes the next feeder call `reduce` again,
@@ -245,195 +260,204 @@ class FeedCoordinator(Coordinator):
             user_code_failed()
             if not isinstance(exc, Exception) and threading.current_thread() is threading.main_thread():
                 raise
-            log.exception("%s: reduce() failed for the result of item %d", self.lead.name, number)
-            return f"reduce() failed: {told(exc)}"
+            log.exception("%s: reduce() failed for the result of item %d", self.lease_term.name, number)
+            return f"reduce() failed: {describe_error(exc)}"
         return ""
 
     def _fail(self, number: int, consumer: str, error: str, who: str = "") -> None:
         """Count a failed attempt, then retry or dead-letter the item."""
         with self._lock:
             session = self._table.sessions.get(consumer)
-            who = session.who if session else who
+            who = session.worker if session else who
             known = min(number, self._table.size)  # after a failover, the source may not be this far yet
             position = self._positions.get(known)
-            trial = self._table.tried(number, consumer, who, error, position, skip=number - known)
-        self._conclude(trial)
+            history = self._table.with_failure(number, consumer, who, error, position, skip=number - known)
+        self._save_and_apply(history)
 
-    def _conclude(self, trial: ItemAttempts) -> None:
+    def _save_and_apply(self, history: ItemAttempts) -> None:
         """Store an item's failure history, then retry or dead-letter the item."""
-        trial = replace(trial, order=self._order)
-        with self._writing_down(trial.number):
-            self._shelf.keep(trial)
+        history = replace(history, retry_request=self._retry_request)
+        with self._tolerating_outage(history.number):
+            self._failure_store.save(history)
         with self._lock:
-            self._table.settle(trial, self._clock.now())
-            self._change()
-            if self._table.is_done(trial.number):
-                self._drop(trial.number)
-        if trial.state is AttemptState.ASIDE:
-            times = "1 attempt" if trial.attempts == 1 else f"{trial.attempts} attempts"
-            where = f" (last on {trial.who})" if trial.who else ""
+            self._table.settle(history, self._clock.now())
+            self._count_change()
+            if self._table.is_done(history.number):
+                self._drop(history.number)
+        if history.state is AttemptState.DEAD_LETTERED:
+            times = "1 attempt" if history.attempts == 1 else f"{history.attempts} attempts"
+            where = f" (last on {history.who})" if history.who else ""
             message = "%s: item %d dead-lettered after %s%s: %s"
-            log.error(message, self.lead.name, trial.number, times, where, trial.error)
-            if self._table.aside == MOST_ASIDE:
+            log.error(message, self.lease_term.name, history.number, times, where, history.error)
+            if self._table.dead_letters == MAX_DEAD_LETTERS:
                 message = "%s: limit of %d dead-lettered items reached; further failures are retried until they succeed"
-                log.error(message, self.lead.name, MOST_ASIDE)
-        self._room.set()
-        self._news.set()
+                log.error(message, self.lease_term.name, MAX_DEAD_LETTERS)
+        self._room_available.set()
+        self._wakeup.set()
 
     @contextlib.contextmanager
-    def _writing_down(self, number: int) -> Iterator[None]:
+    def _tolerating_outage(self, number: int) -> Iterator[None]:
         """Log and suppress a store outage while saving an item's history, which the next feeder will then lack."""
         try:
             yield
         except StoreUnavailable as exc:
-            log.warning("%s: could not store the failure history of item %d: %s", self.lead.name, number, exc)
+            log.warning("%s: could not store the failure history of item %d: %s", self.lease_term.name, number, exc)
 
     def _drop(self, number: int) -> None:
         """Release the payload of a finished item. The caller holds the lock."""
         if found := self._table.data.pop(number, None):
-            self._bytes -= found[1]
+            self._buffered_bytes -= found[1]
 
-    def _judge(self) -> None:
+    def _handle_crashes(self) -> None:
         with self._lock:
-            deaths, self._table.deaths = self._table.deaths, []
-            hopeless = self._table.hopeless(self._clock.now())
-        for number, who in deaths:
+            crashes, self._table.crashes = self._table.crashes, []
+            stranded_items = self._table.stranded_items(self._clock.now())
+        for number, who in crashes:
             self._fail(number, "", "its worker has died", who)
-        for trial in hopeless:
-            self._conclude(trial)
+        for history in stranded_items:
+            self._save_and_apply(history)
 
-    def _report(self, returns: list[Return]) -> None:
-        for why, count in Counter(each.why for each in returns).items():
-            log.info("%s: reassigning %d item(s): %s", self.lead.name, count, why)
+    def _log_returned_items(self, returns: list[ReturnedItem]) -> None:
+        for reason, count in Counter(entry.reason for entry in returns).items():
+            log.info("%s: reassigning %d item(s): %s", self.lease_term.name, count, reason)
 
     # Source thread.
 
     def _read(self) -> None:
         try:
-            self._read_again()
-            for found in self._read_on():
+            self._read_requeued()
+            for found in self._resume_source():
                 if self._closed or (found and not self._add(*found)):
                     return
         except SystemExit as exc:
             self.error = CannotTravel(f"The source called sys.exit({exc}) before item {self._table.size}")
         except BaseException as exc:  # noqa: BLE001 - re-raised by the caller of `run`
             self.error = exc
-            text, now = f"The source failed before item {self._table.size}: {told(exc)}", self._clock.now()
-            since = self._failing.setdefault(text, now)
-            if not isinstance(exc, CannotTravel) and is_hopeless(exc, self._table.size, now - since):
-                self.error = CannotTravel(text)
+            message, now = f"The source failed before item {self._table.size}: {describe_error(exc)}", self._clock.now()
+            since = self._failing.setdefault(message, now)
+            if not isinstance(exc, CannotTravel) and is_permanent_error(exc, self._table.size, now - since):
+                self.error = CannotTravel(message)
                 self.error.__cause__ = exc
         with self._lock:
             self._table.more = self.error is not None
-        self._news.set()
+        self._wakeup.set()
         self.wake()
 
-    def _read_on(self) -> Found:
+    def _resume_source(self) -> SourceItems:
         """Yield the source's items, starting at the first unfinished one.
 
         If the source has changed, the old item numbers are meaningless. Wait until no worker holds one, then renumber.
         """
-        position, waits = self._positions[self._first], False
-        while not self._closed and not self._ended:
+        position, logged = self._positions[self._first], False
+        while not self._closed and not self._source_ended:
             with self._lock:
-                are_free = self._table.are_free
+                all_released = self._table.all_released
             try:
                 yield from self._source.resumed(position, self._newest)
                 return
-            except Changed as exc:
-                if are_free and self._number_anew(exc.position):
+            except SourceChanged as exc:
+                if all_released and self._renumber(exc.position):
                     position = exc.position
                     continue
-            if not waits:
-                text = "%s: the source has changed; pausing until all items in progress are finished or returned"
-                log.info(text, self.lead.name)
-            waits = True
-            self._clock.wait(self._room, POLL)
-            self._room.clear()
+            if not logged:
+                message = "%s: the source has changed; pausing until all items in progress are finished or returned"
+                log.info(message, self.lease_term.name)
+            logged = True
+            self._clock.wait(self._room_available, POLL_SECONDS)
+            self._room_available.clear()
 
-    def _number_anew(self, position: Any) -> bool:
+    def _renumber(self, position: Any) -> bool:
         """Give new numbers to the items after `position`. Return False if a worker still holds an item.
 
         Failed items keep their numbers, which identify them in the failure store.
         """
         found = dict[int, tuple[str, int]]()
-        for trial in [*self._table.trials.values()]:
-            if trial.state is AttemptState.TRIED:
+        for history in [*self._table.failed_items.values()]:
+            if history.state is AttemptState.RETRYING:
                 with contextlib.suppress(Exception):  # the item is gone, or will be read with the rest
-                    item = self._source.found_again(trial.position, trial.skip, self._newest)
-                    found[trial.number] = keep(item)
+                    item = self._source.found_again(history.position, history.skip, self._newest)
+                    found[history.number] = to_buffered(item)
         with self._lock:
-            if (trials := self._table.number_anew()) is None:
+            if (failed_items := self._table.renumber()) is None:
                 return False
             self._first, self._newest = self._table.size, None
             self._positions = {self._first: position}
-        for number, trial in trials.items():
-            with self._writing_down(number):
+        for number, history in failed_items.items():
+            with self._tolerating_outage(number):
                 if number in found:
-                    self._shelf.keep(replace(trial, state=AttemptState.AGAIN))
+                    self._failure_store.save(replace(history, state=AttemptState.REQUEUED))
                 else:
-                    self._shelf.clear(number)
+                    self._failure_store.clear(number)
         with self._lock:
-            for number in found.keys() & trials.keys():
+            for number in found.keys() & failed_items.keys():
                 data, size = found[number]
-                self._table.trials[number] = replace(trials[number], state=AttemptState.AGAIN)
-                self._table.reopen(number)
+                self._table.failed_items[number] = replace(failed_items[number], state=AttemptState.REQUEUED)
+                self._table.requeue(number)
                 self._table.data[number] = data, size
-                self._bytes += size
-                self._again.append(data)
+                self._buffered_bytes += size
+                self._requeued.append(data)
         return True
 
-    def _read_again(self) -> None:
+    def _read_requeued(self) -> None:
         """Read the requeued items, which the feed's progress already counts as done."""
-        for trial in [*self._table.trials.values()]:
-            if trial.state is AttemptState.ASIDE and self._order not in ("", trial.order):
-                trial = replace(trial, state=AttemptState.AGAIN, attempts=0, consumer="", order=self._order)
-                self._shelf.keep(trial)
+        for history in [*self._table.failed_items.values()]:
+            if history.state is AttemptState.DEAD_LETTERED and self._retry_request not in ("", history.retry_request):
+                history = replace(
+                    history, state=AttemptState.REQUEUED, attempts=0, consumer="", retry_request=self._retry_request
+                )
+                self._failure_store.save(history)
                 with self._lock:
-                    self._table.trials[trial.number] = trial
-                    self._table.reopen(trial.number)
-            if trial.state is AttemptState.AGAIN:
+                    self._table.failed_items[history.number] = history
+                    self._table.requeue(history.number)
+            if history.state is AttemptState.REQUEUED:
                 try:
-                    data, size = keep(self._source.found_again(trial.position, trial.skip, self._newest))
+                    data, size = to_buffered(self._source.found_again(history.position, history.skip, self._newest))
                 except Exception as exc:  # noqa: BLE001 - one unreadable item must not stop the feed
-                    error = f"it cannot be read again: {told(exc)}"
-                    self._conclude(replace(trial, state=AttemptState.ASIDE, error=error))
+                    error = f"it cannot be read again: {describe_error(exc)}"
+                    self._save_and_apply(replace(history, state=AttemptState.DEAD_LETTERED, error=error))
                     continue
                 with self._lock:
-                    self._table.data[trial.number] = data, size
-                    self._bytes += size
+                    self._table.data[history.number] = data, size
+                    self._buffered_bytes += size
                 self.wake()
 
     def _add(self, item: Any, position: Any) -> bool:
         """Buffer an item and the source position after it, waiting for room. Return False if the lease has ended."""
         number = self._table.size
         try:
-            data, size = keep(item)
+            data, size = to_buffered(item)
         except CannotTravel as exc:
             raise CannotTravel(f"Item {number} cannot be serialized: {exc}") from None
-        if data in self._again:  # already queued under its old number
-            self._again.remove(data)
+        if data in self._requeued:  # already queued under its old number
+            self._requeued.remove(data)
             return True
-        if not _is_short(position):
-            raise ValueError(f"The position after item {number} exceeds {MAX_POSITION} bytes: {position!r:.200}")
+        if not _fits_record(position):
+            raise ValueError(f"The position after item {number} exceeds {MAX_POSITION_BYTES} bytes: {position!r:.200}")
         while not self._closed:
             early = self._grows_at - self._clock.now() if self._grows_at else 0.0
             with self._lock:
-                if early <= 0 and (self._bytes < MAX_AHEAD or not self._table.data) and self._table.grow(AHEAD):
+                if (
+                    early <= 0
+                    and (self._buffered_bytes < READ_AHEAD_BYTES or not self._table.data)
+                    and self._table.grow(READ_AHEAD_ITEMS)
+                ):
                     self._positions[number + 1] = position
                     if not self._table.is_done(number) and number not in self._table.data:
                         self._table.data[number] = data, size
-                        self._bytes, self._longest = self._bytes + size, max(self._longest, size)
+                        self._buffered_bytes, self._largest_item = (
+                            self._buffered_bytes + size,
+                            max(self._largest_item, size),
+                        )
                     break
-                self._room.clear()  # under the lock, so that no wake-up is missed
+                self._room_available.clear()  # under the lock, so that no wake-up is missed
             if not self._closed:
-                self._clock.wait(self._room, early if early > 0 else math.inf)
+                self._clock.wait(self._room_available, early if early > 0 else math.inf)
         if self._waiting:
             self.wake()
         return not self._closed
 
 
-def _is_short(position: Any) -> bool:
+def _fits_record(position: Any) -> bool:
     """Return whether a position fits the record. Tries `repr` first: it is faster, and at least half as long."""
     text = repr(position)
-    return (len(text) <= MAX_POSITION // 2 and text.isascii()) or len(json.dumps(position)) <= MAX_POSITION
+    return (len(text) <= MAX_POSITION_BYTES // 2 and text.isascii()) or len(json.dumps(position)) <= MAX_POSITION_BYTES

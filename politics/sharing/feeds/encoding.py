@@ -8,7 +8,7 @@ from typing import Any
 from discovery.errors import CannotTravel
 from discovery.remote.encoding import by_text, describe
 
-MAX_ITEM = 4_000_000
+MAX_ITEM_BYTES = 4_000_000
 """The size limit of one item or result."""
 
 
@@ -19,41 +19,41 @@ def pack(value: Any) -> str:
         CannotTravel: the value is too large, or is neither plain data nor a dataclass.
     """
     data = by_text.dumps(value)
-    if len(data) > MAX_ITEM:
-        raise CannotTravel(f"{describe(value)} takes {len(data):,} bytes; the limit is {MAX_ITEM:,}")
+    if len(data) > MAX_ITEM_BYTES:
+        raise CannotTravel(f"{describe(value)} takes {len(data):,} bytes; the limit is {MAX_ITEM_BYTES:,}")
     return data.decode()
 
 
-class Joined(str):
+class JoinedLines(str):
     """A list of lines as one newline-separated string, which a loop in the feeder's process can simply split."""
 
     __slots__ = ()
 
 
-def keep(item: Any) -> tuple[str, int]:
+def to_buffered(item: Any) -> tuple[str, int]:
     """Return the form in which a feeder buffers an item, and its approximate size in bytes.
 
-    That form is the serialized item, except that `Joined` is kept as it is.
+    That form is the serialized item, except that `JoinedLines` is kept as it is.
 
     Raises:
         CannotTravel: see `pack`.
     """
-    kept = item if type(item) is Joined else pack(item)
-    return kept, len(kept)
+    buffered = item if type(item) is JoinedLines else pack(item)
+    return buffered, len(buffered)
 
 
-def packed(kept: str) -> str:
+def pack_buffered(buffered: str) -> str:
     """Convert a buffered item to its serialized form."""
-    if type(kept) is not Joined:
-        return kept
-    if "\\" in kept:
-        return pack(kept.split("\n"))
-    return '["' + json.dumps(kept)[1:-1].replace("\\n", '","') + '"]'  # same result, three times faster
+    if type(buffered) is not JoinedLines:
+        return buffered
+    if "\\" in buffered:
+        return pack(buffered.split("\n"))
+    return '["' + json.dumps(buffered)[1:-1].replace("\\n", '","') + '"]'  # same result, three times faster
 
 
-def opened(kept: str) -> Any:
+def from_buffered(buffered: str) -> Any:
     """Convert a buffered item to a fresh copy of the original."""
-    return kept.split("\n") if type(kept) is Joined else unpack(kept)
+    return buffered.split("\n") if type(buffered) is JoinedLines else unpack(buffered)
 
 
 def unpack(text: str) -> Any:

@@ -15,25 +15,25 @@ from election import BadPolicy, Register
 from election.cell import LeaseCell, read_record, retry_until_settled
 from election.errors import BadRecord
 from election.record import MAX_NAME_BYTES, Record, State
-from politics.sharing.feeds.attempts import ItemAttempts, read
+from politics.sharing.feeds.attempts import ItemAttempts, decode_attempts
 
-PLACE = "/failed item "
+NAME_SEPARATOR = "/failed item "
 """Separates the feed's name from the index in a record's name."""
-TRIES = 3
+MAX_MISSING_RECORDS = 3
 """A scan stops after this many consecutive missing records, rather than one, because the store may have lost some."""
 
 
-def place_of(feed: str, number: int) -> str:
-    name = f"{feed}{PLACE}{number}"
+def failure_record_name(feed: str, number: int) -> str:
+    name = f"{feed}{NAME_SEPARATOR}{number}"
     if len(name.encode()) > MAX_NAME_BYTES:
-        name = f"{hashlib.sha256(feed.encode()).hexdigest()[:32]}{PLACE}{number}"
+        name = f"{hashlib.sha256(feed.encode()).hexdigest()[:32]}{NAME_SEPARATOR}{number}"
     return name
 
 
 def is_failure_record(name: str) -> bool:
     """Return whether `name` belongs to a failure record rather than a lease."""
-    feed, place, number = name.rpartition(PLACE)
-    return bool(feed and place) and number.isdecimal()
+    feed, index, number = name.rpartition(NAME_SEPARATOR)
+    return bool(feed and index) and number.isdecimal()
 
 
 class FailureStore:
@@ -41,43 +41,43 @@ class FailureStore:
 
     def __init__(self, register: Register, feed: str) -> None:
         self._register, self._feed = register, feed
-        self._places = dict[int, int]()  # item number -> record index
+        self._indexes = dict[int, int]()  # item number -> record index
         self._lock = threading.Lock()
 
     def read(self) -> list[ItemAttempts]:
         """Return the history of every failed item."""
-        found, place, missing = dict[int, ItemAttempts](), 0, 0
-        while missing < TRIES:
-            record = self._look(place)
+        found, index, missing = dict[int, ItemAttempts](), 0, 0
+        while missing < MAX_MISSING_RECORDS:
+            record = self._read_record(index)
             missing = 0 if record else missing + 1
-            if record and (trial := read(record.note)):
-                found[trial.number], self._places[trial.number] = trial, place
-            place += 1
+            if record and (history := decode_attempts(record.note)):
+                found[history.number], self._indexes[history.number] = history, index
+            index += 1
         return [*found.values()]
 
-    def keep(self, trial: ItemAttempts) -> None:
+    def save(self, history: ItemAttempts) -> None:
         """Store an item's history, replacing the previous version."""
         with self._lock:
-            taken = self._places.values()
-            free = next(place for place in itertools.count() if place not in taken)
-            place = self._places.setdefault(trial.number, free)
-        self._write(place, trial.note())
+            taken = self._indexes.values()
+            free = next(index for index in itertools.count() if index not in taken)
+            index = self._indexes.setdefault(history.number, free)
+        self._write(index, history.encode())
 
     def clear(self, number: int) -> None:
         """Delete the history of an item that has succeeded."""
-        if (place := self._places.get(number)) is not None:
-            self._write(place, {})
-            del self._places[number]
+        if (index := self._indexes.get(number)) is not None:
+            self._write(index, {})
+            del self._indexes[number]
 
-    def _look(self, place: int) -> Record | None:
-        name = place_of(self._feed, place)
+    def _read_record(self, index: int) -> Record | None:
+        name = failure_record_name(self._feed, index)
         try:
             return read_record(self._register.shard(name), name)[0]
         except (BadRecord, BadPolicy):
             return None
 
-    def _write(self, place: int, note: dict[str, Any]) -> None:
-        name = place_of(self._feed, place)
+    def _write(self, index: int, note: dict[str, Any]) -> None:
+        name = failure_record_name(self._feed, index)
         register = self._register.shard(name)
         cell = LeaseCell(register, name)
 

@@ -24,21 +24,21 @@ from election.rules import View
 from election.runtime.forks import fork_detector
 from election.stores import address_of
 from election.term import Note
+from election.validation import check_number
 from politics.leading import Options, Standing
 from politics.runtime.run import stop_runs
 from politics.runtime.validation import signature
-from election.validation import check_number
 from politics.settings import find_store
 from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint
-from politics.sharing.feeds.attempts import ATTEMPTS
+from politics.sharing.feeds.attempts import DEFAULT_ATTEMPTS
 from politics.sharing.feeds.coordinator import FeedCoordinator
 from politics.sharing.feeds.failure_store import FailureStore
 from politics.sharing.feeds.iterables import as_source
-from politics.sharing.feeds.progress_line import is_seen, showing
+from politics.sharing.feeds.progress_line import is_progress_visible, show_progress
 from politics.sharing.feeds.sources import Source
 from politics.sharing.feeds.state import FeedState
-from politics.sharing.item_term import session_distrusted
+from politics.sharing.item_term import session_timeout_seconds
 from politics.worker.executor import write_metadata
 
 log = logging.getLogger("politics")
@@ -63,34 +63,34 @@ class Feed:
         self.name, self.options = name, options.copy()
         self._source, self._reduce, self._progress, self._attempts = source, reduce, progress, attempts
         self._clock, self._endpoint = SystemClock(), Endpoint()
-        self._feeds = threading.Event()  # set while this process is the feeder
+        self._is_feeder = threading.Event()  # set while this process is the feeder
         self._store = options.get("store")
         self._register = find_store(self._store, options.pop("servers", None))
         options["store"] = self._register
-        self._standing = Standing(name, self._govern, plan=self._plan, **options)
+        self._leader_loop = Standing(name, self._feed, plan=self._plan, **options)
         self._forked: Callable[[], bool] = lambda: True  # there is no local coordinator before the block starts
-        self._note: _Note | None = None
+        self._metadata: _FeedMetadata | None = None
         self._known, self._failing = FeedState(), dict[str, float]()
-        self._waits_silently = is_seen(progress)
+        self._may_explain_wait = is_progress_visible(progress)
 
     @property
     def begun(self) -> bool:
         """Whether the `with` block has been entered."""
-        return self._standing.thread.ident is not None
+        return self._leader_loop.thread.ident is not None
 
     def __enter__(self) -> Self:
         if self.begun:
             raise RuntimeError("A feed can be entered only once. Call feed() again")
         self._forked = fork_detector()
-        self._network = Network(self._endpoint, self._clock, self._standing.policy)
+        self._network = Network(self._endpoint, self._clock, self._leader_loop.policy)
         self._network.toward = store_hosts(address_of(self._register))
-        self._standing.begin()
+        self._leader_loop.begin()
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        stop_runs([self._standing], "the block was left")
+        stop_runs([self._leader_loop], "the block was left")
         self._network.close()
         if self._register is not self._store:  # never close a store that the caller passed in
             self._register.close()
@@ -101,7 +101,7 @@ class Feed:
 
     def coordinator(self, within: float) -> FeedCoordinator | None:
         """Wait up to `within` seconds for this process to become the feeder, and return its coordinator or None."""
-        self._clock.wait(self._feeds, within)
+        self._clock.wait(self._is_feeder, within)
         found = self._endpoint.coordinator
         return found if isinstance(found, FeedCoordinator) else None
 
@@ -117,8 +117,8 @@ class Feed:
             CannotTravel: this process is the feeder, and the next item cannot be serialized.
             BaseException: whatever else ended the election, such as an unusable store.
         """
-        self._standing.thread.join()
-        if failure := self._standing.failure:
+        self._leader_loop.thread.join()
+        if failure := self._leader_loop.failure:
             raise failure
 
     # Campaign thread.
@@ -130,66 +130,66 @@ class Feed:
         if gone and start.progress.count() < self._known.progress.count():
             start = self._known.after_loss()
         self._known = start
-        if start.over is True:
-            if self._note is None:
-                text = "%s: this feed has already finished (%d items%s); use a new name for new items"
-                aside = f", {start.aside} dead-lettered" if start.aside else ""
-                log.warning(text, self._standing.group, start.progress.mark, aside)
-            self._standing.ask_to_stop("all items are done")
+        if start.complete is True:
+            if self._metadata is None:
+                message = "%s: this feed has already finished (%d items%s); use a new name for new items"
+                dead_letters = f", {start.dead_letters} dead-lettered" if start.dead_letters else ""
+                log.warning(message, self._leader_loop.group, start.progress.mark, dead_letters)
+            self._leader_loop.ask_to_stop("all items are done")
             return None
-        self._tell_wait(view)
+        self._explain_wait(view)
         # Retry a feed that stopped with an error: the application may have been fixed since.
-        self._note = _Note(lambda: self._network.address, dataclasses.replace(start, over=False))
-        return self._note
+        self._metadata = _FeedMetadata(lambda: self._network.address, dataclasses.replace(start, complete=False))
+        return self._metadata
 
-    def _tell_wait(self, view: View) -> None:
+    def _explain_wait(self, view: View) -> None:
         """Print once, on a terminal, why the feed cannot start yet on a new store or after a crash."""
-        now, policy = self._clock.now(), self._standing.policy
+        now, policy = self._clock.now(), self._leader_loop.policy
         is_new = view.record is not None and view.record.state is State.VACANT
         wait = view.free_at(policy) - now
-        if self._waits_silently and wait > 1 and (is_new or now - view.since > 1.5 * policy.renew_every):
-            self._waits_silently = False
-            text = f"{self.name}: starting in {wait:.0f} s, because another process may still be feeding it"
-            print(text, file=sys.stderr)
+        if self._may_explain_wait and wait > 1 and (is_new or now - view.since > 1.5 * policy.renew_every):
+            self._may_explain_wait = False
+            message = f"{self.name}: starting in {wait:.0f} s, because another process may still be feeding it"
+            print(message, file=sys.stderr)
 
-    def _govern(self, lead: LeaseTerm) -> None:
+    def _feed(self, lease_term: LeaseTerm) -> None:
         """Feed until all items are done or the lease must be handed over."""
-        note, policy = self._note, self._standing.policy
+        note, policy = self._metadata, self._leader_loop.policy
         assert note
-        feeding = FeedCoordinator(
-            lead,
+        coordinator = FeedCoordinator(
+            lease_term,
             note.start,
             self._source,
             reduce=self._reduce,
-            record=lambda: write_metadata(lead, note, "what is done", self._clock, random.random),
+            record=lambda: write_metadata(lease_term, note, "what is done", self._clock, random.random),
             clock=self._clock,
-            timeout=session_distrusted(policy),
-            near_timeout=policy.distrusted(policy.ttl),
-            shelf=FailureStore(self._register, lead.name),
+            timeout=session_timeout_seconds(policy),
+            local_timeout=policy.distrusted(policy.ttl),
+            failure_store=FailureStore(self._register, lease_term.name),
             attempts=self._attempts,
             failing=self._failing,
         )
-        note.state = feeding.state
-        self._endpoint.coordinator = feeding
-        self._feeds.set()
+        note.state = coordinator.state
+        self._endpoint.coordinator = coordinator
+        self._is_feeder.set()
         try:
-            with showing(feeding, lead.name, self._progress):
-                feeding.run()
+            with show_progress(coordinator, lease_term.name, self._progress):
+                coordinator.run()
         finally:
-            self._feeds.clear()
+            self._is_feeder.clear()
             self._endpoint.coordinator = None
-        if isinstance(feeding.error, CannotTravel):
-            self._standing.failure = feeding.error
-            self._standing.ask_to_stop(str(feeding.error))
-            log.critical("%s: %s", lead.name, feeding.error, exc_info=feeding.error.__cause__)
-        elif feeding.error:
-            raise feeding.error
-        elif (state := feeding.state()).over and state.aside:
-            text = "%s: finished with %d of %d items dead-lettered; see `politics feeds list %s`"
-            log.warning(text, lead.name, state.aside, state.progress.mark, shlex.quote(lead.name))
+        if isinstance(coordinator.error, CannotTravel):
+            self._leader_loop.failure = coordinator.error
+            self._leader_loop.ask_to_stop(str(coordinator.error))
+            log.critical("%s: %s", lease_term.name, coordinator.error, exc_info=coordinator.error.__cause__)
+        elif coordinator.error:
+            raise coordinator.error
+        elif (state := coordinator.state()).complete and state.dead_letters:
+            message = "%s: finished with %d of %d items dead-lettered; see `politics feeds list %s`"
+            log.warning(message, lease_term.name, state.dead_letters, state.progress.mark, shlex.quote(lease_term.name))
 
 
-class _Note:
+class _FeedMetadata:
     """A feed's record metadata: the previous feeder's state, until this process starts feeding."""
 
     def __init__(self, address: Callable[[], str], start: FeedState) -> None:
@@ -197,11 +197,11 @@ class _Note:
         self.state: Callable[[], FeedState] = lambda: start
 
     def __call__(self, now: float) -> Mapping[str, Any]:
-        return self.state().note(self._address())
+        return self.state().encode(self._address())
 
 
 @functools.cache
-def _warn_of_results(name: str) -> None:
+def _warn_results_discarded(name: str) -> None:
     log.warning("%s: discarding results; pass `reduce` to feed() to receive them", name)
 
 
@@ -211,7 +211,7 @@ def feed(
     *,
     reduce: Callable[[Any], object] | None = None,
     progress: bool = True,
-    attempts: int = ATTEMPTS,
+    attempts: int = DEFAULT_ATTEMPTS,
     **options: Unpack[Options],
 ) -> Feed:
     """Distribute the items of `source` to every process that loops over `items(name)`.
@@ -243,7 +243,9 @@ def feed(
     check_number(attempts, "attempts", minimum=1, integer=True)
     try:
         with contextlib.suppress(ValueError):  # some C functions have no signature
-            signature(reduce or _warn_of_results).bind(None)
+            signature(reduce or _warn_results_discarded).bind(None)
     except TypeError as exc:
         raise BadPolicy(f"reduce must be callable as reduce(result): {exc}") from exc
-    return Feed(name, as_source(source), reduce or (lambda _: _warn_of_results(name)), progress, attempts, options)
+    return Feed(
+        name, as_source(source), reduce or (lambda _: _warn_results_discarded(name)), progress, attempts, options
+    )

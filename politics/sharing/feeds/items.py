@@ -23,19 +23,19 @@ from politics.settings import find_store
 from politics.sharing.agenda import COORDINATOR_KEY
 from politics.sharing.assignment_table import ItemOutcome
 from politics.sharing.connections import RemoteConnection
-from politics.sharing.consumer import Connection, Consumer, Notice
-from politics.sharing.feeds.attempts import shortened, told
-from politics.sharing.feeds.encoding import opened, pack
+from politics.sharing.consumer import Connection, Consumer, CoordinatorInfo
+from politics.sharing.feeds.attempts import describe_error, truncate_error
+from politics.sharing.feeds.encoding import from_buffered, pack
 from politics.sharing.feeds.feed import Feed
-from politics.sharing.feeds.local_connection import NearConnection
-from politics.sharing.feeds.loop_exit import error_in, unowned
+from politics.sharing.feeds.local_connection import LocalFeedConnection
+from politics.sharing.feeds.loop_exit import count_exit_references, loop_exit_error
 from politics.sharing.feeds.state import FeedState
 from politics.sharing.item_term import ItemTerm
 
 log = logging.getLogger("politics")
 
-MOST = 512
-PATIENCE = 10
+MAX_BATCH_ITEMS = 512
+FIXED_FEEDER_WAIT_POLLS = 10
 """How long a new loop waits for a fixed feeder to take over a feed that stopped with an error."""
 
 
@@ -61,18 +61,18 @@ class Items:
         if self._feed and not self._feed.begun:
             raise RuntimeError(f"Feed {self._name!r} has not started. Put the loop inside `with feed(…) as offered:`")
         # Each loop gets its own worker, which stops with the loop even if this object lives on.
-        work, before = ItemWorker(self._name, self._policy, self._options, self._feed), unowned()
+        work, before = ItemWorker(self._name, self._policy, self._options, self._feed), count_exit_references()
         try:
             work.begin()
             while item := work.consumer.take():
                 self._item = item
-                yield opened(item.assignment.data or "null")
+                yield from_buffered(item.assignment.data or "null")
                 self.done()
             if work.error:
                 raise work.error
         except GeneratorExit:
             frame = inspect.currentframe()
-            if error := error_in(frame and frame.f_back, before):
+            if error := loop_exit_error(frame and frame.f_back, before):
                 self._fail(error)
             raise
         finally:
@@ -82,14 +82,14 @@ class Items:
             work.close()
 
     def __enter__(self) -> Self:
-        self._present()
+        self._current_item()
         return self
 
-    def __exit__(self, kind: object, exc: BaseException | None, trace: object) -> bool:
+    def __exit__(self, exc_type: object, exc: BaseException | None, traceback: object) -> bool:
         if not isinstance(exc, Exception):
             return False  # no error, or one such as KeyboardInterrupt
         log.error("%s: item failed", self._name, exc_info=exc)
-        self._fail(told(exc))
+        self._fail(describe_error(exc))
         user_code_failed()  # a broken database connection would fail the next item too
         return True
 
@@ -105,12 +105,12 @@ class Items:
             CannotTravel: the result is neither plain data nor a dataclass.
             RuntimeError: called outside the loop.
         """
-        item = self._present()
+        item = self._current_item()
         if item.outcome is None:
             item.result = None if result is None else pack(result)
             item.outcome = ItemOutcome.DONE
 
-    def _present(self) -> ItemTerm:
+    def _current_item(self) -> ItemTerm:
         if self._item is None:
             raise RuntimeError("There is no current item. Call done() inside the loop")
         return self._item
@@ -118,7 +118,7 @@ class Items:
     def _fail(self, error: str) -> None:
         """Mark the current item as failed, unless it is already done."""
         if self._item and self._item.outcome is None:
-            self._item.outcome, self._item.result = ItemOutcome.FAILED, shortened(error)
+            self._item.outcome, self._item.result = ItemOutcome.FAILED, truncate_error(error)
 
 
 class ItemWorker:
@@ -131,16 +131,16 @@ class ItemWorker:
         self._candidate = Candidate(self._register, name, policy, on_event=options.get("on_event"))
         self._client = Client(connect_timeout=policy.renew_every)
         self._stop = threading.Event()
-        self.consumer = Consumer(name, self._connect, policy, self._clock, most=MOST, once=True)
+        self.consumer = Consumer(name, self._connect, policy, self._clock, max_batch=MAX_BATCH_ITEMS, once=True)
         self.error: Exception | None = None
         """The error that ends the loop early, if any."""
         self._forked = fork_detector()
-        self._begun, self._warned = self._clock.now(), False
+        self._started_at, self._warned = self._clock.now(), False
         self._first_fence = 0  # identifies the feeder at the time the loop started
 
     def begin(self) -> None:
         """Start the threads. `close` must be called afterwards, even on errors."""
-        for work in (self._keep, self._watch):
+        for work in (self._keep_session, self._watch_record):
             threading.Thread(target=work, name=f"politics-{self._name}-items", daemon=True).start()
 
     def close(self) -> None:
@@ -153,24 +153,24 @@ class ItemWorker:
         self._stop.set()
         self._candidate.nudge()
 
-    def _connect(self, notice: Notice) -> Connection:
-        if self._feed and self._feed.reaches(notice.address):
-            return NearConnection(self._feed.coordinator, self._clock, self._policy)
-        return RemoteConnection(self._client, notice.address, self._clock, self._policy)
+    def _connect(self, info: CoordinatorInfo) -> Connection:
+        if self._feed and self._feed.reaches(info.address):
+            return LocalFeedConnection(self._feed.coordinator, self._clock, self._policy)
+        return RemoteConnection(self._client, info.address, self._clock, self._policy)
 
-    def _keep(self) -> None:
+    def _keep_session(self) -> None:
         """Maintain the session, then close the client, of which this thread is the last user."""
-        self.consumer.keep()
+        self.consumer.keep_session()
         self._client.close()
 
-    def _watch(self) -> None:
+    def _watch_record(self) -> None:
         """Poll the record until the feed is finished.
 
         This is a campaign that never takes the lease. `Candidate.observe` reports only leaders, so it would wait
         forever if the feed started and finished between two polls.
         """
         try:
-            self._candidate.campaign(plan=self._look, stop=self._stop)
+            self._candidate.campaign(plan=self._on_record, stop=self._stop)
         except NotElected:
             pass
         except ElectionError as exc:
@@ -180,18 +180,18 @@ class ItemWorker:
             if self._register is not self._store:  # never close a store that the caller passed in
                 self._register.close()
 
-    def _look(self, view: View) -> None:
+    def _on_record(self, view: View) -> None:
         """Handle one read of the record. Returning None declines the lease."""
-        state, record, waited = FeedState.of(view.record), view.record, self._clock.now() - self._begun
+        state, record, waited = FeedState.of(view.record), view.record, self._clock.now() - self._started_at
         fence = record.fence if record else 0
         self._first_fence = self._first_fence or fence
-        if state.over is True:
+        if state.complete is True:
             self.consumer.close()
-        elif state.over and (fence != self._first_fence or waited > PATIENCE * self._policy.poll):
-            self.error = CannotTravel(f"{self._name}: {state.over}")
+        elif state.complete and (fence != self._first_fence or waited > FIXED_FEEDER_WAIT_POLLS * self._policy.poll):
+            self.error = CannotTravel(f"{self._name}: {state.complete}")
             self.consumer.close()
         elif record and record.state is State.HELD and (address := address_in(record.note, COORDINATOR_KEY)):
-            self.consumer.hear(Notice(address, fence, 0))
+            self.consumer.follow(CoordinatorInfo(address, fence, 0))
             self._warned = True
         elif waited > 1.5 * self._policy.ttl and not self._warned and not self._feed:
             self._warned = True
@@ -221,9 +221,9 @@ def items(feed: str | Feed, **options: Unpack[Options]) -> Items:
         CannotTravel: during iteration, if the next item cannot be serialized. Fix and restart the feeder, and the feed
             resumes from that item.
     """
-    offered = feed if isinstance(feed, Feed) else None
+    local_feed = feed if isinstance(feed, Feed) else None
     if isinstance(feed, Feed):
         options, feed = {**feed.options, **options}, feed.name
     if unknown := options.keys() - set(OPTIONS):
         raise TypeError(f"Unknown option {', '.join(sorted(unknown))}. Supported: {', '.join(OPTIONS)}")
-    return Items(check_name(feed), options, offered)
+    return Items(check_name(feed), options, local_feed)

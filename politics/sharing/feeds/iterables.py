@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from discovery.errors import CannotTravel
-from politics.sharing.feeds.attempts import told
-from politics.sharing.feeds.position import SignedPosition
-from politics.sharing.feeds.sources import Changed, Found, Source, first_of
-from politics.sharing.progress import WINDOW
+from politics.sharing.feeds.attempts import describe_error
+from politics.sharing.feeds.position import CheckedPosition
+from politics.sharing.feeds.sources import Source, SourceChanged, SourceItems, first_item
+from politics.sharing.progress import WINDOW_ITEMS
 
-KEPT = 2 * WINDOW
+REPLAY_ITEMS = 2 * WINDOW_ITEMS
 """How many recent items of a one-shot iterator are kept for replay."""
 
 
@@ -38,20 +38,20 @@ def as_source(source: Any) -> Source:
     if hasattr(source, "order_by") and getattr(source, "ordered", True) is False:  # a Django QuerySet
         raise TypeError("An unordered query may have a different order in each process. Add .order_by('pk')")
     if type(source).__name__ == "DataFrame":
-        form = "iter_rows(named=True)" if hasattr(source, "iter_rows") else "to_dict('records')"
-        raise TypeError(f"A DataFrame iterates over its columns. To feed its rows, use df.{form}")
+        call = "iter_rows(named=True)" if hasattr(source, "iter_rows") else "to_dict('records')"
+        raise TypeError(f"A DataFrame iterates over its columns. To feed its rows, use df.{call}")
     if inspect.isasyncgenfunction(source) or (hasattr(source, "__aiter__") and not isinstance(source, Iterable)):
         raise TypeError("An async generator cannot be a source. Use `def` instead of `async def`")
     if isinstance(source, Iterator):
-        return Once(source)
+        return IteratorSource(source)
     if isinstance(source, Iterable):
-        return Repeatable(lambda: source)
+        return IterableSource(lambda: source)
     if callable(source):
-        return Repeatable(source)
+        return IterableSource(source)
     raise TypeError(f"source must be an iterable or a function that returns one, not {source!r}")
 
 
-class Counted(Source):
+class CountedSource(Source):
     """A source whose position is the number of items read, plus the checksums of the adjacent items."""
 
     __slots__ = ()
@@ -63,17 +63,17 @@ class Counted(Source):
     @property
     def start(self) -> Any:
         """See `Source.start`."""
-        return SignedPosition(0)
+        return CheckedPosition(0)
 
     @abc.abstractmethod
     def items(self, first: int) -> Iterator[Any]:
         """Yield the items from number `first` onwards."""
 
-    def begin(self, position: Any) -> Found:
+    def begin(self, position: Any) -> SourceItems:
         """See `Source.begin`."""
-        return _signed(self.items(position or 0), position)
+        return _with_positions(self.items(position or 0), position)
 
-    def resumed(self, position: Any, newest: Any) -> Found:
+    def resumed(self, position: Any, newest: Any) -> SourceItems:
         """See `Source.resumed`.
 
         Items may legitimately differ on each read, as random numbers do. But if a previously seen item turns up at
@@ -87,85 +87,85 @@ class Counted(Source):
             yield from self.begin(position)
             return
         count, size = int(position or 0), int(newest)
-        signs = {count + 1: getattr(position, "following", None), count: getattr(position, "sign", None)}
-        signs[size] = getattr(newest, "sign", None)
+        checksums = {count + 1: getattr(position, "next_checksum", None), count: getattr(position, "checksum", None)}
+        checksums[size] = getattr(newest, "checksum", None)
         first = min(count, self.oldest)
-        items, again, there = self.items(first), list[Any](), first
+        items, reread, index = self.items(first), list[Any](), first
         if self.repeats:  # fast path: checksumming every item, as below, is a hundred times slower
-            for there, item in enumerate(itertools.islice(items, size), 1):
-                if there > count:
-                    again.append(item)
-                if there in signs and signs[there] not in (None, sign_of(item)):
+            for index, item in enumerate(itertools.islice(items, size), 1):
+                if index > count:
+                    reread.append(item)
+                if index in checksums and checksums[index] not in (None, item_checksum(item)):
                     break
             else:
-                if there == size:
-                    yield from _signed(itertools.chain(again, items), position)
+                if index == size:
+                    yield from _with_positions(itertools.chain(reread, items), position)
                     return
-            items, again, there = self.items(first), [], first
-        places: dict[int, list[int]] = {sign: [] for sign in signs.values() if sign is not None}
-        for there, item in enumerate(itertools.islice(items, size - first), first + 1):
-            if there > count:
-                again.append(item)
-            if (sign := sign_of(item)) in places:
-                places[sign].append(there)
+            items, reread, index = self.items(first), [], first
+        indexes: dict[int, list[int]] = {checksum: [] for checksum in checksums.values() if checksum is not None}
+        for index, item in enumerate(itertools.islice(items, size - first), first + 1):
+            if index > count:
+                reread.append(item)
+            if (checksum := item_checksum(item)) in indexes:
+                indexes[checksum].append(index)
 
-        def move(of: int) -> int | None:
-            found = places.get(signs[of] or 0, [])
+        def shift(of: int) -> int | None:
+            found = indexes.get(checksums[of] or 0, [])
             return 0 if of in found else found[0] - of if len(found) == 1 else None
 
-        done, last = move(count), move(size)
-        done = move(count + 1) if done is None else done
-        if done is last is None and there < size:
-            if 0 < there <= size - count:
-                raise Changed(SignedPosition(0))  # at least as many are missing as were done
+        done, last = shift(count), shift(size)
+        done = shift(count + 1) if done is None else done
+        if done is last is None and index < size:
+            if 0 < index <= size - count:
+                raise SourceChanged(CheckedPosition(0))  # at least as many are missing as were done
             raise CannotTravel(
-                f"The source has {there} items now but had at least {size}. Feed the remaining items under another name"
+                f"The source has {index} items now but had at least {size}. Feed the remaining items under another name"
             )
         if done and last in (None, done):
-            moved = SignedPosition(count + done, signs[count], signs[count + 1])
-            yield from self.resumed(moved, SignedPosition(size + done, signs[size]))
+            moved = CheckedPosition(count + done, checksums[count], checksums[count + 1])
+            yield from self.resumed(moved, CheckedPosition(size + done, checksums[size]))
         elif done or last or (done == 0 and last is None):
-            raise Changed(SignedPosition(max(0, count + (min(0, last or 0) if done is None else done))))
+            raise SourceChanged(CheckedPosition(max(0, count + (min(0, last or 0) if done is None else done))))
         else:
-            yield from _signed(itertools.chain(again, items), position)
+            yield from _with_positions(itertools.chain(reread, items), position)
 
     def found_again(self, position: Any, skip: int, newest: Any) -> Any:
         """See `Source.found_again`. If the source has changed, search all of it by checksum."""
         try:
-            return first_of(itertools.islice(filter(None, self.resumed(position, newest)), skip, None))
-        except Changed:
-            sign = None if skip else getattr(position, "following", None)
-            return first_of((item, None) for item in self.items(0) if sign_of(item) == sign)
+            return first_item(itertools.islice(filter(None, self.resumed(position, newest)), skip, None))
+        except SourceChanged:
+            checksum = None if skip else getattr(position, "next_checksum", None)
+            return first_item((item, None) for item in self.items(0) if item_checksum(item) == checksum)
 
 
-def _signed(items: Iterable[Any], position: Any) -> Found:
+def _with_positions(items: Iterable[Any], position: Any) -> SourceItems:
     """Pair each item that follows `position` with the position after it."""
-    before = position if isinstance(position, SignedPosition) else None
+    before = position if isinstance(position, CheckedPosition) else None
     for number, item in enumerate(items, (position or 0) + 1):
-        after = SignedPosition(number, sign_of(item))
+        after = CheckedPosition(number, item_checksum(item))
         if before is not None:
-            before.following = after.sign
+            before.next_checksum = after.checksum
         yield item, after
         before = after
 
 
-def sign_of(item: Any) -> int:
+def item_checksum(item: Any) -> int:
     """Return a checksum of an item that is the same in every process."""
     return zlib.crc32(ascii(item).encode())
 
 
 @dataclass(frozen=True, slots=True)
-class Repeatable(Counted):
+class IterableSource(CountedSource):
     """An iterable that can be restarted."""
 
     make: Callable[[], Iterable[Any]]
 
     def items(self, first: int) -> Iterator[Any]:
-        """See `Counted.items`."""
+        """See `CountedSource.items`."""
         return itertools.islice(self.make(), first, None)
 
 
-class Once(Counted):
+class IteratorSource(CountedSource):
     """A one-shot iterator. Recent items are kept in case this process becomes the feeder again."""
 
     repeats = False
@@ -173,16 +173,16 @@ class Once(Counted):
     def __init__(self, items: Iterator[Any]) -> None:
         self._items, self._read = items, 0
         self._reading = threading.Lock()  # a thread of an earlier term may still be blocked in next()
-        self._last: deque[Any] = deque(maxlen=KEPT)
+        self._last: deque[Any] = deque(maxlen=REPLAY_ITEMS)
         self._error: BaseException | None = None  # sticky: a failed iterator would end early or skip an item
 
     @property
     def oldest(self) -> int:  # type: ignore[override]
-        """See `Counted.oldest`."""
+        """See `CountedSource.oldest`."""
         return self._read - len(self._last)
 
     def items(self, first: int) -> Iterator[Any]:
-        """See `Counted.items`.
+        """See `CountedSource.items`.
 
         Raises:
             ValueError: item `first` is no longer kept.
@@ -202,7 +202,9 @@ class Once(Counted):
                         return
                     except Exception as exc:
                         advice = "A generator cannot be retried; pass feed() the function that creates it"
-                        self._error = CannotTravel(f"The source failed before item {number}: {told(exc)}. {advice}")
+                        self._error = CannotTravel(
+                            f"The source failed before item {number}: {describe_error(exc)}. {advice}"
+                        )
                         raise self._error from exc
                     except BaseException as exc:
                         self._error = exc

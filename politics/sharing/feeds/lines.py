@@ -12,11 +12,11 @@ from typing import Any
 
 from discovery.errors import CannotTravel
 from election.validation import check_number
-from politics.sharing.feeds.encoding import MAX_ITEM, Joined, opened, pack
-from politics.sharing.feeds.partial_line import LastLine
-from politics.sharing.feeds.position import SignedPosition
-from politics.sharing.feeds.sources import POLL, Found, Source
-from politics.sharing.feeds.textfile import CHECKED, AnotherFile, TextFile
+from politics.sharing.feeds.encoding import MAX_ITEM_BYTES, JoinedLines, from_buffered, pack
+from politics.sharing.feeds.partial_line import PartialLine
+from politics.sharing.feeds.position import CheckedPosition
+from politics.sharing.feeds.sources import POLL_SECONDS, Source, SourceItems
+from politics.sharing.feeds.textfile import CHECKSUM_BYTES, FileChanged, TextFile
 
 log = logging.getLogger("politics")
 
@@ -53,27 +53,27 @@ def lines(
         advice = "feed their names: feed(…, sorted(Path(…).glob(…)))"
         raise FileNotFoundError(f"{path} is not a single file. To distribute many files, {advice}")
     with TextFile(Path(path), encoding, errors) as file:
-        _warn_of_records(file)
-    return Lines(Path(path), per_item, rescan, encoding, errors)
+        _warn_if_multiline_records(file)
+    return LineSource(Path(path), per_item, rescan, encoding, errors)
 
 
-def _warn_of_records(file: TextFile) -> None:
+def _warn_if_multiline_records(file: TextFile) -> None:
     """Warn if a CSV or JSON file has multi-line records, which could be split across items."""
     name = file.file.name
-    if not (kind := re.search(r"\.(csv|json)\b", Path(name).name.lower())):
+    if not (extension := re.search(r"\.(csv|json)\b", Path(name).name.lower())):
         return
     lines = file.read().split(file.newline)
     text = "%s: line %d ends inside quotes, so lines() may split its record; use %s"
-    if kind[1] == "csv" and (within := [n for n, line in enumerate(lines[:-1], 1) if line.count(b'"') % 2]):
-        log.warning(text, name, within[0], 'feed(…, lambda: csv.reader(open(…, newline="")))')
-    is_whole = len(lines) > 2 and lines[0].rstrip().endswith(b"]")  # JSON Lines with one array per line
-    if kind[1] == "json" and lines[0].lstrip().startswith(b"[") and not is_whole:
+    if extension[1] == "csv" and (unbalanced := [n for n, line in enumerate(lines[:-1], 1) if line.count(b'"') % 2]):
+        log.warning(text, name, unbalanced[0], 'feed(…, lambda: csv.reader(open(…, newline="")))')
+    is_complete = len(lines) > 2 and lines[0].rstrip().endswith(b"]")  # JSON Lines with one array per line
+    if extension[1] == "json" and lines[0].lstrip().startswith(b"[") and not is_complete:
         text = "%s is a single JSON array, which lines() would split; use %s"
         log.warning(text, name, "feed(…, lambda: json.load(open(…)))")
 
 
 @dataclass(frozen=True, slots=True)
-class Lines(Source):
+class LineSource(Source):
     """The source behind `lines`. A position is a byte offset plus the checksum of the preceding line."""
 
     path: Path
@@ -82,86 +82,88 @@ class Lines(Source):
     encoding: str
     errors: str | None
 
-    def begin(self, position: Any) -> Found:
+    def begin(self, position: Any) -> SourceItems:
         """See `Source.begin`."""
         for found in self.joined(position):
-            yield found and (opened(found[0]) if isinstance(found[0], Joined) else found[0], found[1])
+            yield found and (from_buffered(found[0]) if isinstance(found[0], JoinedLines) else found[0], found[1])
 
-    def joined(self, position: Any) -> Found:
+    def joined(self, position: Any) -> SourceItems:
         """See `Source.joined`.
 
         Raises:
             CannotTravel: a line is too long.
             AnotherFile: the file was replaced or truncated.
         """
-        at, ended = position or 0, getattr(position, "sign", None)
+        offset, last_checksum = position or 0, getattr(position, "checksum", None)
         while True:
-            begun = at
+            start = offset
             with TextFile(self.path, self.encoding, self.errors) as file:
                 try:
-                    for found in self._items(file, at, ended):
+                    for found in self._items(file, offset, last_checksum):
                         if found:
-                            at, ended = found[1], found[1].sign
+                            offset, last_checksum = found[1], found[1].checksum
                         yield found
-                except AnotherFile:
+                except FileChanged:
                     if not self.rescan:
                         raise
             if not self.rescan:
                 return
-            if begun == at:
-                time.sleep(POLL)
+            if start == offset:
+                time.sleep(POLL_SECONDS)
                 yield None
-            at = 0
+            offset = 0
 
-    def _items(self, file: TextFile, at: int, ended: int | None) -> Found:
+    def _items(self, file: TextFile, offset: int, last_checksum: int | None) -> SourceItems:
         """Yield the items from an offset to the end of the file.
 
         Only the final item may run short of lines, even if the file is still growing. Otherwise a later feeder, which
         sees a longer file, would number the items differently.
         """
-        file.go_to(at, ended)
-        at, last, newline = file.place, LastLine(file.file), file.newline
-        enough = re.compile(b"(?:[^%b]*+%b){%d}" % (newline, newline, self.per_item))
+        file.seek_line(offset, last_checksum)
+        offset, last, newline = file.offset, PartialLine(file.file), file.newline
+        item_pattern = re.compile(b"(?:[^%b]*+%b){%d}" % (newline, newline, self.per_item))
         rest = b""  # read but not yet yielded
-        while (block := file.read()) or not (rest.endswith(newline) or not rest or file.packed or last.is_whole()):
+        while (block := file.read()) or not (
+            rest.endswith(newline) or not rest or file.compressed or last.is_complete()
+        ):
             if not block:
                 yield None
                 continue
-            rest, begun = rest + block, 0
-            while found := enough.match(rest, begun):
-                item, size = self._item(file, rest[begun : found.end() - 1], at)
-                begun, at = begun + size, at + size
-                yield item, SignedPosition(at, file.checksum(rest[max(0, begun - CHECKED) : begun]))
-            rest = rest[begun:]
-            if len(rest) - (begun := rest.rfind(newline) + 1) > MAX_ITEM:
-                raise self._too_long(at + begun)
+            rest, start = rest + block, 0
+            while found := item_pattern.match(rest, start):
+                item, size = self._item(file, rest[start : found.end() - 1], offset)
+                start, offset = start + size, offset + size
+                yield item, CheckedPosition(offset, file.checksum(rest[max(0, start - CHECKSUM_BYTES) : start]))
+            rest = rest[start:]
+            if len(rest) - (start := rest.rfind(newline) + 1) > MAX_ITEM_BYTES:
+                raise self._too_long(offset + start)
         while rest:
-            item, size = self._item(file, rest.removesuffix(newline), at)
-            rest, at, ended = rest[size:], at + size, file.checksum(rest[:size])
-            yield item, SignedPosition(min(at, file.place), ended)  # the last line may be unterminated
+            item, size = self._item(file, rest.removesuffix(newline), offset)
+            rest, offset, last_checksum = rest[size:], offset + size, file.checksum(rest[:size])
+            yield item, CheckedPosition(min(offset, file.offset), last_checksum)  # the last line may be unterminated
 
-    def _item(self, file: TextFile, raw: bytes, at: int) -> tuple[Joined | list[str], int]:
+    def _item(self, file: TextFile, raw: bytes, offset: int) -> tuple[JoinedLines | list[str], int]:
         """Return the leading lines that fit into one item, halving as needed, and their size in bytes."""
         while True:
-            if 6 * len(raw) + 5 <= MAX_ITEM:  # JSON needs at most six characters per byte
-                return _texts(file, raw, first=at == 0), len(raw) + 1
-            if len(raw) <= MAX_ITEM and _fits(texts := _texts(file, raw, first=at == 0)):
+            if 6 * len(raw) + 5 <= MAX_ITEM_BYTES:  # JSON needs at most six characters per byte
+                return _decode_lines(file, raw, first=offset == 0), len(raw) + 1
+            if len(raw) <= MAX_ITEM_BYTES and _fits_item(texts := _decode_lines(file, raw, first=offset == 0)):
                 return texts, len(raw) + 1
             lines = raw.split(file.newline)
             if len(lines) == 1:
-                raise self._too_long(at)
+                raise self._too_long(offset)
             raw = file.newline.join(lines[: len(lines) // 2])
 
-    def _too_long(self, at: int) -> CannotTravel:
+    def _too_long(self, offset: int) -> CannotTravel:
         """Return the error for the oversized line that starts at this offset."""
         with TextFile(self.path, self.encoding, self.errors) as file:
             number = 1
-            while file.place < at and (block := file.read()):
-                number += block.count(file.newline, 0, len(block) - max(0, file.place - at))
-        return CannotTravel(f"Cannot feed line {number} of {self.path}: an item is limited to {MAX_ITEM:,} bytes")
+            while file.offset < offset and (block := file.read()):
+                number += block.count(file.newline, 0, len(block) - max(0, file.offset - offset))
+        return CannotTravel(f"Cannot feed line {number} of {self.path}: an item is limited to {MAX_ITEM_BYTES:,} bytes")
 
 
-def _texts(file: TextFile, raw: bytes, *, first: bool) -> Joined | list[str]:
+def _decode_lines(file: TextFile, raw: bytes, *, first: bool) -> JoinedLines | list[str]:
     """Decode lines, dropping line endings and the leading NUL bytes that a system crash can leave."""
     text = file.decoded(raw)
     if first:
@@ -169,16 +171,16 @@ def _texts(file: TextFile, raw: bytes, *, first: bool) -> Joined | list[str]:
     if file.newline == b"\n" and "\0" not in text and text.count("\n") == raw.count(b"\n"):
         if "\r" in text:  # doubled if CSV was written on Windows without newline=""
             text = text.replace("\r\r\n", "\n").replace("\r\n", "\n").rstrip("\r")
-        return Joined(text)
+        return JoinedLines(text)
     # Decode line by line: an invalid byte may have swallowed a newline.
     lines = [file.decoded(line) for line in raw.split(file.newline)]
     lines = [line.rstrip("\r").lstrip("\0") for line in lines]
     return [lines[0].removeprefix("\ufeff"), *lines[1:]] if first else lines
 
 
-def _fits(texts: Joined | list[str]) -> bool:
+def _fits_item(texts: JoinedLines | list[str]) -> bool:
     try:
-        pack(texts.split("\n") if isinstance(texts, Joined) else texts)
+        pack(texts.split("\n") if isinstance(texts, JoinedLines) else texts)
     except CannotTravel:
         return False
     return True

@@ -12,14 +12,14 @@ from collections.abc import Callable, Mapping
 from election import LeasePolicy
 from election.clock import Clock
 from politics.sharing.assignment_table import ItemAssignment, Session
-from politics.sharing.connections import asking, own_name
+from politics.sharing.connections import coordinator_request, worker_name
 from politics.sharing.consumer import CoordinatorLost
 from politics.sharing.coordinator import FinishedItems
 from politics.sharing.feeds.coordinator import FeedCoordinator
 from politics.sharing.item_term import Proof, SessionLease
 
 
-class NearConnection:
+class LocalFeedConnection:
     """A `Connection` to this process's feeder. `find(timeout)` returns its coordinator, or None if there is none."""
 
     own = False
@@ -27,7 +27,7 @@ class NearConnection:
     def __init__(self, find: Callable[[float], FeedCoordinator | None], clock: Clock, policy: LeasePolicy) -> None:
         self._session_proof = SessionLease(clock, policy.trusted)
         self.proof: Proof = self._session_proof
-        self._find, self._clock, self._within = find, clock, policy.renew_every
+        self._find, self._clock, self._timeout = find, clock, policy.renew_every
         self._coordinator: FeedCoordinator | None = None
         self._session: Session | None = None
         self._consumer, self._session_number, self._cancelled = "", 0, False
@@ -36,28 +36,30 @@ class NearConnection:
         self, consumer: str, session_number: int, round_number: int, claims: Mapping[int, int]
     ) -> tuple[int, int, list[int]]:
         """See `Connection.join`."""
-        self._coordinator = found = self._find(self._within)
+        self._coordinator = found = self._find(self._timeout)
         if found is None:
             raise CoordinatorLost("This process is no longer the feeder")
-        asked, self._consumer, self._session_number = self._clock.now(), consumer, session_number
-        with asking():
-            self._session, held = found.join(consumer, own_name(), round_number, claims, session_number)
-            self._session_proof.prolong(asked)
-            return found.lead.fence, found.round, held
+        requested_at, self._consumer, self._session_number = self._clock.now(), consumer, session_number
+        with coordinator_request():
+            self._session, held = found.join(consumer, worker_name(), round_number, claims, session_number)
+            self._session_proof.extend(requested_at)
+            return found.lease_term.fence, found.round, held
 
     def renew(self) -> None:
         """See `Connection.renew`."""
         assert self._coordinator
-        asked = self._clock.now()
-        with asking():
-            self._coordinator.renew_near(self._consumer)
-            self._session_proof.prolong(asked)
+        requested_at = self._clock.now()
+        with coordinator_request():
+            self._coordinator.renew_local(self._consumer)
+            self._session_proof.extend(requested_at)
 
-    def exchange(self, ended: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
+    def exchange(self, finished: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
         """See `Connection.exchange`."""
         assert self._coordinator
-        with asking():
-            return self._coordinator.deal(self._consumer, ended, wanted, self._session_number, lambda: self._cancelled)
+        with coordinator_request():
+            return self._coordinator.exchange_local(
+                self._consumer, finished, wanted, self._session_number, lambda: self._cancelled
+            )
 
     def cancel(self) -> None:
         """See `Connection.cancel`."""

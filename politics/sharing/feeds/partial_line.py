@@ -11,40 +11,40 @@ from pathlib import Path
 from typing import IO
 
 from election.clock import uptime
-from politics.sharing.feeds.sources import POLL
+from politics.sharing.feeds.sources import POLL_SECONDS
 
-QUIET = 5.0
+QUIET_SECONDS = 5.0
 """A file with no open writer counts as finished after it has been unchanged for this long."""
-OLD = 60.0
+OLD_FILE_SECONDS = 60.0
 """A file last modified this long ago needs no quiet period."""
-PATIENCE = 60.0
+OWN_WRITER_WAIT_SECONDS = 60.0
 """The longest wait if this process itself has the file open for writing: the writer may be waiting for the feed."""
 
 log = logging.getLogger("politics")
 
 
-class LastLine:
+class PartialLine:
     """Watches a file whose last line is unterminated."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file, self._size, self._since, self._warned = file, -1, 0.0, False
 
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Return whether the line is complete. Blocks for a few seconds, or until the file grows."""
-        status, begun = os.fstat(self._file.fileno()), uptime()
+        status, started_at = os.fstat(self._file.fileno()), uptime()
         if status.st_size != self._size:
-            self._size, self._since = status.st_size, begun
-        if self._since < begun or time.time() - status.st_mtime < OLD:
-            while uptime() < begun + QUIET:
-                time.sleep(POLL)
+            self._size, self._since = status.st_size, started_at
+        if self._since < started_at or time.time() - status.st_mtime < OLD_FILE_SECONDS:
+            while uptime() < started_at + QUIET_SECONDS:
+                time.sleep(POLL_SECONDS)
                 if os.fstat(self._file.fileno()).st_size != self._size:
                     return False
         writers = _writers(self._file)
         if writers and not self._warned:
-            text = "%s: waiting for the rest of the last line; process %d has the file open for writing"
-            log.warning(text, self._file.name, max(writers))
+            message = "%s: waiting for the rest of the last line; process %d has the file open for writing"
+            log.warning(message, self._file.name, max(writers))
             self._warned = True
-        return not writers or (os.getpid() in writers and uptime() - self._since >= PATIENCE)
+        return not writers or (os.getpid() in writers and uptime() - self._since >= OWN_WRITER_WAIT_SECONDS)
 
 
 def _writers(file: IO[bytes]) -> set[int]:

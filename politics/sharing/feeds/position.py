@@ -8,35 +8,39 @@ from typing import Any, Self
 # Metadata keys in the lease record. They are shared with older versions and must not change.
 POSITION_KEY = "at"
 """The source position. In a feed's record, it precedes the first unfinished item."""
-SIGN = "sign"
-"""`SignedPosition.checksum`. Older versions ignore it and resume at the bare number."""
-NEXT = "next"
-"""`SignedPosition.next_checksum`."""
+CHECKSUM_KEY = "sign"
+"""`CheckedPosition.checksum`. Older versions ignore it and resume at the bare number."""
+NEXT_CHECKSUM_KEY = "next"
+"""`CheckedPosition.next_checksum`."""
 
 
-class SignedPosition(int):
+class CheckedPosition(int):
     """A numeric position with a `checksum` of the data before it, which detects resuming in a different source."""
 
-    sign: int | None
-    following: int | None
+    checksum: int | None
+    next_checksum: int | None
     """The checksum of the following item, if it was read and the source compares it."""
 
-    def __new__(cls, number: int, sign: int | None = None, following: int | None = None) -> Self:
+    def __new__(cls, number: int, checksum: int | None = None, next_checksum: int | None = None) -> Self:
         """Create a position. Without a checksum, nothing is verified."""
-        made = super().__new__(cls, number)
-        made.sign, made.following = sign, following
-        return made
+        position = super().__new__(cls, number)
+        position.checksum, position.next_checksum = checksum, next_checksum
+        return position
 
     @classmethod
-    def read(cls, note: Mapping[str, Any]) -> Any:
+    def decode(cls, note: Mapping[str, Any]) -> Any:
         """Return the position stored in `note`: an instance of this class if it has checksums, else the raw value."""
-        at, sign, following = note.get(POSITION_KEY), note.get(SIGN), note.get(NEXT)
-        if type(at) is not int or type(sign or following) is not int:
+        at, checksum, next_checksum = note.get(POSITION_KEY), note.get(CHECKSUM_KEY), note.get(NEXT_CHECKSUM_KEY)
+        if type(at) is not int or type(checksum or next_checksum) is not int:
             return at
-        return cls(at, *(each if type(each) is int else None for each in (sign, following)))
+        return cls(at, *(value if type(value) is int else None for value in (checksum, next_checksum)))
 
     @staticmethod
-    def note(position: Any) -> dict[str, Any]:
+    def encode(position: Any) -> dict[str, Any]:
         """Encode a position of any type for a record; `decode` is the inverse."""
-        signs = {SIGN: position.sign, NEXT: position.following} if isinstance(position, SignedPosition) else {}
-        return {POSITION_KEY: position} | {key: sign for key, sign in signs.items() if sign is not None}
+        checksums = (
+            {CHECKSUM_KEY: position.checksum, NEXT_CHECKSUM_KEY: position.next_checksum}
+            if isinstance(position, CheckedPosition)
+            else {}
+        )
+        return {POSITION_KEY: position} | {key: checksum for key, checksum in checksums.items() if checksum is not None}

@@ -11,32 +11,32 @@ if TYPE_CHECKING:
     from politics.sharing.feeds.coordinator import FeedCoordinator
 
 
-def is_seen(wanted: bool) -> bool:
+def is_progress_visible(enabled: bool) -> bool:
     """Return whether progress is enabled and stderr is a terminal."""
-    return wanted and bool(sys.stderr) and sys.stderr.isatty()
+    return enabled and bool(sys.stderr) and sys.stderr.isatty()
 
 
 @contextlib.contextmanager
-def showing(feeding: FeedCoordinator, name: str, wanted: bool) -> Iterator[None]:
-    """Show the items done, the rate and the number of workers during the block, if `is_seen`."""
-    if not is_seen(wanted):
+def show_progress(coordinator: FeedCoordinator, name: str, enabled: bool) -> Iterator[None]:
+    """Show the items done, the rate and the number of workers during the block, if `is_progress_visible`."""
+    if not is_progress_visible(enabled):
         yield
         return
     from rich.console import Console  # imported lazily: most feeders have no terminal
     from rich.progress import Progress, ProgressColumn, SpinnerColumn, Task, TimeElapsedColumn
     from rich.text import Text
 
-    first = feeding.look()["done"]
+    first = coordinator.status()["done"]
 
     class Done(ProgressColumn):
         def render(self, task: Task) -> Text:
-            now = feeding.look()
-            rate = (now["done"] - first) / max(task.elapsed or 0.0, 0.1)
-            of = f" of {now['items']:,}" if now["items"] else ""  # unknown until the source is exhausted
-            return Text(f"{name}: {now['done']:,}{of} items done, {rate:,.0f}/s, workers: {len(now['hands'])}")
+            status = coordinator.status()
+            rate = (status["done"] - first) / max(task.elapsed or 0.0, 0.1)
+            total = f" of {status['items']:,}" if status["items"] else ""  # unknown until the source is exhausted
+            return Text(f"{name}: {status['done']:,}{total} items done, {rate:,.0f}/s, workers: {len(status['hands'])}")
 
-    with Progress(SpinnerColumn(), Done(), TimeElapsedColumn(), console=Console(stderr=True)) as shown:
+    with Progress(SpinnerColumn(), Done(), TimeElapsedColumn(), console=Console(stderr=True)) as display:
         if first:
-            shown.console.print(Text(f"{name}: resuming after {first:,} finished items"))
-        shown.add_task(name, total=None)
+            display.console.print(Text(f"{name}: resuming after {first:,} finished items"))
+        display.add_task(name, total=None)
         yield

@@ -16,7 +16,7 @@ from uuid import UUID
 from discovery.errors import CannotTravel
 from election.validation import check_number
 from politics.sharing.feeds.encoding import pack, unpack
-from politics.sharing.feeds.sources import POLL, Changed, Found, Source
+from politics.sharing.feeds.sources import POLL_SECONDS, Source, SourceChanged, SourceItems
 
 
 def rows(
@@ -61,8 +61,8 @@ def rows(
     return RowSource(connect, query, window, vigilant, after, 1 if vigilant else per_item)
 
 
-_JSON = {int, float, str}
-_KEYS = {Decimal, UUID, bytes, datetime, date}
+_JSON_KEY_TYPES = {int, float, str}
+_PACKED_KEY_TYPES = {Decimal, UUID, bytes, datetime, date}
 """The supported types of the first column: those native to JSON, and those that need serializing."""
 
 
@@ -86,7 +86,7 @@ class RowSource(Source):
         """See `Source.start`."""
         return _position(0, self.after)
 
-    def begin(self, position: Any) -> Found:
+    def begin(self, position: Any) -> SourceItems:
         """See `Source.begin`.
 
         Raises:
@@ -97,53 +97,55 @@ class RowSource(Source):
                 yield (found, _key(found[-1])) if found else None
             return
         ((text, key),) = position.items()
-        count, waiting = int(text), list[Any]()
+        count, pending = int(text), list[Any]()
         for found in self._windows(unpack(key[0]) if isinstance(key, list) else key):
-            waiting += found or []
-            while len(waiting) >= (size := self.per_item or min(self.window, 1 + count // 1000)):
-                while size < len(waiting) and plain(_key(waiting[size])) == plain(_key(waiting[size - 1])):
+            pending += found or []
+            while len(pending) >= (size := self.per_item or min(self.window, 1 + count // 1000)):
+                while size < len(pending) and collation_key(_key(pending[size])) == collation_key(
+                    _key(pending[size - 1])
+                ):
                     size += 1  # the query cannot resume between equal keys
-                item = waiting[:size]
-                del waiting[:size]
+                item = pending[:size]
+                del pending[:size]
                 count += size
                 yield item, _position(count, _key(item[-1]))
             if not found:
                 yield None
-        if waiting:
-            yield waiting, _position(count + len(waiting), _key(waiting[-1]))
+        if pending:
+            yield pending, _position(count + len(pending), _key(pending[-1]))
 
-    def resumed(self, position: Any, newest: Any) -> Found:
+    def resumed(self, position: Any, newest: Any) -> SourceItems:
         """See `Source.resumed`. The query may omit rows that are done."""
         found = self.begin(position)
         if isinstance(position, dict) and isinstance(newest, dict) and position != newest:
-            size, again = int(*newest), list[tuple[Any, Any]]()
-            while (each := next(found, None)) and int(*each[1]) <= size:
-                again.append(each)
-                if int(*each[1]) == size:
+            size, reread = int(*newest), list[tuple[Any, Any]]()
+            while (entry := next(found, None)) and int(*entry[1]) <= size:
+                reread.append(entry)
+                if int(*entry[1]) == size:
                     break
-            if not again or again[-1][1] != newest:
-                raise Changed(position)
-            yield from again
+            if not reread or reread[-1][1] != newest:
+                raise SourceChanged(position)
+            yield from reread
         yield from found
 
     def _windows(self, last: Any) -> Iterator[list[Any] | None]:
         """Yield the rows after key `last`, one window at a time, and None while there are no new rows."""
-        if not hasattr(made := self.connect(), "cursor"):
+        if not hasattr(opened := self.connect(), "cursor"):
             advice = "For a SQLAlchemy engine, pass engine.raw_connection"
-            raise TypeError(f"connect returned {made!r}, which has no cursor(). {advice}")
-        with contextlib.closing(made) as connection:
+            raise TypeError(f"connect returned {opened!r}, which has no cursor(). {advice}")
+        with contextlib.closing(opened) as connection:
             if type(last) is int and last == 0:
-                last = self._below_all(connection)
+                last = self._initial_key(connection)
             while (found := self._fetch(connection, last)) or self.vigilant:
                 if found:
                     _check_order(last, found)
-                    found = _whole(found, self.window)
+                    found = _trim_window(found, self.window)
                     last = _key(found[-1])
                 else:
-                    time.sleep(POLL)
+                    time.sleep(POLL_SECONDS)
                 yield found or None
 
-    def _below_all(self, connection: Any) -> Any:
+    def _initial_key(self, connection: Any) -> Any:
         """Return 0, or "" for text keys: MySQL would compare those with 0 as numbers and skip some rows."""
         found = self._fetch(connection, 0)
         if not found or (isinstance(_key(found[0]), str | bytes) and _key(found[0])):
@@ -164,7 +166,7 @@ class RowSource(Source):
 def _position(count: int, key: Any) -> dict[str, Any]:
     if isinstance(key, datetime) and key.tzinfo:
         key = key.astimezone(UTC)  # a zone name might not fit the record
-    return {str(count): key if type(key) in _JSON else [pack(key)]}
+    return {str(count): key if type(key) in _JSON_KEY_TYPES else [pack(key)]}
 
 
 def _key(row: Any) -> Any:
@@ -172,10 +174,10 @@ def _key(row: Any) -> Any:
     return next(iter(row.values() if isinstance(row, dict) else row))
 
 
-_LETTERS = str.maketrans({"ð": "d", "đ": "d", "ħ": "h", "ł": "l", "ø": "o", "æ": "ae", "œ": "oe"})
+_BASE_LETTERS = str.maketrans({"ð": "d", "đ": "d", "ħ": "h", "ł": "l", "ø": "o", "æ": "ae", "œ": "oe"})
 
 
-def plain(key: Any) -> Any:
+def collation_key(key: Any) -> Any:
     """Normalize a key like a collation, such as MySQL's, under which `Smith`, `smith ` and `Smíth` are equal.
 
     Resuming after one of these keys would skip the others.
@@ -183,19 +185,19 @@ def plain(key: Any) -> Any:
     if type(key) is not str:
         return key
     if not key.isascii():
-        key = "".join(each for each in unicodedata.normalize("NFKD", key) if not unicodedata.combining(each))
-        key = key.casefold().translate(_LETTERS)
+        key = "".join(entry for entry in unicodedata.normalize("NFKD", key) if not unicodedata.combining(entry))
+        key = key.casefold().translate(_BASE_LETTERS)
     return key.lower().rstrip()
 
 
-def _whole(found: list[Any], window: int) -> list[Any]:
+def _trim_window(found: list[Any], window: int) -> list[Any]:
     """Trim trailing rows whose key continues past the window. They are fetched with the next one."""
     if len(found) != window + 1:
         return found
     more = _key(found.pop())
-    for form in (plain, lambda key: key):  # a small window may hold only `A` and `a`
+    for normalize in (collation_key, lambda key: key):  # a small window may hold only `A` and `a`
         kept = [*found]
-        while kept and form(_key(kept[-1])) == form(more):
+        while kept and normalize(_key(kept[-1])) == normalize(more):
             kept.pop()
         if kept:
             return kept
@@ -205,7 +207,7 @@ def _whole(found: list[Any], window: int) -> list[Any]:
 def _check_order(last: Any, found: Sequence[Any]) -> None:
     """Raise `CannotTravel` if the first column has an unsupported type or is out of order."""
     keys = [last, *map(_key, found)]
-    if type(keys[-1]) not in _JSON | _KEYS:
+    if type(keys[-1]) not in _JSON_KEY_TYPES | _PACKED_KEY_TYPES:
         raise CannotTravel(f"The first column must be a number or text, not {keys[-1]!r}. Convert it in the query")
     # Collations differ, so for non-numeric keys only check that the key advances.
     numbers = all(isinstance(key, int | float | Decimal) for key in keys)

@@ -7,12 +7,12 @@ import itertools
 from collections.abc import Iterator
 from typing import Any
 
-POLL = 1.0
+POLL_SECONDS = 1.0
 """How often a source checks for new data."""
-PATIENCE = 300.0
+PERMANENT_ERROR_SECONDS = 300.0
 """A source error that looks like a bug counts as permanent once it has lasted this long."""
 
-Found = Iterator[tuple[Any, Any] | None]
+SourceItems = Iterator[tuple[Any, Any] | None]
 """Items, each paired with the position after it. None means that there is nothing new yet."""
 
 
@@ -32,7 +32,7 @@ class Source(abc.ABC):
     """The position passed to `begin` for a new feed."""
 
     @abc.abstractmethod
-    def begin(self, position: Any) -> Found:
+    def begin(self, position: Any) -> SourceItems:
         """Yield `(item, position after it)` for each item from `position` onwards.
 
         Runs on a dedicated thread. While there is nothing new, yield None about once a second so that it can exit.
@@ -42,11 +42,11 @@ class Source(abc.ABC):
                 in the lease record, so they must be JSON of at most 100 bytes.
         """
 
-    def joined(self, position: Any) -> Found:
+    def joined(self, position: Any) -> SourceItems:
         """Like `begin`, but may yield lists of lines as `Joined`, which is faster. The feeder calls this."""
         return self.begin(position)
 
-    def resumed(self, position: Any, newest: Any) -> Found:
+    def resumed(self, position: Any, newest: Any) -> SourceItems:
         """Like `joined`, after a previous feeder had read up to `newest` (None if unknown).
 
         Raises:
@@ -61,16 +61,16 @@ class Source(abc.ABC):
             Changed, LookupError: the item is no longer there.
         """
         found = self.resumed(position, newest) if skip else self.joined(position)
-        return first_of(itertools.islice(filter(None, found), skip, None))
+        return first_item(itertools.islice(filter(None, found), skip, None))
 
 
-def first_of(found: Iterator[tuple[Any, Any]]) -> Any:
+def first_item(found: Iterator[tuple[Any, Any]]) -> Any:
     for item, _ in found:
         return item
     raise LookupError("The source no longer has this item")
 
 
-class Changed(Exception):
+class SourceChanged(Exception):
     """Raised when a source's items have shifted, for example because it omits finished ones.
 
     All unfinished items come after `position`.
@@ -81,7 +81,7 @@ class Changed(Exception):
         self.position = position
 
 
-def is_hopeless(error: BaseException, item: int, lasts: float) -> bool:
+def is_permanent_error(error: BaseException, item: int, duration: float) -> bool:
     """Return whether a source error is a bug that retrying cannot fix.
 
     After the first item, the same error could be caused by a server's response, so it has to persist for a while.
@@ -92,8 +92,14 @@ def is_hopeless(error: BaseException, item: int, lasts: float) -> bool:
         item: the number of the item being read.
         duration: seconds since this error first occurred.
     """
-    of_driver = any(kind.__name__ == "ProgrammingError" for kind in type(error).__mro__)
-    in_sqlite = getattr(error, "sqlite_errorcode", None) == 1  # SQLITE_ERROR, such as a missing table
-    certain = of_driver or in_sqlite or isinstance(error, TypeError | AttributeError | NameError | ImportError)
+    is_driver_error = any(cls.__name__ == "ProgrammingError" for cls in type(error).__mro__)
+    is_sqlite_error = getattr(error, "sqlite_errorcode", None) == 1  # SQLITE_ERROR, such as a missing table
+    certain = (
+        is_driver_error or is_sqlite_error or isinstance(error, TypeError | AttributeError | NameError | ImportError)
+    )
     likely = isinstance(error, LookupError | ValueError | EOFError | FileNotFoundError | PermissionError)
-    return isinstance(error, UnicodeError) or (certain and item == 0) or (lasts > PATIENCE and (certain or likely))
+    return (
+        isinstance(error, UnicodeError)
+        or (certain and item == 0)
+        or (duration > PERMANENT_ERROR_SECONDS and (certain or likely))
+    )

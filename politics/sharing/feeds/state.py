@@ -9,20 +9,20 @@ from typing import Any
 
 from election.record import Record, State
 from politics.leading.lease_server import OTHERS, written
-from politics.sharing.agenda import COORDINATOR_KEY, PROGRESS, ROOM
-from politics.sharing.feeds.position import SignedPosition
-from politics.sharing.progress import WINDOW, Progress, read
+from politics.sharing.agenda import COORDINATOR_KEY, MAX_METADATA_CHARS, PROGRESS_KEY
+from politics.sharing.feeds.position import CheckedPosition
+from politics.sharing.progress import WINDOW_ITEMS, Progress, decode_progress
 
 # Metadata keys in the lease record. They are shared with older versions and must not change.
-OVER = "over"
-ENDED = "ended"
-NEWEST = "newest"
-NEAR = "near"
-ASIDE = "aside"
+COMPLETE_KEY = "over"
+SOURCE_ENDED_KEY = "ended"
+NEWEST_POSITION_KEY = "newest"
+LOCAL_ITEMS_KEY = "near"
+DEAD_LETTERS_KEY = "aside"
 RETRY_REQUEST_KEY = "again"
 """The last request to retry dead-lettered items: in the record's orders, and also in its metadata once applied."""
 
-MOST_NEAR = 4
+MAX_LOCAL_RANGES = 4
 """`FeedState.local_items` is stored as at most this many ranges."""
 
 
@@ -37,82 +37,96 @@ class FeedState:
     progress: Progress = field(default_factory=Progress)
     position: Any = None
     """The source position before the first unfinished item, where the next feeder resumes."""
-    over: bool | str = False
+    complete: bool | str = False
     """True, permanently, once all items are done; or the error that prevents reading the next item."""
     lost: bool = False
     """Whether later writes may have been lost. Consumers may then hold later items, so nothing new is assigned until
     all sessions with the previous feeder have expired. The feed resumes from the vacant record or from the last state
     that this process saw, whichever is further ahead."""
-    aside: int = 0
+    dead_letters: int = 0
     """The number of dead-lettered items. They count as done."""
-    order: str = ""
+    retry_request: str = ""
     """The ID of the last request to retry them."""
-    ended: bool = False
+    source_ended: bool = False
     """Whether the source is exhausted and only dead-lettered items are being retried."""
     newest: Any = None
     """The source position after the last item read. If a reread does not reach it, the source has changed."""
-    near: tuple[int, ...] = ()
+    local_items: tuple[int, ...] = ()
     """Items held in the feeder's own process. They are free one lease after its own ends; see `local_connection`."""
 
     @classmethod
     def of(cls, record: Record | None) -> FeedState:
         """Read the state from a record. A missing or malformed record gives a new feed."""
         note: Mapping[str, Any] = record.note if record else {}
-        progress, over = read(note.get(PROGRESS)), note.get(OVER, False)
-        if progress is None or not isinstance(over, bool | str):
+        progress, complete = decode_progress(note.get(PROGRESS_KEY)), note.get(COMPLETE_KEY, False)
+        if progress is None or not isinstance(complete, bool | str):
             return cls()
-        aside, order = note.get(ASIDE, 0), record.orders.get(RETRY_REQUEST_KEY) if record else None
-        order = order if isinstance(order, str) else ""
-        ended = note.get(ENDED) is True
-        if over is True and order and order != note.get(RETRY_REQUEST_KEY):
-            over, ended = False, True
+        dead_letters, retry_request = (
+            note.get(DEAD_LETTERS_KEY, 0),
+            record.orders.get(RETRY_REQUEST_KEY) if record else None,
+        )
+        retry_request = retry_request if isinstance(retry_request, str) else ""
+        source_ended = note.get(SOURCE_ENDED_KEY) is True
+        if complete is True and retry_request and retry_request != note.get(RETRY_REQUEST_KEY):
+            complete, source_ended = False, True
         state = cls(
             progress,
-            SignedPosition.read(note),
-            over,
-            aside=aside if type(aside) is int else 0,
-            order=order,
-            ended=ended,
-            newest=SignedPosition.read(newest) if isinstance(newest := note.get(NEWEST), dict) else None,
-            near=_read(note.get(NEAR)),
+            CheckedPosition.decode(note),
+            complete,
+            dead_letters=dead_letters if type(dead_letters) is int else 0,
+            retry_request=retry_request,
+            source_ended=source_ended,
+            newest=CheckedPosition.decode(newest)
+            if isinstance(newest := note.get(NEWEST_POSITION_KEY), dict)
+            else None,
+            local_items=_decode_ranges(note.get(LOCAL_ITEMS_KEY)),
         )
         return state.after_loss() if record and record.state is State.VACANT else state
 
     def after_loss(self) -> FeedState:
         """Return this state, marked as possibly outdated by a lost record."""
-        return dataclasses.replace(self, progress=dataclasses.replace(self.progress, free=()), near=(), lost=True)
+        return dataclasses.replace(
+            self, progress=dataclasses.replace(self.progress, free=()), local_items=(), lost=True
+        )
 
-    def note(self, address: str) -> dict[str, Any]:
+    def encode(self, address: str) -> dict[str, Any]:
         """Encode the state with the coordinator's `address`, dropping optional parts until it fits a record."""
-        progress = self.progress.note()
-        where = written(COORDINATOR_KEY, address)
-        note = {**where, PROGRESS: progress, **SignedPosition.note(self.position), OVER: self.over}
-        note |= {ASIDE: self.aside} if self.aside else {}
-        note |= {RETRY_REQUEST_KEY: self.order} if self.order else {}
-        note |= {ENDED: True} if self.ended else {}
-        newest = {} if self.newest is None else {NEWEST: SignedPosition.note(self.newest)}
-        near = {NEAR: _rows(self.near)} if self.near else {}
-        short = {**note, PROGRESS: progress[:3]}
-        possible = ({**note, **newest, **near}, {**note, **newest}, note, short, {**short, OTHERS: ""})
-        return next((each for each in possible if len(str(each)) <= ROOM), possible[-1])
+        progress = self.progress.encode()
+        address_fields = written(COORDINATOR_KEY, address)
+        note = {
+            **address_fields,
+            PROGRESS_KEY: progress,
+            **CheckedPosition.encode(self.position),
+            COMPLETE_KEY: self.complete,
+        }
+        note |= {DEAD_LETTERS_KEY: self.dead_letters} if self.dead_letters else {}
+        note |= {RETRY_REQUEST_KEY: self.retry_request} if self.retry_request else {}
+        note |= {SOURCE_ENDED_KEY: True} if self.source_ended else {}
+        newest = {} if self.newest is None else {NEWEST_POSITION_KEY: CheckedPosition.encode(self.newest)}
+        local_items = {LOCAL_ITEMS_KEY: _encode_ranges(self.local_items)} if self.local_items else {}
+        short = {**note, PROGRESS_KEY: progress[:3]}
+        candidates = ({**note, **newest, **local_items}, {**note, **newest}, note, short, {**short, OTHERS: ""})
+        return next(
+            (candidate for candidate in candidates if len(str(candidate)) <= MAX_METADATA_CHARS), candidates[-1]
+        )
 
 
-def _rows(numbers: Iterable[int]) -> list[int]:
+def _encode_ranges(numbers: Iterable[int]) -> list[int]:
     """Encode numbers as a flat list of inclusive ranges, keeping only the first few."""
-    rows = list[int]()
+    ranges = list[int]()
     for number in sorted(numbers):
-        if rows and number == rows[-1] + 1:
-            rows[-1] = number
+        if ranges and number == ranges[-1] + 1:
+            ranges[-1] = number
         else:
-            rows += [number, number]
-    return rows[: 2 * MOST_NEAR]
+            ranges += [number, number]
+    return ranges[: 2 * MAX_LOCAL_RANGES]
 
 
-def _read(rows: object) -> tuple[int, ...]:
-    """Reverse `_rows`. Malformed input gives no numbers."""
-    if not isinstance(rows, list) or len(rows) % 2 or any(type(number) is not int for number in rows):
+def _decode_ranges(ranges: object) -> tuple[int, ...]:
+    """Reverse `_encode_ranges`. Malformed input gives no numbers."""
+    if not isinstance(ranges, list) or len(ranges) % 2 or any(type(number) is not int for number in ranges):
         return ()
-    pairs = [*zip(rows[::2], rows[1::2], strict=True)]
-    if any(last - first >= WINDOW for first, last in pairs) or len(pairs) > MOST_NEAR:
+    pairs = [*zip(ranges[::2], ranges[1::2], strict=True)]
+    if any(last - first >= WINDOW_ITEMS for first, last in pairs) or len(pairs) > MAX_LOCAL_RANGES:
         return ()
     return tuple(number for first, last in pairs for number in range(first, last + 1))

@@ -11,15 +11,21 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from politics.sharing.assignment_table import FIRST_PAUSE, LONGEST_PAUSE, AssignmentTable, Free, ItemAssignment
-from politics.sharing.feeds.attempts import ATTEMPTS, MOST_ASIDE, AttemptState, ItemAttempts
-from politics.sharing.progress import WINDOW, Progress
+from politics.sharing.assignment_table import (
+    FIRST_RETRY_SECONDS,
+    MAX_RETRY_SECONDS,
+    AssignmentTable,
+    Availability,
+    ItemAssignment,
+)
+from politics.sharing.feeds.attempts import DEFAULT_ATTEMPTS, MAX_DEAD_LETTERS, AttemptState, ItemAttempts
+from politics.sharing.progress import WINDOW_ITEMS, Progress
 
-ACCEPTED = Free(math.inf, "", math.inf)
+RESERVED = Availability(math.inf, "", math.inf)
 """Makes an item unassignable while its result is reduced or its failure is stored."""
 
 
-class GrowingTable(AssignmentTable):
+class StreamingTable(AssignmentTable):
     """An `AssignmentTable` that grows as the source is read.
 
     Args:
@@ -40,94 +46,96 @@ class GrowingTable(AssignmentTable):
         fence: int,
         timeout: float,
         now: float,
-        trials: Iterable[ItemAttempts] = (),
-        attempts: int = ATTEMPTS,
-        near: Iterable[int] = (),
-        near_timeout: float = 0.0,
+        failed_items: Iterable[ItemAttempts] = (),
+        attempts: int = DEFAULT_ATTEMPTS,
+        local_items: Iterable[int] = (),
+        local_timeout: float = 0.0,
     ) -> None:
         super().__init__(progress, size=size, fence=fence, timeout=timeout, now=now)
-        self.trials = {trial.number: trial for trial in trials}
-        self.deaths: list[tuple[int, str]] = []
+        self.failed_items = {history.number: history for history in failed_items}
+        self.crashes: list[tuple[int, str]] = []
         """Items suspected of crashing a worker, with its `host:pid`. The reader passes each to `with_failure`."""
         self.data: dict[int, tuple[Any, int]] = {}
         """The payload and size of each unfinished item."""
-        self._attempts, self._repeated = attempts, set[int]()
-        self._near, self._near_ends = {*near}, now + near_timeout
-        self._began = dict[str, float]()  # start time of each loop that had no previous feeder
-        self._alone = set[int]()  # assigned singly, because a worker died while holding them
-        self._failed_at = dict.fromkeys(self.trials, now)
-        for number, trial in self.trials.items():
-            if trial.state is AttemptState.AGAIN:
-                self.reopen(number, in_doubt=True)
-            elif trial.state is AttemptState.ASIDE and not self.is_done(number) and number < progress.assigned:
+        self._attempts, self._requeued = attempts, set[int]()
+        self._local_items, self._local_deadline = {*local_items}, now + local_timeout
+        self._loop_started_at = dict[str, float]()  # start time of each loop that had no previous feeder
+        self._suspects = set[int]()  # assigned singly, because a worker died while holding them
+        self._failed_at = dict.fromkeys(self.failed_items, now)
+        for number, history in self.failed_items.items():
+            if history.state is AttemptState.REQUEUED:
+                self.requeue(number, in_doubt=True)
+            elif (
+                history.state is AttemptState.DEAD_LETTERED and not self.is_done(number) and number < progress.assigned
+            ):
                 self._in_doubt.pop(number, None)  # the previous feeder exited before recording it as done
                 self._finish(number)
             elif number in self._free:
-                self._free[number] = Free(now + self._pause(trial))
+                self._free[number] = Availability(now + self._backoff(history))
         # How many items had succeeded when each item first failed, as far as this feeder knows.
-        self._worked_before = dict.fromkeys(self.trials, self._worked())
+        self._succeeded_before = dict.fromkeys(self.failed_items, self._succeeded())
 
     @property
-    def over(self) -> bool:
+    def complete(self) -> bool:
         """Whether the source is exhausted and all items are done."""
         return not self.more and self.all_done
 
     @property
     def all_done(self) -> bool:
         """Whether all items read so far are done."""
-        return self._mark >= self.size and not self._repeated
+        return self._mark >= self.size and not self._requeued
 
     @property
-    def aside(self) -> int:
+    def dead_letters(self) -> int:
         """The number of dead-lettered items."""
-        return sum(trial.state is AttemptState.ASIDE for trial in self.trials.values())
+        return sum(history.state is AttemptState.DEAD_LETTERED for history in self.failed_items.values())
 
     def progress(self, own: str = "") -> Progress:
         """See `AssignmentTable.progress`. Requeued items still count as done."""
         progress = super().progress(own)
-        return replace(progress, free=tuple(number for number in progress.free if number not in self._repeated))
+        return replace(progress, free=tuple(number for number in progress.free if number not in self._requeued))
 
     def is_done(self, number: int) -> bool:
         """Return whether an item is done and not requeued."""
         done = number < self._mark or bool(self._done >> (number - self._mark) & 1)
-        return done and number not in self._repeated
+        return done and number not in self._requeued
 
     def grow(self, ahead: int) -> bool:
         """Add one item. Return False if `ahead` items are already waiting, or the record has no room for more."""
-        if self.size - self._assigned >= ahead or self.size - self._mark >= WINDOW:
+        if self.size - self._assigned >= ahead or self.size - self._mark >= WINDOW_ITEMS:
             return False
         self.size += 1
         return True
 
     @property
-    def are_free(self) -> bool:
+    def all_released(self) -> bool:
         """Whether no consumer can still hold an item that a previous feeder assigned."""
         held = {number for session in self.sessions.values() for number in session.fences}
-        held |= {number for number, free in self._free.items() if free == ACCEPTED}
-        return self._in_doubt.keys() | held <= self._repeated
+        held |= {number for number, free in self._free.items() if free == RESERVED}
+        return self._in_doubt.keys() | held <= self._requeued
 
-    def number_anew(self) -> dict[int, ItemAttempts] | None:
+    def renumber(self) -> dict[int, ItemAttempts] | None:
         """Retire the numbers of all unfinished items, which will be read again under new ones.
 
         Returns the failure history of the retired items, or None without any change unless `all_released`.
         """
-        if not self.are_free:
+        if not self.all_released:
             return None
-        left = sorted(self._free.keys() - self._repeated)
+        left = sorted(self._free.keys() - self._requeued)
         for number in left:
             self._finish(number)
         self.size = self._mark
-        return {number: self.trials.pop(number) for number in left if number in self.trials}
+        return {number: self.failed_items.pop(number) for number in left if number in self.failed_items}
 
-    def began(self, consumer: str, now: float) -> None:
+    def note_new_loop(self, consumer: str, now: float) -> None:
         """Record the start of a loop that had no previous feeder."""
-        self._began.setdefault(consumer, now)
+        self._loop_started_at.setdefault(consumer, now)
 
     def assign(self, consumer: str, wanted: int, now: float) -> list[ItemAssignment]:
         """See `AssignmentTable.assign`. No consumer gets more than an equal share of the available items."""
-        there = len(self._free) + max(0, self.size - self._assigned)
-        share = min(wanted, -(-there // max(1, len(self.sessions))))
-        alone = any(number in self._free and self._is_ready(number, consumer, now) for number in self._alone)
+        available = len(self._free) + max(0, self.size - self._assigned)
+        share = min(wanted, -(-available // max(1, len(self.sessions))))
+        alone = any(number in self._free and self._is_ready(number, consumer, now) for number in self._suspects)
         return super().assign(consumer, min(share, 1) if alone else share, now)
 
     def accept(self, consumer: str, number: int, fence: int) -> bool:
@@ -138,24 +146,24 @@ class GrowingTable(AssignmentTable):
         session = self.sessions.get(consumer)
         if session and session.fences.get(number) == fence:
             del session.fences[number]
-        elif self._free.get(number, ACCEPTED) == ACCEPTED:
+        elif self._free.get(number, RESERVED) == RESERVED:
             return False
-        self._free[number] = ACCEPTED
+        self._free[number] = RESERVED
         return True
 
-    def leave(self, consumer: str, now: float, why: str = "has ended") -> None:
+    def leave(self, consumer: str, now: float, reason: str = "has ended") -> None:
         """See `AssignmentTable.leave`. The consumer's items are suspected of having crashed it."""
         session = self.sessions.get(consumer)
-        super().leave(consumer, now, why)
-        self._began.pop(consumer, None)
-        self._suspect([*session.fences] if session else [], f"{session.who if session else ''}")
+        super().leave(consumer, now, reason)
+        self._loop_started_at.pop(consumer, None)
+        self._suspect([*session.fences] if session else [], f"{session.worker if session else ''}")
 
     def expire(self, now: float) -> None:
         """See `AssignmentTable.expire`. Items held in the previous feeder's process are released sooner."""
         super().expire(now)
-        if self._near and self._near_ends <= now:
-            self._end_doubt(sorted(self._near & self._in_doubt.keys()), now)
-            self._near = set()
+        if self._local_items and self._local_deadline <= now:
+            self._end_doubt(sorted(self._local_items & self._in_doubt.keys()), now)
+            self._local_items = set()
 
     def _end_doubt(self, numbers: Iterable[int], now: float) -> None:
         """Release unclaimed items. Workers process items in order, so the first one is suspected of a crash."""
@@ -163,96 +171,98 @@ class GrowingTable(AssignmentTable):
         super()._end_doubt(numbers, now)
         self._suspect([number for number in numbers if number in self._free], "", first=True)
 
-    def tried(self, number: int, consumer: str, who: str, error: str, position: object, skip: int = 0) -> ItemAttempts:
+    def with_failure(
+        self, number: int, consumer: str, who: str, error: str, position: object, skip: int = 0
+    ) -> ItemAttempts:
         """Return a reserved item's history with one more failure. `settle` applies it."""
-        before = self.trials.get(number, ItemAttempts(number, position, skip=skip))
+        before = self.failed_items.get(number, ItemAttempts(number, position, skip=skip))
         attempts = before.attempts + 1
-        last = attempts >= self._attempts and self.aside < MOST_ASIDE and self._is_its_fault(number)
-        state = AttemptState.ASIDE if last else before.state
+        last = attempts >= self._attempts and self.dead_letters < MAX_DEAD_LETTERS and self._is_item_at_fault(number)
+        state = AttemptState.DEAD_LETTERED if last else before.state
         return replace(before, attempts=attempts, who=who, consumer=consumer, error=error, state=state)
 
-    def _is_its_fault(self, number: int) -> bool:
+    def _is_item_at_fault(self, number: int) -> bool:
         """Return whether other items have succeeded since this one first failed, or only failing items remain.
 
         Otherwise a shared dependency may be down, such as a database that is restarting.
         """
         left = self.size - self._mark - self._done.bit_count()
-        done = self._worked() > self._worked_before.get(number, -1)
-        return done or left <= sum(not self.is_done(each) for each in self.trials)
+        done = self._succeeded() > self._succeeded_before.get(number, -1)
+        return done or left <= sum(not self.is_done(other) for other in self.failed_items)
 
-    def _worked(self) -> int:
-        return self._mark + self._done.bit_count() - self.aside
+    def _succeeded(self) -> int:
+        return self._mark + self._done.bit_count() - self.dead_letters
 
-    def settle(self, trial: ItemAttempts, now: float) -> None:
+    def settle(self, history: ItemAttempts, now: float) -> None:
         """Apply a stored failure: dead-letter the item, or schedule its retry."""
-        self._worked_before.setdefault(trial.number, self._worked())
-        self.trials[trial.number], self._failed_at[trial.number] = trial, now
-        if trial.state is AttemptState.ASIDE:
-            self._finish(trial.number)
+        self._succeeded_before.setdefault(history.number, self._succeeded())
+        self.failed_items[history.number], self._failed_at[history.number] = history, now
+        if history.state is AttemptState.DEAD_LETTERED:
+            self._finish(history.number)
         else:
-            pause = self._pause(trial)
-            self._free[trial.number] = Free(now + pause, trial.consumer, now + 2 * pause)
+            pause = self._backoff(history)
+            self._free[history.number] = Availability(now + pause, history.consumer, now + 2 * pause)
 
-    def hopeless(self, now: float) -> list[ItemAttempts]:
+    def stranded_items(self, now: float) -> list[ItemAttempts]:
         """Reserve and return, for dead-lettering, the items that no loop was allowed to try for a session timeout."""
-        if not self.sessions or self.aside >= MOST_ASIDE:
+        if not self.sessions or self.dead_letters >= MAX_DEAD_LETTERS:
             return []
         found = [
-            trial
-            for number, trial in self.trials.items()
-            if self._free.get(number, ACCEPTED) != ACCEPTED
+            history
+            for number, history in self.failed_items.items()
+            if self._free.get(number, RESERVED) != RESERVED
             and self._failed_at[number] + self._timeout <= now
-            and not any(self._may_try(consumer, trial) for consumer in self.sessions)
+            and not any(self._may_try(consumer, history) for consumer in self.sessions)
         ]
-        self._free |= {trial.number: ACCEPTED for trial in found}
-        return [replace(trial, state=AttemptState.ASIDE) for trial in found]
+        self._free |= {history.number: RESERVED for history in found}
+        return [replace(history, state=AttemptState.DEAD_LETTERED) for history in found]
 
     def due(self, now: float) -> float:
         """See `AssignmentTable.due`."""
-        waits = [self._failed_at[number] + self._timeout for number in self.trials if number in self._free]
-        waits += [self._near_ends] if self._near else []
+        waits = [self._failed_at[number] + self._timeout for number in self.failed_items if number in self._free]
+        waits += [self._local_deadline] if self._local_items else []
         return min([super().due(now), *(at for at in waits if at > now)])
 
-    def reopen(self, number: int, *, in_doubt: bool = False) -> None:
+    def requeue(self, number: int, *, in_doubt: bool = False) -> None:
         """Requeue an item that counts as done, once it is reread. `in_doubt` means that a consumer may hold it."""
-        self._repeated.add(number)
+        self._requeued.add(number)
         if in_doubt:
             self._in_doubt[number] = False
         else:
-            self._free[number] = Free(-math.inf)
+            self._free[number] = Availability(-math.inf)
 
-    def _what(self, number: int) -> Any:
+    def _payload(self, number: int) -> Any:
         return self.data.get(number, (None, 0))[0]
 
     def _is_ready(self, number: int, consumer: str, now: float) -> bool:
-        trial = self.trials.get(number)
-        ready = super()._is_ready(number, consumer, now) and (number in self.data or number not in self._repeated)
-        return ready and (trial is None or self._may_try(consumer, trial))
+        history = self.failed_items.get(number)
+        ready = super()._is_ready(number, consumer, now) and (number in self.data or number not in self._requeued)
+        return ready and (history is None or self._may_try(consumer, history))
 
-    def _may_try(self, consumer: str, trial: ItemAttempts) -> bool:
+    def _may_try(self, consumer: str, history: ItemAttempts) -> bool:
         """Return whether a loop may try a failed item; see the module docstring."""
-        if not trial.consumer or trial.consumer in self.sessions:
+        if not history.consumer or history.consumer in self.sessions:
             return True  # its process died, perhaps for another reason, or its loop survived the error
-        is_new = self._began.get(consumer, -math.inf) >= self._failed_at[trial.number]
-        return is_new or (trial.attempts < 2 and len(self.sessions) > 1)
+        is_new = self._loop_started_at.get(consumer, -math.inf) >= self._failed_at[history.number]
+        return is_new or (history.attempts < 2 and len(self.sessions) > 1)
 
     def _suspect(self, numbers: list[int], who: str, *, first: bool = False) -> None:
         """Assign a dead worker's items singly from now on, and count a failure if one item is the likely cause."""
-        self._alone.update(numbers)
+        self._suspects.update(numbers)
         if len(numbers) == 1 or (first and numbers):
-            self._free[numbers[0]] = ACCEPTED
-            self.deaths.append((numbers[0], who))
+            self._free[numbers[0]] = RESERVED
+            self.crashes.append((numbers[0], who))
 
     def _finish(self, number: int) -> None:
-        self._alone.discard(number)
-        if number in self._repeated:
-            self._repeated.discard(number)
+        self._suspects.discard(number)
+        if number in self._requeued:
+            self._requeued.discard(number)
             self._in_doubt.pop(number, None)
             self._free.pop(number, None)
         else:
             super()._finish(number)
 
-    def _pause(self, trial: ItemAttempts) -> float:
+    def _backoff(self, history: ItemAttempts) -> float:
         """Return the backoff in seconds for a failed item. The first crash is retried immediately."""
-        failures = trial.attempts - (not trial.consumer)
-        return min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** min(failures - 1, 30)) if failures > 0 else 0.0
+        failures = history.attempts - (not history.consumer)
+        return min(MAX_RETRY_SECONDS, FIRST_RETRY_SECONDS * 2 ** min(failures - 1, 30)) if failures > 0 else 0.0

@@ -27,11 +27,11 @@ from discovery.errors import CannotTravel
 
 log = logging.getLogger("politics")
 
-BLOCK = 1 << 20
-SAMPLE = 1 << 24
+BLOCK_BYTES = 1 << 20
+SAMPLE_BYTES = 1 << 24
 """How much of the start of a file is used to detect its format."""
 
-CHECKED = 100
+CHECKSUM_BYTES = 100
 """How much data before a resume offset is verified against the previous read."""
 
 
@@ -42,14 +42,14 @@ def _zstd(file: Any) -> Any:
     raise ValueError(f"{file.name} is compressed with zstd. Decompress it, or install backports.zstd")
 
 
-_PACKED: dict[bytes, Callable[[Any], Any]] = {
+_DECOMPRESSORS: dict[bytes, Callable[[Any], Any]] = {
     rb"\x1f\x8b\x08": lambda file: gzip.GzipFile(fileobj=file),
     rb"BZh[1-9]1AY&SY": bz2.BZ2File,
     rb"\xfd7zXZ\x00|\x5d\x00\x00..\xff{8}": lzma.LZMAFile,
     rb"\x28\xb5\x2f\xfd": _zstd,
 }
 """The magic numbers of compressed files, with their decompressors."""
-_NO_TEXT = {
+_BINARY_FORMATS = {
     rb"PK\x03\x04": "a ZIP archive or an Excel workbook. Extract it, or save it as CSV",
     rb"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1": "a legacy Excel workbook or a similar document. Save it as CSV",
     rb"\x1f\x9d|\x04\x22\x4d\x18|7z\xbc\xaf": "compressed in an unsupported format. Decompress it",
@@ -59,20 +59,20 @@ _NO_TEXT = {
     rb"%PDF-": "a PDF. Extract its text",
 }
 """The magic numbers of binary formats, checked after decompression, with advice for each."""
-_MARKS = {
+_BOM_ENCODINGS = {
     codecs.BOM_UTF8: "utf-8",
     codecs.BOM_UTF32_LE: "utf-32-le",  # before UTF-16, whose BOM is a prefix of this one
     codecs.BOM_UTF32_BE: "utf-32-be",
     codecs.BOM_UTF16_LE: "utf-16-le",
     codecs.BOM_UTF16_BE: "utf-16-be",
 }
-_HIGH = bytes(range(128, 256))
-_OLD_TEXT = re.compile(rb"^[\t\x20-\x7e]*+[\x80-\xff][^\x00-\x08\x0e-\x1f\x7f\n]*+$", re.MULTILINE)
+_NON_ASCII_BYTES = bytes(range(128, 256))
+_LEGACY_TEXT_LINE = re.compile(rb"^[\t\x20-\x7e]*+[\x80-\xff][^\x00-\x08\x0e-\x1f\x7f\n]*+$", re.MULTILINE)
 """Matches a line with non-ASCII bytes and no control characters."""
-_WORD = re.compile(rb"[^\s,;\x80-\xff]*[\x80-\xff][^\s,;]*")
+_NON_ASCII_WORD = re.compile(rb"[^\s,;\x80-\xff]*[\x80-\xff][^\s,;]*")
 
 
-class AnotherFile(CannotTravel, ValueError):
+class FileChanged(CannotTravel, ValueError):
     """Raised when a file differs from the one read before. It ends all loops, since only the user can fix the path."""
 
 
@@ -103,26 +103,26 @@ class TextFile:
 
     def _open(self, encoding: str, errors: str | None) -> None:
         named = codecs.lookup(encoding).name.removesuffix("-sig")
-        unpacked = _matching(_PACKED, self.file.read(16))
+        decompressor = _match_magic(_DECOMPRESSORS, self.file.read(16))
         self.file.seek(0)
-        self._text: IO[bytes] | _Recoded = unpacked(self.file) if unpacked else self.file
-        self.packed = unpacked is not None
+        self._text: IO[bytes] | _Transcoder = decompressor(self.file) if decompressor else self.file
+        self.compressed = decompressor is not None
         """Whether the file is compressed, in which case its end is unambiguous."""
-        with self._unpacking():
-            sample = self._text.read(SAMPLE)
-        if kind := _matching(_NO_TEXT, sample):
+        with self._decompression_errors():
+            sample = self._text.read(SAMPLE_BYTES)
+        if kind := _match_magic(_BINARY_FORMATS, sample):
             raise ValueError(f"{self.file.name} is {kind}")
-        marked = next((_MARKS[mark] for mark in _MARKS if sample.startswith(mark)), "")
+        marked = next((_BOM_ENCODINGS[mark] for mark in _BOM_ENCODINGS if sample.startswith(mark)), "")
         self.encoding = marked or named
         if self.encoding == "utf-8" and not marked and not errors:
-            _check(self.file.name, sample)
+            _check_utf8(self.file.name, sample)
         if "\n".encode(self.encoding) != b"\n":
-            self._text = _Recoded(self._text, self.encoding)
-            self.encoding, sample = "utf-8", self._text.read(SAMPLE)
+            self._text = _Transcoder(self._text, self.encoding)
+            self.encoding, sample = "utf-8", self._text.read(SAMPLE_BYTES)
         self.newline = b"\r" if b"\r" in sample and b"\n" not in sample else b"\n"
-        self.go_to(0)
+        self.seek_line(0)
 
-    def go_to(self, place: int, ended: int | None = None) -> None:
+    def seek_line(self, offset: int, last_checksum: int | None = None) -> None:
         """Seek to an offset at the end of a line.
 
         At offset 0, skip a leading sparse hole, which appears when a log is truncated while its writer continues.
@@ -134,20 +134,20 @@ class TextFile:
         Raises:
             AnotherFile: no line ends at the offset, or a different line does.
         """
-        self.place, self._last = place, b""
-        if place:
-            size = min(place, CHECKED)
-            self._text.seek(place - size)
+        self.offset, self._last = offset, b""
+        if offset:
+            size = min(offset, CHECKSUM_BYTES)
+            self._text.seek(offset - size)
             before = self._text.read(size)
             while len(before) < size and (more := self._text.read(size - len(before))):
                 before += more
             is_end = before.endswith(self.newline) or not self._text.read(1)
-            if len(before) < size or not is_end or ended not in (None, self.checksum(before)):
-                raise self._another()
+            if len(before) < size or not is_end or last_checksum not in (None, self.checksum(before)):
+                raise self._changed_error()
         elif self._text is self.file:
             with suppress(OSError, AttributeError):  # the file is one big hole, or SEEK_DATA is unsupported
-                self.place = os.lseek(self.file.fileno(), 0, os.SEEK_DATA)
-        self._text.seek(self.place)
+                self.offset = os.lseek(self.file.fileno(), 0, os.SEEK_DATA)
+        self._text.seek(self.offset)
 
     def read(self) -> bytes:
         """Return the next block, which is empty at the current end of the file.
@@ -156,18 +156,18 @@ class TextFile:
             AnotherFile: the file was truncated, even if it has grown again.
         """
         if self._text is self.file:
-            self.file.seek(self.place - len(self._last))
+            self.file.seek(self.offset - len(self._last))
             if self.file.read(len(self._last)) != self._last:
-                raise self._another()
-        with self._unpacking():
-            block = self._text.read(BLOCK)
-        self.place += len(block)
-        self._last = block[-CHECKED:] or self._last
+                raise self._changed_error()
+        with self._decompression_errors():
+            block = self._text.read(BLOCK_BYTES)
+        self.offset += len(block)
+        self._last = block[-CHECKSUM_BYTES:] or self._last
         return block
 
     def checksum(self, before: bytes) -> int:
         """Return a checksum of the last line in `before`."""
-        return zlib.crc32(before[-CHECKED:].removesuffix(self.newline).rpartition(self.newline)[2])
+        return zlib.crc32(before[-CHECKSUM_BYTES:].removesuffix(self.newline).rpartition(self.newline)[2])
 
     def decoded(self, data: bytes) -> str:
         """Decode complete lines."""
@@ -183,22 +183,22 @@ class TextFile:
             return data.decode(self.encoding, "backslashreplace")
 
     @contextlib.contextmanager
-    def _unpacking(self) -> Iterator[None]:
+    def _decompression_errors(self) -> Iterator[None]:
         """Add the file name to decompression errors. OS errors, which have an errno, pass through."""
         try:
             yield
         except EOFError:
             raise EOFError(f"{self.file.name} is truncated: its compressed data ends early") from None
         except Exception as exc:
-            if not self.packed or getattr(exc, "errno", None):
+            if not self.compressed or getattr(exc, "errno", None):
                 raise
             raise ValueError(f"{self.file.name} is damaged and cannot be decompressed: {exc}") from exc
 
-    def _another(self) -> AnotherFile:
+    def _changed_error(self) -> FileChanged:
         size = os.fstat(self.file.fileno()).st_size
-        why = "but was already read up to byte" if size < self.place else "and differs from what was read before byte"
-        return AnotherFile(
-            f"{self.file.name} has {size} bytes {why} {self.place}, so it may be another file. If logrotate moved or "
+        why = "but was already read up to byte" if size < self.offset else "and differs from what was read before byte"
+        return FileChanged(
+            f"{self.file.name} has {size} bytes {why} {self.offset}, so it may be another file. If logrotate moved or "
             "copied the original, pass its new name to lines() to resume"
         )
 
@@ -211,19 +211,19 @@ class TextFile:
         self.file.close()
 
 
-class _Recoded:
+class _Transcoder:
     """Transcodes a file to UTF-8."""
 
     def __init__(self, file: IO[bytes], encoding: str) -> None:
         self._file, self._encoding = file, encoding
         self.seek(0)
 
-    def seek(self, place: int) -> None:
+    def seek(self, offset: int) -> None:
         self._file.seek(0)
         self._decoder, self._rest = codecs.getincrementaldecoder(self._encoding)("replace"), b""
-        while place and (block := self.read(BLOCK)):
-            self._rest = block[place:]
-            place -= len(block) - len(self._rest)
+        while offset and (block := self.read(BLOCK_BYTES)):
+            self._rest = block[offset:]
+            offset -= len(block) - len(self._rest)
 
     def read(self, size: int) -> bytes:
         while not self._rest and (block := self._file.read(size)):
@@ -232,22 +232,25 @@ class _Recoded:
         return rest
 
 
-def _matching(table: dict[bytes, Any], begin: bytes) -> Any:
+def _match_magic(table: dict[bytes, Any], begin: bytes) -> Any:
     return next((table[pattern] for pattern in table if re.match(pattern, begin, re.DOTALL)), None)
 
 
-def _check(path: str, sample: bytes) -> None:
+def _check_utf8(path: str, sample: bytes) -> None:
     """Reject text that is clearly not UTF-8. A few invalid bytes in otherwise valid text are tolerated."""
-    for order, first in (("le", 1), ("be", 0)):
+    for retry_request, first in (("le", 1), ("be", 0)):
         zeros = [sample[begin::2].count(0) if b"\0" in sample else 0 for begin in (first, 1 - first)]
         if zeros[0] > len(sample) / 4 and zeros[1] < len(sample) / 100:
-            raise ValueError(f"{path} is UTF-16 without a byte-order mark. Pass encoding='utf-16-{order}'")
+            raise ValueError(f"{path} is UTF-16 without a byte-order mark. Pass encoding='utf-16-{retry_request}'")
     decoder = codecs.getincrementaldecoder("utf-8")("ignore")  # a log may end mid-character
     legible = decoder.decode(sample).encode()
     wrong = len(sample) - len(decoder.getstate()[0]) - len(legible)
-    if wrong > len(legible) - len(legible.translate(None, _HIGH)) and (line := _OLD_TEXT.search(sample)):
-        number, word = sample.count(b"\n", 0, line.start()) + 1, _WORD.findall(line[0])[0]
+    if wrong > len(legible) - len(legible.translate(None, _NON_ASCII_BYTES)) and (
+        line := _LEGACY_TEXT_LINE.search(sample)
+    ):
+        number, word = sample.count(b"\n", 0, line.start()) + 1, _NON_ASCII_WORD.findall(line[0])[0]
         raise ValueError(
-            f"{path} is not UTF-8: line {number} has {word!r:.40}. If that means {word.decode('cp1252', 'replace')!r:.40}"
-            ", pass encoding='cp1252'. To keep such bytes as escapes, pass errors='backslashreplace'"
+            f"{path} is not UTF-8: line {number} has {word!r:.40}. "
+            f"If that means {word.decode('cp1252', 'replace')!r:.40}, pass encoding='cp1252'. "
+            "To keep such bytes as escapes, pass errors='backslashreplace'"
         )

@@ -36,7 +36,7 @@ SECONDS = float(os.environ.get("SHARDS_SECONDS", "5"))
 MEMBERS, SHARDS = 10, 40
 
 
-class Crowd:
+class Members:
     """The member processes of one group, and their shards in the store."""
 
     def __init__(self, stage: Stage, register: Register) -> None:
@@ -58,14 +58,14 @@ class Crowd:
         """Return each process's shard count, or nothing unless the live processes own all shards."""
         found = describe_ownership(
             read_shard_records(partial(look, self.register), self.group), now=0.0
-        )  # the wall clock does not matter: see `rest`
+        )  # the wall clock does not matter: see `settle`
         counts = {owner["pid"]: owner["count"] for owner in found["owners"]}
         return counts if not found["free"] and counts.keys() == {process.pid for process in self.alive} else {}
 
-    def rest(self) -> dict[int, int]:
+    def settle(self) -> dict[int, int]:
         """Wait until the live members own all shards evenly, and keep them for two renewals."""
 
-        def resting() -> dict[int, int]:
+        def settled() -> dict[int, int]:
             counts, before = self.counts(), self.records()
             if not counts or max(counts.values()) > min(counts.values()) + 1:
                 return {}
@@ -74,7 +74,7 @@ class Crowd:
             same = {record.holder for record in self.records()} == written.keys()
             return counts if same else {}
 
-        return until(resting, "a stable, even split")
+        return until(settled, "a stable, even split")
 
     def verify(self) -> dict[int, list[Claim]]:
         """Check that each shard's terms do not overlap and have increasing fences, and return them."""
@@ -93,46 +93,46 @@ class Crowd:
 
 
 @pytest.fixture
-def crowd(make_stage: MakeStage, own_memcached: Memcached) -> Iterator[Crowd]:
+def members(make_stage: MakeStage, own_memcached: Memcached) -> Iterator[Members]:
     """An empty group whose claims are verified after the test."""
     options = {"program": "tests.support.programs.shard_worker", "shards": SHARDS, "announce": False, "lease_ttl": 2.0}
     stage = make_stage(own_memcached.url, **options)
     with contextlib.closing(open_register(f"{own_memcached.url}?timeout={SOON}")) as register:
-        crowd = Crowd(stage, register)
-        yield crowd
+        members = Members(stage, register)
+        yield members
         stage.end()
-        crowd.verify()
+        members.verify()
 
 
-def test_no_shard_has_two_owners_under_random_faults(crowd: Crowd, own_memcached: Memcached) -> None:
+def test_no_shard_has_two_owners_under_random_faults(members: Members, own_memcached: Memcached) -> None:
     seed = int(os.environ.get("SHARDS_SEED", random.randrange(1000)))
     print("seed", seed)
-    dice, end = random.Random(seed), now() + SECONDS
+    rng, end = random.Random(seed), now() + SECONDS
     paused: list[Process] = []
-    crowd.join(3)
+    members.join(3)
     while now() < end:
-        if dice.random() < 0.1:
-            own_memcached.ask("flush_all") if dice.random() < 0.5 else own_memcached.restart()
-        elif len(crowd.alive) < 3 or (len(crowd.alive) + len(paused) < MEMBERS and dice.random() < 0.5):
-            crowd.join(dice.randint(1, 3))
-        elif paused and dice.random() < 0.5:
-            crowd.alive.append(paused.pop())
-            crowd.alive[-1].send(signal.SIGCONT)
+        if rng.random() < 0.1:
+            own_memcached.ask("flush_all") if rng.random() < 0.5 else own_memcached.restart()
+        elif len(members.alive) < 3 or (len(members.alive) + len(paused) < MEMBERS and rng.random() < 0.5):
+            members.join(rng.randint(1, 3))
+        elif paused and rng.random() < 0.5:
+            members.alive.append(paused.pop())
+            members.alive[-1].send(signal.SIGCONT)
         else:
-            number = dice.choice([signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP])
-            gone = crowd.leave(number)
+            number = rng.choice([signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP])
+            gone = members.leave(number)
             paused += [gone] * (number == signal.SIGSTOP)
-        threading.Event().wait(dice.random() / 2)  # paces the faults
+        threading.Event().wait(rng.random() / 2)  # paces the faults
     for process in paused:
         process.send(signal.SIGCONT)
-        crowd.alive.append(process)
+        members.alive.append(process)
     with contextlib.suppress(StoreUnavailable):  # the connection may predate a memcached restart
-        crowd.register.identity()
-    counts = crowd.rest()
+        members.register.identity()
+    counts = members.settle()
     assert sum(counts.values()) == SHARDS
-    terms = crowd.verify()
+    terms = members.verify()
     assert sorted(terms) == [*range(SHARDS)]
-    print(f"{len(crowd.stage.processes)} members, {sum(map(len, terms.values()))} terms of {SHARDS} shards")
+    print(f"{len(members.stage.processes)} members, {sum(map(len, terms.values()))} terms of {SHARDS} shards")
 
 
 class Idle(ShardWorker):

@@ -32,17 +32,17 @@ _stores = (f"memory://feeds{number}" for number in itertools.count(1))
 
 
 @pytest.fixture
-def place() -> Options:
+def options() -> Options:
     """A fresh in-memory store, where elections are immediate."""
     return {"store": next(_stores), "lease_ttl": 4.0}
 
 
-def work(name: str, place: Options, count: int = 1, do: Callable[[Any], object] = lambda _: None) -> list[list[Any]]:
+def work(name: str, options: Options, count: int = 1, do: Callable[[Any], object] = lambda _: None) -> list[list[Any]]:
     """Run `count` worker threads to completion, and return the items that each received."""
     given: list[list[Any]] = [[] for _ in range(count)]
 
     def take(found: list[Any]) -> None:
-        for item in items(name, **place):
+        for item in items(name, **options):
             found.append(item)
             do(item)
 
@@ -54,22 +54,22 @@ def work(name: str, place: Options, count: int = 1, do: Callable[[Any], object] 
     return given
 
 
-def test_each_item_goes_to_one_worker(place: Options) -> None:
+def test_each_item_goes_to_one_worker(options: Options) -> None:
     barrier = threading.Barrier(3)
-    with feed("numbers", range(300), **place):
-        given = work("numbers", place, 3, lambda item: barrier.wait(DEADLINE) if item < 3 else None)
+    with feed("numbers", range(300), **options):
+        given = work("numbers", options, 3, lambda item: barrier.wait(DEADLINE) if item < 3 else None)
     assert sorted(itertools.chain(*given)) == list(range(300))
     assert all(given)
 
 
-def test_finished_feed_stays_finished(place: Options, caplog: pytest.LogCaptureFixture) -> None:
-    with feed("numbers", range(3), **place) as numbers:
-        assert work("numbers", place) == [[0, 1, 2]]
+def test_finished_feed_stays_finished(options: Options, caplog: pytest.LogCaptureFixture) -> None:
+    with feed("numbers", range(3), **options) as numbers:
+        assert work("numbers", options) == [[0, 1, 2]]
         numbers.wait()
-    assert work("numbers", place) == [[]]
-    with feed("numbers", range(3), **place) as numbers:
+    assert work("numbers", options) == [[]]
+    with feed("numbers", range(3), **options) as numbers:
         numbers.wait()
-    with contextlib.closing(open_register(place["store"])) as register:
+    with contextlib.closing(open_register(options["store"])) as register:
         assert describe(partial(look, register), "numbers", "", 0.0)["feed"] == {
             "items": 3,
             "done": 3,
@@ -79,38 +79,38 @@ def test_finished_feed_stays_finished(place: Options, caplog: pytest.LogCaptureF
     assert "already finished (3 items)" in caplog.text
 
 
-def work_until_two(name: str, place: Options) -> None:
-    for number in items(name, **place):
+def work_until_two(name: str, options: Options) -> None:
+    for number in items(name, **options):
         assert number >= 1
         1 // (number - 2)
 
 
-def test_unfinished_item_is_reassigned_after_break_or_error(place: Options) -> None:
-    with feed("numbers", range(6), **place):
-        for number in items("numbers", **place):
+def test_unfinished_item_is_reassigned_after_break_or_error(options: Options) -> None:
+    with feed("numbers", range(6), **options):
+        for number in items("numbers", **options):
             if number == 1:
                 break
         with pytest.raises(ZeroDivisionError):
-            work_until_two("numbers", place)
-        numbers, given = items("numbers", **place), list[int]()
+            work_until_two("numbers", options)
+        numbers, given = items("numbers", **options), list[int]()
         for number in numbers:
             given.append(number)  # 2 may be among them: its backoff is short
             if number == 3:
                 numbers.done()
                 break
-        assert sorted(itertools.chain(given, *work("numbers", place))) == [2, 3, 4, 5]
+        assert sorted(itertools.chain(given, *work("numbers", options))) == [2, 3, 4, 5]
 
 
 @pytest.mark.parametrize("are_moved", [False, True])
 def test_poison_item_is_dead_lettered_and_can_be_retried_from_the_cli(
     old_store: str, caplog: pytest.LogCaptureFixture, are_moved: bool
 ) -> None:
-    place: Options = {"store": old_store, "lease_ttl": 1.0}
+    options: Options = {"store": old_store, "lease_ttl": 1.0}
     moved: list[int] = []
 
     def take(bad: int) -> list[int]:
         done = []
-        with feed("numbers", lambda: sorted({*range(5)} - {*moved}), attempts=2, **place) as offered:
+        with feed("numbers", lambda: sorted({*range(5)} - {*moved}), attempts=2, **options) as offered:
             numbers = items(offered)
             for number in numbers:
                 with numbers:
@@ -133,14 +133,14 @@ def test_poison_item_is_dead_lettered_and_can_be_retried_from_the_cli(
     assert command("feeds", "retry", "numbers", "--store", old_store).status == 1
 
 
-def test_sys_exit_in_the_source_ends_all_loops(place: Options) -> None:
+def test_sys_exit_in_the_source_ends_all_loops(options: Options) -> None:
 
     def numbers() -> Iterator[int]:
         yield 1
         sys.exit("no such folder")
 
-    complaint = r"sys.exit\(no such folder\) before item 1"
-    with feed("numbers", numbers, **place) as offered, pytest.raises(CannotTravel, match=complaint):
+    pattern = r"sys.exit\(no such folder\) before item 1"
+    with feed("numbers", numbers, **options) as offered, pytest.raises(CannotTravel, match=pattern):
         list(items(offered))
 
 
@@ -148,23 +148,23 @@ def test_sys_exit_in_the_source_ends_all_loops(place: Options) -> None:
     ("connect", "complaint"),
     [(lambda: sqlite3.connect(":memory:"), "no such table: clicks"), (object, "engine.raw_connection")],
 )
-def test_bug_in_the_source_ends_all_loops(place: Options, connect: Callable[[], object], complaint: str) -> None:
+def test_bug_in_the_source_ends_all_loops(options: Options, connect: Callable[[], object], pattern: str) -> None:
     query = "SELECT id FROM clicks WHERE id > ? ORDER BY id LIMIT ?"
-    with feed("clicks", rows(connect, query), **place), pytest.raises(CannotTravel, match=complaint):
-        list(items("clicks", **place))
+    with feed("clicks", rows(connect, query), **options), pytest.raises(CannotTravel, match=pattern):
+        list(items("clicks", **options))
 
 
-def test_persistent_source_error_ends_all_loops(place: Options, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(politics.sharing.feeds.sources, "PATIENCE", 0.01)
+def test_persistent_source_error_ends_all_loops(options: Options, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(politics.sharing.feeds.sources, "PERMANENT_ERROR_SECONDS", 0.01)
 
     def names() -> Iterator[str]:
         yield from ({"name": "Alice"}[key] for key in ("name", "nmae"))
 
-    with feed("names", names, **place), pytest.raises(CannotTravel, match="before item 1: KeyError: 'nmae'"):
-        list(items("names", **place))
+    with feed("names", names, **options), pytest.raises(CannotTravel, match="before item 1: KeyError: 'nmae'"):
+        list(items("names", **options))
 
 
-def test_reduce_gets_each_result_and_its_failure_retries_the_item(place: Options) -> None:
+def test_reduce_gets_each_result_and_its_failure_retries_the_item(options: Options) -> None:
     results: list[int] = []
 
     def collect(square: int) -> None:
@@ -174,23 +174,23 @@ def test_reduce_gets_each_result_and_its_failure_retries_the_item(place: Options
         results.append(square)
 
     refused: list[int] = []
-    with feed("numbers", range(20), reduce=collect, **place):
-        numbers = items("numbers", **place)
+    with feed("numbers", range(20), reduce=collect, **options):
+        numbers = items("numbers", **options)
         for number in numbers:
             numbers.done(number * number)
     assert sorted(results) == [number * number for number in range(20)]
     assert refused == [9]
 
 
-def test_results_without_reduce_log_a_warning(place: Options, caplog: pytest.LogCaptureFixture) -> None:
-    with feed("unwanted", range(2), **place):
-        numbers = items("unwanted", **place)
+def test_results_without_reduce_log_a_warning(options: Options, caplog: pytest.LogCaptureFixture) -> None:
+    with feed("unwanted", range(2), **options):
+        numbers = items("unwanted", **options)
         for number in numbers:
             numbers.done(number + 1)
     assert "discarding results" in caplog.text
 
 
-def test_ctrl_c_in_reduce_propagates_and_redelivers_the_result(place: Options) -> None:
+def test_ctrl_c_in_reduce_propagates_and_redelivers_the_result(options: Options) -> None:
     seen = list[int]()
 
     def reduce(result: int) -> None:
@@ -199,16 +199,16 @@ def test_ctrl_c_in_reduce_propagates_and_redelivers_the_result(place: Options) -
             raise KeyboardInterrupt
 
     def work() -> None:
-        with feed("numbers", range(5), reduce=reduce, **place) as offered:
-            for number in (asked := items(offered)):
-                asked.done(number)
+        with feed("numbers", range(5), reduce=reduce, **options) as offered:
+            for number in (loop := items(offered)):
+                loop.done(number)
 
     with pytest.raises(KeyboardInterrupt):
         work()
     assert seen[:2] == [0, 0]
 
 
-def test_loop_can_resume_after_ctrl_c_in_reduce(place: Options) -> None:
+def test_loop_can_resume_after_ctrl_c_in_reduce(options: Options) -> None:
     """As in a notebook. Part of the interrupted batch has already been reduced."""
     seen, signals = set[int](), [KeyboardInterrupt]
 
@@ -217,30 +217,30 @@ def test_loop_can_resume_after_ctrl_c_in_reduce(place: Options) -> None:
             raise signals.pop()
         seen.add(result)
 
-    with feed("numbers", range(1000), reduce=reduce, **place) as offered:
+    with feed("numbers", range(1000), reduce=reduce, **options) as offered:
         for _ in range(2):
             with contextlib.suppress(KeyboardInterrupt):
-                for number in (asked := items(offered)):
-                    asked.done(number)
+                for number in (loop := items(offered)):
+                    loop.done(number)
     assert seen == {*range(1000)}
 
 
-def test_unserializable_item_ends_all_loops_and_the_feed_resumes_after_a_fix(place: Options) -> None:
-    complaint = r"Item 2 .*<object object .*dataclass"
-    with feed("things", ["a", "b", object(), "d"], **place) as things:
-        found = items("things", **place)
-        with pytest.raises(CannotTravel, match=f"things: {complaint}"):
+def test_unserializable_item_ends_all_loops_and_the_feed_resumes_after_a_fix(options: Options) -> None:
+    pattern = r"Item 2 .*<object object .*dataclass"
+    with feed("things", ["a", "b", object(), "d"], **options) as things:
+        found = items("things", **options)
+        with pytest.raises(CannotTravel, match=f"things: {pattern}"):
             list(found)
-        with pytest.raises(CannotTravel, match=complaint):
+        with pytest.raises(CannotTravel, match=pattern):
             things.wait()
-    with contextlib.closing(open_register(place["store"])) as register:
+    with contextlib.closing(open_register(options["store"])) as register:
         row = describe(partial(look, register), "things", "", 0.0)
-    assert (row["feed"]["done"], re.match(complaint, row["trouble"]) is not None) == (2, True)
-    with feed("things", ["a", "b", "c", "d"], **place):
-        assert work("things", place) == [["c", "d"]]
+    assert (row["feed"]["done"], re.match(pattern, row["trouble"]) is not None) == (2, True)
+    with feed("things", ["a", "b", "c", "d"], **options):
+        assert work("things", options) == [["c", "d"]]
 
 
-def test_transient_source_error_is_retried(place: Options, caplog: pytest.LogCaptureFixture) -> None:
+def test_transient_source_error_is_retried(options: Options, caplog: pytest.LogCaptureFixture) -> None:
     begun: list[int] = []
 
     def numbers() -> Iterator[int]:
@@ -250,19 +250,21 @@ def test_transient_source_error_is_retried(place: Options, caplog: pytest.LogCap
             raise ConnectionError("the database has gone")
         yield from range(5, 8)
 
-    with feed("numbers", numbers, **place):
-        assert work("numbers", place) == [[*range(8)]]
+    with feed("numbers", numbers, **options):
+        assert work("numbers", options) == [[*range(8)]]
     assert "the database has gone" in caplog.text
 
 
-def test_generator_continues_after_the_feeder_runs_out_of_fencing_tokens(place: Options, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(politics.sharing.assignment_table, "FENCES", 200)
-    with feed("numbers", iter(range(500)), **place):
-        (given,) = work("numbers", place)
+def test_generator_continues_after_the_feeder_runs_out_of_fencing_tokens(
+    options: Options, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(politics.sharing.assignment_table, "FENCES_PER_LEADER", 200)
+    with feed("numbers", iter(range(500)), **options):
+        (given,) = work("numbers", options)
     assert sorted(given) == [*range(500)]  # items in flight at the handover may come out of order
 
 
-def test_slow_item_does_not_block_the_rest_of_its_batch(place: Options) -> None:
+def test_slow_item_does_not_block_the_rest_of_its_batch(options: Options) -> None:
     slow, others = threading.Event(), Counter[int]()
 
     def do(item: int) -> None:
@@ -272,14 +274,14 @@ def test_slow_item_does_not_block_the_rest_of_its_batch(place: Options) -> None:
         if item == 500:
             assert slow.wait(DEADLINE)
 
-    with feed("numbers", range(1000), **place):
-        work("numbers", place, 2, do)
+    with feed("numbers", range(1000), **options):
+        work("numbers", options, 2, do)
     assert others == Counter(range(1000))
 
 
-def test_invalid_usage_raises_in_the_calling_thread(place: Options) -> None:
+def test_invalid_usage_raises_in_the_calling_thread(options: Options) -> None:
     with pytest.raises(TypeError, match=r"lines\('access.log'\)\?"):
-        feed("clicks", "access.log", **place)
+        feed("clicks", "access.log", **options)
     with pytest.raises(BadPolicy, match="80"):
         items("clicks" * 20)
     with pytest.raises(BadStoreURL):
@@ -287,27 +289,27 @@ def test_invalid_usage_raises_in_the_calling_thread(place: Options) -> None:
     with pytest.raises(TypeError, match="stroe"):
         items("clicks", stroe="memory://")  # type: ignore[call-arg]
     with pytest.raises(RuntimeError, match=r"done\(\) inside the loop"):
-        items("clicks", **place).done()
+        items("clicks", **options).done()
     with pytest.raises(RuntimeError, match=r"`with feed\(…\) as offered:`"):
-        next(iter(items(feed("clicks", [], **place))))
+        next(iter(items(feed("clicks", [], **options))))
     with pytest.raises(BadPolicy, match=r"as reduce\(result\): missing"):
-        feed("clicks", [], reduce=lambda one, other: one + other, **place)  # type: ignore[arg-type, misc]
-    with feed("clicks", [], **place) as clicks, pytest.raises(RuntimeError, match=r"feed\(\) again"):
+        feed("clicks", [], reduce=lambda one, other: one + other, **options)  # type: ignore[arg-type, misc]
+    with feed("clicks", [], **options) as clicks, pytest.raises(RuntimeError, match=r"feed\(\) again"):
         clicks.__enter__()
 
 
-def test_new_feeder_resumes_in_the_middle_of_a_file(place: Options, tmp_path: Path) -> None:
+def test_new_feeder_resumes_in_the_middle_of_a_file(options: Options, tmp_path: Path) -> None:
     path = tmp_path / "log"
     path.write_text("".join(f"{number}\n" for number in range(100)))
-    with feed("log", lines(path, per_item=10), **place):
-        first = list(itertools.islice(_done_one_by_one("log", place), 4))
-    with feed("log", lines(path, per_item=10), **place):
-        (rest,) = work("log", place)
+    with feed("log", lines(path, per_item=10), **options):
+        first = list(itertools.islice(_done_one_by_one("log", options), 4))
+    with feed("log", lines(path, per_item=10), **options):
+        (rest,) = work("log", options)
     assert first + rest == [[str(n) for n in range(begin, begin + 10)] for begin in range(0, 100, 10)]
 
 
-def _done_one_by_one(name: str, place: Options) -> Iterator[Any]:
-    found = items(name, **place)
+def _done_one_by_one(name: str, options: Options) -> Iterator[Any]:
+    found = items(name, **options)
     for item in found:
         found.done()
         yield item
@@ -338,7 +340,7 @@ def test_terminal_explains_the_wait_on_a_new_store(tmp_path: Path) -> None:
 # Multi-process tests.
 
 
-class Eaters:
+class Workers:
     """Processes that both feed and work, and the file in which they log their progress."""
 
     def __init__(self, stack: contextlib.ExitStack, folder: Path, store: str, count: int, pause: float) -> None:
@@ -360,17 +362,17 @@ def test_no_item_is_lost_when_processes_are_killed(tmp_path: Path, old_memcached
     """Kills one worker, then the feeder twice. Only unreported items, about 0.1 s of work per kill, run again."""
     count, kills = 600, 3
     with contextlib.ExitStack() as stack:
-        eaters = Eaters(stack, tmp_path, old_memcached.url, count, pause=0.005)
-        processes = {each.popen.pid: each for each in (eaters.start() for _ in range(3))}
+        workers = Workers(stack, tmp_path, old_memcached.url, count, pause=0.005)
+        processes = {each.popen.pid: each for each in (workers.start() for _ in range(3))}
         for killed in range(kills):
-            until(lambda least=100 * (killed + 1): len(eaters.written("+")) > least)
-            feeder = until(lambda: next((pid for _, pid in eaters.written("=")[:-2:-1] if pid in processes), 0))
+            until(lambda least=100 * (killed + 1): len(workers.written("+")) > least)
+            feeder = until(lambda: next((pid for _, pid in workers.written("=")[:-2:-1] if pid in processes), 0))
             victim = feeder if killed else next(pid for pid in processes if pid != feeder)
             processes.pop(victim).kill()
-            new = eaters.start()
+            new = workers.start()
             processes[new.popen.pid] = new
         assert [process.result()[0] for process in processes.values()] == [0, 0, 0]
-    done, reduced = (Counter(number for number, _ in eaters.written(letter)) for letter in "+=")
+    done, reduced = (Counter(number for number, _ in workers.written(letter)) for letter in "+=")
     assert done.keys() == reduced.keys() == set(range(count))
     assert sum(done.values()) - count <= kills * 60
     assert sum(reduced.values()) - count <= kills * 60

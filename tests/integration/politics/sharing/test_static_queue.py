@@ -44,9 +44,7 @@ def count(stage: Stage, event: str, slot: int) -> Counter[int]:
     return Counter(each["bucket"] for each in stage.events(event, slot=slot))
 
 
-def test_all_buckets_finish_and_only_those_of_killed_workers_repeat(
-    share: Share, old_memcached: Memcached
-) -> None:
+def test_all_buckets_finish_and_only_those_of_killed_workers_repeat(share: Share, old_memcached: Memcached) -> None:
     until(lambda: int(old_memcached.stats()["uptime"]) > 7, "a store old enough to rule out an earlier leader")
     stage = share(old_memcached.url, iteration_length=0.8, sticky=True, lease_ttl=2.0)
     stage.start(4)
@@ -63,9 +61,7 @@ def test_all_buckets_finish_and_only_those_of_killed_workers_repeat(
         assert {(slot, bucket) for bucket in begun if begun[bucket] > 1} <= twice
 
 
-def test_paused_worker_loses_its_bucket_and_notices_on_resume(
-    share: Share, old_memcached: Memcached
-) -> None:
+def test_paused_worker_loses_its_bucket_and_notices_on_resume(share: Share, old_memcached: Memcached) -> None:
     stage = share(old_memcached.url, seconds=1.5, lease_ttl=1.0, buckets=4, iteration_length=1.0)
     stage.start(3)
     leader, _ = stage.elected()
@@ -98,9 +94,7 @@ def test_graceful_stop_returns_only_the_workers_own_bucket(share: Share, old_sto
 
 
 @pytest.mark.parametrize(("on_error", "times"), [("done", 1), ("retry", 2)])
-def test_failed_bucket_follows_on_error(
-    share: Share, old_store: str, on_error: str, times: int
-) -> None:
+def test_failed_bucket_follows_on_error(share: Share, old_store: str, on_error: str, times: int) -> None:
     stage = share(old_store, buckets=3, seconds=0.0, on_error=on_error)
     stage.thread(kind=Sharer, fails=1)
     stage.wait("elected")

@@ -4,7 +4,6 @@ Members join and leave while their views are delayed, partial and wrong. Once th
 settle evenly, and a new member must move no shard between the others. Four rules are broken on purpose as a control.
 """
 
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
@@ -20,9 +19,19 @@ from hypothesis import strategies as st
 
 from election.record import Record, State
 from politics.sharding import balance
-from politics.sharding.balance import NOBODY, AskFor, HandOver, Owner, TakeShard, next_move, read_owner, shares, spans
+from politics.sharding.balance import (
+    RESERVED,
+    AskFor,
+    HandOver,
+    Owner,
+    TakeShard,
+    fair_shares,
+    format_ranges,
+    next_move,
+    read_owner,
+)
 
-LEASE, LEFT = 12, 5
+LEASE_ROUNDS, RESERVED_ROUNDS = 12, 5
 """In rounds: the lease of a dead member, and the reservation of a requested shard."""
 
 weights_of = st.dictionaries(st.text("abcdef", min_size=1), st.sampled_from([0.5, 1, 1, 1, 2, 3]), min_size=1)
@@ -30,7 +39,7 @@ weights_of = st.dictionaries(st.text("abcdef", min_size=1), st.sampled_from([0.5
 
 @given(st.integers(1, 300), weights_of, st.randoms(use_true_random=False))
 def test_shares_are_even(count: int, weights: dict[str, float], rng: random.Random) -> None:
-    found = shares(count, weights, {member: rng.randrange(count) for member in weights})
+    found = fair_shares(count, weights, {member: rng.randrange(count) for member in weights})
     assert sum(found.values()) == count
     assert is_even(found, weights)
 
@@ -46,10 +55,10 @@ def is_even(found: Mapping[str, int], weights: Mapping[str, float]) -> bool:
 
 @given(st.integers(1, 300), weights_of)
 def test_join_or_leave_moves_no_shard_between_other_members(count: int, weights: dict[str, float]) -> None:
-    before = shares(count, weights, {})
-    more = shares(count, {**weights, "new": 1}, before)
+    before = fair_shares(count, weights, {})
+    more = fair_shares(count, {**weights, "new": 1}, before)
     assert all(more[member] <= before[member] for member in weights)
-    assert all(shares(count, weights, more)[member] >= more[member] for member in weights)
+    assert all(fair_shares(count, weights, more)[member] >= more[member] for member in weights)
 
 
 def test_next_move_hands_over_takes_or_asks() -> None:
@@ -58,12 +67,12 @@ def test_next_move_hands_over_takes_or_asks() -> None:
     assert next_move("aaab", two, "b", 0.5) is None
     assert next_move(["a", "a", None, None], two, "b", 0.99) == TakeShard(3)
     assert next_move("aaaa", two, "b", 0.0) == AskFor(0)
-    assert next_move(["a", NOBODY, "a", "a"], two, "b", 0.0) == AskFor(0)
-    assert next_move(["a", NOBODY], two, "b", 0.0) is None
+    assert next_move(["a", RESERVED, "a", "a"], two, "b", 0.0) == AskFor(0)
+    assert next_move(["a", RESERVED], two, "b", 0.0) is None
     assert next_move("ab", {**two, "c": 1.0}, "c", 0.0) is None
 
 
-class Crowd:
+class Group:
     """Members that follow `next_move` with delayed, partial and wrong views."""
 
     def __init__(self, count: int, seed: int) -> None:
@@ -85,7 +94,7 @@ class Crowd:
         gone = self.rng.choice([*self.seen])
         for shard, owner in enumerate(self.owners):
             if owner == gone:
-                self.owners[shard], self.free_at[shard] = (gone, self.now + LEASE) if dead else (None, 0)
+                self.owners[shard], self.free_at[shard] = (gone, self.now + LEASE_ROUNDS) if dead else (None, 0)
         del self.seen[gone]
 
     def round(self) -> None:
@@ -95,10 +104,10 @@ class Crowd:
             if free_at and self.now >= free_at:
                 self.owners[shard], self.free_at[shard] = None, 0
         for me in self.rng.sample([*self.seen], len(self.seen)):
-            self.look(me)
+            self.poll(me)
             self.act(me)
 
-    def look(self, me: str) -> None:
+    def poll(self, me: str) -> None:
         for shard, owner in enumerate(self.owners):
             if self.quiet or owner == me or self.rng.random() < 0.3:
                 self.seen[me][shard] = owner
@@ -108,7 +117,7 @@ class Crowd:
     def act(self, me: str) -> None:
         while True:
             view = [
-                NOBODY if owner is None and until > self.now and (me == asked or me in self.owners) else owner
+                RESERVED if owner is None and until > self.now and (me == asked or me in self.owners) else owner
                 for owner, (until, asked) in zip(self.seen[me], self.left, strict=True)
             ]
             weights = {member: self.weights[member] for member in {me, *filter(None, view)}}
@@ -123,18 +132,18 @@ class Crowd:
                     owner = self.owners[shard]
                     if owner in self.seen:
                         self.seen[owner][shard] = self.owners[shard] = None
-                        self.left[shard] = self.now + LEFT, owner
+                        self.left[shard] = self.now + RESERVED_ROUNDS, owner
                     return
                 case None:
                     return
 
-    def rest(self) -> None:
+    def settle(self) -> None:
         """Make all views correct, and check that the group settles evenly."""
         self.quiet = True
-        for _ in range(LEASE + 4 * LEFT):
+        for _ in range(LEASE_ROUNDS + 4 * RESERVED_ROUNDS):
             self.round()
         before, moves = list(self.owners), self.moves
-        for _ in range(2 * LEFT):
+        for _ in range(2 * RESERVED_ROUNDS):
             self.round()
         assert (self.owners, self.moves) == (before, moves), "never settles"
         alive = {member: self.weights[member] for member in self.seen}
@@ -143,40 +152,40 @@ class Crowd:
         self.quiet = False
 
 
-def attack(seed: int) -> None:
+def simulate(seed: int) -> None:
     """Churn the membership under wrong views, then check the result under correct ones."""
-    crowd = Crowd(seed % 60 + 1, seed)
-    crowd.join()
+    group = Group(seed % 60 + 1, seed)
+    group.join()
     for _ in range(3):
         for _ in range(30):
-            chance = crowd.rng.random()
+            chance = group.rng.random()
             if chance < 0.1:
-                crowd.join()
-            elif chance < 0.17 and len(crowd.seen) > 1:
-                crowd.leave(dead=chance < 0.13)
-            crowd.round()
-        crowd.rest()
+                group.join()
+            elif chance < 0.17 and len(group.seen) > 1:
+                group.leave(dead=chance < 0.13)
+            group.round()
+        group.settle()
         # From here on all views are correct, so only necessary moves happen.
-        crowd.quiet, crowd.moves = True, 0
-        before = list(crowd.owners)
-        crowd.join()
-        for _ in range(2 * LEFT):
-            crowd.round()
-        new = [*crowd.seen][-1]
-        others_wait = not {*crowd.seen} - {new} <= {*before}
-        moved = [owner for owner, was in zip(crowd.owners, before, strict=True) if owner != was]
+        group.quiet, group.moves = True, 0
+        before = list(group.owners)
+        group.join()
+        for _ in range(2 * RESERVED_ROUNDS):
+            group.round()
+        new = [*group.seen][-1]
+        others_wait = not {*group.seen} - {new} <= {*before}
+        moved = [owner for owner, was in zip(group.owners, before, strict=True) if owner != was]
         assert others_wait or set(moved) <= {new}, "a shard moved between others"
-        assert others_wait or crowd.moves == len(moved), "a shard moved twice"
-        assert len(crowd.kinds) > 1 or len(moved) <= len(before) // len(crowd.seen), "more moved than had to"
-        crowd.quiet = False
+        assert others_wait or group.moves == len(moved), "a shard moved twice"
+        assert len(group.kinds) > 1 or len(moved) <= len(before) // len(group.seen), "more moved than had to"
+        group.quiet = False
 
 
 @pytest.mark.parametrize("seed", range(0, 30, 2))
 def test_group_converges_from_any_view(seed: int) -> None:
-    attack(seed)
+    simulate(seed)
 
 
-_shares = shares
+_shares = fair_shares
 
 
 def shares_by_name(count: int, weights: Mapping[str, float], held: Mapping[str, int]) -> dict[str, int]:
@@ -188,7 +197,7 @@ def shares_rounded(count: int, weights: Mapping[str, float], held: Mapping[str, 
     return {member: int(count * weight / sum(weights.values())) for member, weight in weights.items()}
 
 
-def shares_by_chance(count: int, weights: Mapping[str, float], held: Mapping[str, int]) -> dict[str, int]:
+def shares_with_random_ties(count: int, weights: Mapping[str, float], held: Mapping[str, int]) -> dict[str, int]:
     """Breaks ties at random."""
     return _shares(count, weights, {member: random.randrange(count + 1) for member in weights})
 
@@ -203,29 +212,29 @@ def without_asking(*arguments: Any) -> Any:
     [
         ("shares", shares_by_name),
         ("shares", shares_rounded),
-        ("shares", shares_by_chance),
+        ("shares", shares_with_random_ties),
         ("next_move", without_asking),
     ],
 )
-def test_broken_rules_are_detected(name: str, instead: Callable[..., Any]) -> None:
-    place = patch.object(balance, name, instead) if name == "shares" else nullcontext()
-    with place, patch.dict(globals(), {name: instead}), pytest.raises(AssertionError):
-        deque(map(attack, range(30)), maxlen=0)
+def test_broken_rules_are_detected(name: str, replacement: Callable[..., Any]) -> None:
+    place = patch.object(balance, name, replacement) if name == "shares" else nullcontext()
+    with place, patch.dict(globals(), {name: replacement}), pytest.raises(AssertionError):
+        deque(map(simulate, range(30)), maxlen=0)
 
 
-KNOWN = {"member": "a", "weight": 2.5, "shards": 64}
-SPOILT = [("weight", 0), ("weight", "1"), ("weight", True), ("member", ""), ("member", 7), ("shards", 1.5)]
+VALID = {"member": "a", "weight": 2.5, "shards": 64}
+INVALID = [("weight", 0), ("weight", "1"), ("weight", True), ("member", ""), ("member", 7), ("shards", 1.5)]
 
 
-@pytest.mark.parametrize("note", [{}, *({**KNOWN, name: value} for name, value in SPOILT)])
+@pytest.mark.parametrize("note", [{}, *({**VALID, name: value} for name, value in INVALID)])
 def test_owner_is_read_from_metadata_and_defaults_to_the_holder(note: dict[str, Any]) -> None:
-    record = Record(1, "holder", 1, 1000, State.HELD, note=KNOWN)
+    record = Record(1, "holder", 1, 1000, State.HELD, note=VALID)
     assert read_owner(record) == Owner("a", 2.5, 64)
-    assert read_owner(record).note == KNOWN
+    assert read_owner(record).note == VALID
     assert read_owner(replace(record, note=note)) == Owner("holder")
 
 
 def test_numbers_are_formatted_as_ranges() -> None:
-    assert spans([20, 3, 0, 1, 2]) == "0-3,20"
-    assert spans([]) == ""
-    assert spans([5, 7]) == "5,7"
+    assert format_ranges([20, 3, 0, 1, 2]) == "0-3,20"
+    assert format_ranges([]) == ""
+    assert format_ranges([5, 7]) == "5,7"

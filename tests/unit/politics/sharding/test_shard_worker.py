@@ -33,18 +33,18 @@ class Indexer(ShardWorker):
     def __init__(self, work: Callable[[int, Term], object] | None = None, **options: Any) -> None:
         super().__init__(**options)
         self.work = work or (lambda _shard, term: term.lost.wait())
-        self.notes: list[tuple[str, int]] = []
+        self.calls: list[tuple[str, int]] = []
 
     def on_assigned(self, shard: int, term: Term) -> None:
-        self.notes.append(("assigned", shard))
+        self.calls.append(("assigned", shard))
 
     def perform(self, shard: int, term: Term) -> None:
-        self.notes.append(("begun", shard))
+        self.calls.append(("begun", shard))
         self.work(shard, term)
-        self.notes.append(("done", shard))
+        self.calls.append(("done", shard))
 
     def on_revoked(self, shard: int) -> None:
-        self.notes.append(("revoked", shard))
+        self.calls.append(("revoked", shard))
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def make() -> Iterator[Make]:
         worker.stop(grace=0.1)
 
 
-def shared(*members: ShardWorker) -> list[int]:
+def balanced(*members: ShardWorker) -> list[int]:
     """Wait until all shards are owned and balanced, and return each member's count."""
 
     def found() -> list[int]:
@@ -115,21 +115,20 @@ def test_invalid_worker_is_rejected(settings: dict[str, Any], pattern: str) -> N
         type("Worker", (ShardWorker,), right | settings)(store="memory://unit").start()
 
 
-
 def test_shards_rebalance_when_members_join_and_leave(make: Make) -> None:
     first = make()
-    assert shared(first) == [12]
+    assert balanced(first) == [12]
     second, third = make(), make()
-    assert sorted(shared(first, second, third)) == [4, 4, 4]
+    assert sorted(balanced(first, second, third)) == [4, 4, 4]
     kept = {*first.owned}
     second.stop()
     assert second.owned == ()
-    assert sorted(shared(first, third)) == [6, 6]
+    assert sorted(balanced(first, third)) == [6, 6]
     assert kept <= {*first.owned}
 
 
 def test_shares_follow_weights(make: Make) -> None:
-    assert shared(make(weight=2), make()) == [8, 4]
+    assert balanced(make(weight=2), make()) == [8, 4]
 
 
 def test_surplus_members_stand_by(make: Make) -> None:
@@ -145,44 +144,44 @@ def test_uncertain_shard_is_taken_as_soon_as_it_is_released() -> None:
         member = Indexer(store=store, shards=1, lease_ttl=600.0)._start_run(None, lambda: None)
     (kept,) = member._stores
 
-    def look() -> tuple[int, ...]:
+    def poll() -> tuple[int, ...]:
         kept.poll_versions()
         member._poll_leases(kept)
         return member.owned
 
     with patch.object(store, "remembers", return_value=False):
-        assert look() == ()
+        assert poll() == ()
     other = Candidate(store, "index/0", member._policy).attempt(lambda _view: {})
     assert other
-    assert look() == ()
+    assert poll() == ()
     other.resign()
-    assert look() == (0,)
+    assert poll() == (0,)
     member.ask_to_stop("the test ends")
     until(lambda: not member._reap_finished(), "its work to end")
 
 
 def test_hooks_and_job_run_in_order_across_a_handover(make: Make) -> None:
     first = make()
-    until(lambda: sum(what == "begun" for what, _ in first.notes) == 12, "all work to begin")
+    until(lambda: sum(what == "begun" for what, _ in first.calls) == 12, "all work to begin")
     second = make()
-    shared(first, second)
+    balanced(first, second)
 
-    def told(member: Indexer, shard: int) -> list[str]:
-        return [what for what, which in member.notes if which == shard]
+    def calls_for(member: Indexer, shard: int) -> list[str]:
+        return [what for what, which in member.calls if which == shard]
 
     for shard in second.owned:
-        assert told(first, shard)[-4:] == ["assigned", "begun", "done", "revoked"]
-        until(lambda shard=shard: told(second, shard) == ["assigned", "begun"], "the next owner's work")
+        assert calls_for(first, shard)[-4:] == ["assigned", "begun", "done", "revoked"]
+        until(lambda shard=shard: calls_for(second, shard) == ["assigned", "begun"], "the next owner's work")
 
 
 def test_job_that_returns_keeps_its_shard_and_is_not_restarted(make: Make) -> None:
     member = make(lambda _shard, _term: None)
-    shared(member)
-    until(lambda: sum(what == "done" for what, _ in member.notes) == 12, "the end of all work")
+    balanced(member)
+    until(lambda: sum(what == "done" for what, _ in member.calls) == 12, "the end of all work")
     with contextlib.closing(open_register(member.store)) as register:
         assert ask_to_resign(register, "index/7")
-    until(lambda: member.notes.count(("begun", 7)) == 2, "the same member to retake the shard")
-    assert {member.notes.count(("begun", shard)) for shard in range(12) if shard != 7} == {1}
+    until(lambda: member.calls.count(("begun", 7)) == 2, "the same member to retake the shard")
+    assert {member.calls.count(("begun", shard)) for shard in range(12) if shard != 7} == {1}
 
 
 def test_failed_job_is_restarted_and_emits_events(make: Make, caplog: pytest.LogCaptureFixture) -> None:
@@ -194,9 +193,9 @@ def test_failed_job_is_restarted_and_emits_events(make: Make, caplog: pytest.Log
             raise ValueError("a bad shard")
         term.lost.wait()
 
-    with patch.object(pool, "FIRST_PAUSE", 0.01), patch.object(Indexer, "on_assigned", lambda *_: 1 / 0):
+    with patch.object(pool, "FIRST_RETRY_SECONDS", 0.01), patch.object(Indexer, "on_assigned", lambda *_: 1 / 0):
         member = make(work, on_event=events.append)
-        until(lambda: member.notes.count(("begun", 5)) == 4, "the fourth try")
+        until(lambda: member.calls.count(("begun", 5)) == 4, "the fourth try")
     failures_seen = [event for event in events if event.kind == "slot_failed"]
     failed = [event for event in failures_seen if "ZeroDivisionError" not in event.reason]
     assert len(failed) < len(failures_seen)
@@ -209,29 +208,29 @@ def test_failed_job_is_restarted_and_emits_events(make: Make, caplog: pytest.Log
 def test_hung_job_loses_its_lease_after_grace(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     over = threading.Event()
     first = make(lambda _shard, _term: over.wait(DEADLINE), grace=0.3)
-    shared(first)
+    balanced(first)
     second = make()
     until(lambda: len(second.owned) >= 3, "some shards")
     taken = {*second.owned}
-    assert "the work did not stop in time: its lease is given up" in caplog.text
+    assert "did not stop in time" in caplog.text
     second.stop()
     assert not taken & {*first.owned}
     over.set()
-    shared(first)
+    balanced(first)
 
 
 def test_stop_does_not_wait_for_an_abandoned_job(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     over = threading.Event()
     member = make(lambda _shard, _term: over.wait(), shards=1, grace=0.1)
-    until(lambda: ("begun", 0) in member.notes, "its work")
+    until(lambda: ("begun", 0) in member.calls, "its work")
     with contextlib.closing(open_register(member.store)) as register:
         assert ask_to_resign(register, "index/0")
-    until(lambda: "its lease is given up" in caplog.text and not member.owned, "the end of its lease")
+    until(lambda: "did not stop in time" in caplog.text and not member.owned, "the end of its lease")
     try:
         member.stop(grace=DEADLINE)
         assert not member.running
-        assert member.notes == [("assigned", 0), ("begun", 0)]
-        assert caplog.text.count("its lease is given up") == 1
+        assert member.calls == [("assigned", 0), ("begun", 0)]
+        assert caplog.text.count("did not stop in time") == 1
     finally:
         over.set()
 
@@ -252,7 +251,7 @@ def test_async_jobs_share_one_loop_and_are_cancelled_while_still_owned(make: Mak
 
     first = make(kind=Async)
     until(lambda: len(loops) == 12, "all work to begin")
-    assert shared(first, make()) == [6, 6]
+    assert balanced(first, make()) == [6, 6]
     assert {shard for shard, _ in cancelled} >= {*range(12)} - {*first.owned}
     assert all(valid for _, valid in cancelled)
     assert len(set(loops)) == 1
@@ -262,13 +261,13 @@ def test_async_jobs_share_one_loop_and_are_cancelled_while_still_owned(make: Mak
 
 def test_member_with_another_shard_count_waits(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     first = make()
-    shared(first)
+    balanced(first)
     second = make(shards=16)
     until(lambda: "another member has shards=12 but this one has 16" in caplog.text, "an error")
     assert second.owned == ()
     assert len(first.owned) == 12
     first.stop()
-    assert shared(second) == [16]
+    assert balanced(second) == [16]
 
 
 def test_sys_exit_in_a_job_stops_the_worker_and_releases_its_shards(make: Make) -> None:
@@ -283,37 +282,37 @@ def test_sys_exit_in_a_job_stops_the_worker_and_releases_its_shards(make: Make) 
             sys.exit(3)
 
     first = make(work)
-    shared(first)
+    balanced(first)
     go.set()
     until(lambda: not first.running, "its end")
     assert isinstance(first._run.failure, SystemExit)
-    assert shared(make()) == [12]
+    assert balanced(make()) == [12]
 
 
 def test_shards_are_lost_in_a_store_outage_and_regained_after_it() -> None:
     link = FaultyStore(SystemClock()).link()
     with Indexer(store=link, lease_ttl=1.0) as member:
-        shared(member)
+        balanced(member)
         link.cut = True
         until(lambda: not member.owned, "the end of all leases")
         revoked = dict.fromkeys(range(12), "revoked")
-        until(lambda: {shard: what for what, shard in member.notes} == revoked, "the end of all work")
+        until(lambda: {shard: what for what, shard in member.calls} == revoked, "the end of all work")
         link.cut = False
-        assert shared(member) == [12]
+        assert balanced(member) == [12]
 
 
 def test_shutdown_tries_an_unreachable_store_only_once() -> None:
     link = FaultyStore(SystemClock()).link()
     calls: list[str] = []
     with patch.object(lease_pool, "RESIGN_BACKOFF_SECONDS", DEADLINE), Indexer(store=link) as member:
-        shared(member)
+        balanced(member)
         link.cut, link.before = True, calls.append
     assert calls.count("swap") == 1
 
 
 def test_status_shows_shard_owners_under_one_group(make: Make) -> None:
     member = make()
-    shared(member)
+    balanced(member)
     shown = politics("status", "--store", member.store, POLITICS_INTERFACES="127.0.0.1").out
     assert re.search(r"^index +sharded +- +12 shards +-$", shown, re.MULTILINE)
     assert "has 12: 0-11" in shown
@@ -340,5 +339,5 @@ def test_worker_can_restart_but_not_start_twice(make: Make) -> None:
         member.start()
     member.stop()
     with member:
-        assert shared(member) == [12]
+        assert balanced(member) == [12]
     assert repr(member) == "<Indexer group='index' shards=12>"

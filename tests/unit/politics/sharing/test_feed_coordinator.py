@@ -19,16 +19,16 @@ from election.clock import SystemClock
 from election.record import MAX_GENERATION_LENGTH, MAX_HOST_LENGTH, MAX_NUMBER, Record, State
 from election.rules import View
 from politics import feed
-from politics.sharing.assignment_table import FIRST_PAUSE, ItemOutcome, batch, first_fence
+from politics.sharing.assignment_table import FIRST_RETRY_SECONDS, ItemOutcome, first_fence, next_batch_size
 from politics.sharing.coordinator import Endpoint
 from politics.sharing.feeds.attempts import ItemAttempts
-from politics.sharing.feeds.coordinator import MAX_POSITION, MAX_REASON, FeedCoordinator
+from politics.sharing.feeds.coordinator import MAX_POSITION_BYTES, MAX_REASON_CHARS, FeedCoordinator
 from politics.sharing.feeds.failure_store import FailureStore
 from politics.sharing.feeds.iterables import as_source
-from politics.sharing.feeds.position import SignedPosition
+from politics.sharing.feeds.position import CheckedPosition
 from politics.sharing.feeds.state import FeedState
-from politics.sharing.feeds.streaming_table import GrowingTable
-from politics.sharing.progress import MOST_FREE, WINDOW, Progress
+from politics.sharing.feeds.streaming_table import StreamingTable
+from politics.sharing.progress import MAX_LISTED_FREE, WINDOW_ITEMS, Progress
 from tests.support.waiting import SOON, until
 
 TIMEOUT = 2.0
@@ -42,43 +42,43 @@ def record(note: dict[str, Any], state: State = State.HELD) -> Record:
     )
 
 
-@pytest.mark.parametrize("over", [False, "w" * MAX_REASON])
-def test_largest_state_fits_the_largest_record(over: bool | str) -> None:
-    mark = MAX_NUMBER - 2 * WINDOW
-    full = Progress(mark, mark + WINDOW, (1 << WINDOW) - 32, tuple(range(mark, mark + MOST_FREE)))
-    position = "p" * (MAX_POSITION - 2)
-    state = FeedState(Progress(mark, mark) if over else full, position, over)
-    written = record(state.note("remote://255.255.255.255:65535/" + "i" * 16))
+@pytest.mark.parametrize("complete", [False, "w" * MAX_REASON_CHARS])
+def test_largest_state_fits_the_largest_record(complete: bool | str) -> None:
+    mark = MAX_NUMBER - 2 * WINDOW_ITEMS
+    full = Progress(mark, mark + WINDOW_ITEMS, (1 << WINDOW_ITEMS) - 32, tuple(range(mark, mark + MAX_LISTED_FREE)))
+    position = "p" * (MAX_POSITION_BYTES - 2)
+    state = FeedState(Progress(mark, mark) if complete else full, position, complete)
+    written = record(state.encode("remote://255.255.255.255:65535/" + "i" * 16))
     found = FeedState.of(replace(written, note=json.loads(written.encode())["note"]))
-    assert (found.progress.mark, found.progress.done, found.position, found.over) == (
+    assert (found.progress.mark, found.progress.done, found.position, found.complete) == (
         mark,
         state.progress.done,
         position,
-        over,
+        complete,
     )
 
 
 def test_checksum_is_stored_beside_the_bare_position() -> None:
     """Older versions read only the number, and may become the next feeder."""
-    note = json.loads(json.dumps(FeedState(Progress(3, 3), SignedPosition(300, 77)).note("")))
+    note = json.loads(json.dumps(FeedState(Progress(3, 3), CheckedPosition(300, 77)).encode("")))
     found = FeedState.of(Record("x", "me", 1, 1, 1.0, State.HELD, note=note)).position
-    assert (note["at"], found, found.sign) == (300, 300, 77)
+    assert (note["at"], found, found.checksum) == (300, 300, 77)
 
 
 def test_vacant_record_marks_the_state_as_lost() -> None:
     state = FeedState(Progress(3, 9, free=(4, 5)), 3)
-    assert FeedState.of(record(state.note("a"))) == state
-    assert FeedState.of(record(state.note("a"), State.VACANT)) == replace(state, progress=Progress(3, 9), lost=True)
+    assert FeedState.of(record(state.encode("a"))) == state
+    assert FeedState.of(record(state.encode("a"), State.VACANT)) == replace(state, progress=Progress(3, 9), lost=True)
 
 
 def test_standby_resumes_from_the_last_state_it_saw_when_the_record_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     standby = feed("numbers", [], store="memory://lost")
     monkeypatch.setattr(standby, "_network", SimpleNamespace(address="a"), raising=False)
     seen = FeedState(Progress(30, 31, free=(30,)), 30)
-    for found in (record(seen.note("b")), None, record(FeedState(Progress(2, 2), 2).note("b"), State.VACANT)):
+    for found in (record(seen.encode("b")), None, record(FeedState(Progress(2, 2), 2).encode("b"), State.VACANT)):
         assert standby._plan(View(found))
-        assert standby._note
-    assert standby._note.start == replace(seen, progress=Progress(30, 31), lost=True)
+        assert standby._metadata
+    assert standby._metadata.start == replace(seen, progress=Progress(30, 31), lost=True)
 
 
 @pytest.mark.parametrize("note", [{}, {"dealt": [1, 2]}, {"dealt": [0, 0, ""], "over": 7}, {"slot": 3}])
@@ -86,9 +86,9 @@ def test_malformed_metadata_starts_a_new_feed(note: dict[str, Any]) -> None:
     assert FeedState.of(record(note)) == FeedState.of(None) == FeedState()
 
 
-def grown(size: int, progress: Progress = Progress()) -> GrowingTable:  # noqa: B008 - it is frozen
+def grown(size: int, progress: Progress = Progress()) -> StreamingTable:  # noqa: B008 - it is frozen
     """A table with `size` items and consumers a and b."""
-    table = GrowingTable(progress, size=progress.mark, fence=first_fence(1), timeout=TIMEOUT, now=0.0)
+    table = StreamingTable(progress, size=progress.mark, fence=first_fence(1), timeout=TIMEOUT, now=0.0)
     for consumer in "ab":
         table.join(consumer, consumer, {}, 0.0)
     while table.size < size:
@@ -100,9 +100,9 @@ def test_table_is_not_finished_until_the_source_ends() -> None:
     table = grown(1)
     (assignment,) = table.assign("a", 1, 0)
     table.end("a", 0, assignment.fence, ItemOutcome.DONE, 0)
-    assert (table.all_done, table.over) == (True, False)
+    assert (table.all_done, table.complete) == (True, False)
     table.more = False
-    assert table.over
+    assert table.complete
 
 
 def test_consumer_gets_at_most_an_equal_share() -> None:
@@ -115,7 +115,7 @@ def test_read_ahead_is_limited() -> None:
     assert not table.grow(3)
     table.assign("a", 1, 0)
     assert table.grow(3)
-    assert not grown(WINDOW).grow(2 * WINDOW)
+    assert not grown(WINDOW_ITEMS).grow(2 * WINDOW_ITEMS)
 
 
 def test_free_item_is_assigned_only_after_it_is_reread() -> None:
@@ -141,8 +141,8 @@ def test_item_is_retried_after_reduce_fails() -> None:
     (assignment,) = table.assign("a", 1, 0)
     assert table.accept("a", 0, assignment.fence)
     table.fail(0, "reduce() failed", 0.0)
-    assert table.assign("b", 1, 0.9 * FIRST_PAUSE) == []
-    assert [again.number for again in table.assign("b", 1, FIRST_PAUSE)] == [0]
+    assert table.assign("b", 1, 0.9 * FIRST_RETRY_SECONDS) == []
+    assert [again.number for again in table.assign("b", 1, FIRST_RETRY_SECONDS)] == [0]
 
 
 def test_unstarted_item_is_reassigned_without_a_reason() -> None:
@@ -155,11 +155,11 @@ def test_unstarted_item_is_reassigned_without_a_reason() -> None:
 
 @given(st.integers(0, 256), st.floats(0, 1e6), st.integers(1, 256))
 def test_batch_size_is_bounded_and_at_most_doubles(done: int, seconds: float, most: int) -> None:
-    assert 1 <= batch(done, seconds, most) <= max(1, min(most, 2 * done))
+    assert 1 <= next_batch_size(done, seconds, most) <= max(1, min(most, 2 * done))
 
 
 def test_batch_size_targets_50_ms_of_work() -> None:
-    assert [batch(8, seconds, 256) for seconds in (0.0, 0.05, 0.1, 8.0)] == [16, 8, 4, 1]
+    assert [next_batch_size(8, seconds, 256) for seconds in (0.0, 0.05, 0.1, 8.0)] == [16, 8, 4, 1]
 
 
 @contextlib.contextmanager
@@ -171,37 +171,37 @@ def coordinator(
     store: str = "memory://feeding",
 ) -> Iterator[FeedCoordinator]:
     """A running feeder with consumers a and b."""
-    with Candidate(open_register(store), "numbers").campaign() as lead:
+    with Candidate(open_register(store), "numbers").campaign() as lease_term:
         source, clock = as_source(numbers), SystemClock()
-        shelf = FailureStore(open_register(store), "numbers")
-        feeding = FeedCoordinator(
-            lead,
+        failure_store = FailureStore(open_register(store), "numbers")
+        feeder = FeedCoordinator(
+            lease_term,
             state or FeedState(),
             source,
             reduce=reduce,
             record=lambda: True,
             clock=clock,
             timeout=60.0,
-            near_timeout=30.0,
-            shelf=shelf,
+            local_timeout=30.0,
+            failure_store=failure_store,
             attempts=attempts,
         )
-        thread = threading.Thread(target=feeding.run)
+        thread = threading.Thread(target=feeder.run)
         thread.start()
         for consumer in "ab":
-            feeding.join(consumer, f"{consumer}:1", 0, {})
-        yield feeding
-        lead.ask_to_stop("the test is over")
+            feeder.join(consumer, f"{consumer}:1", 0, {})
+        yield feeder
+        lease_term.ask_to_stop("the test is over")
         thread.join()
 
 
 def test_returned_item_goes_to_a_waiting_consumer() -> None:
-    with coordinator(range(1)) as feeding:
-        assignments = feeding.exchange("a", [], 1)
+    with coordinator(range(1)) as feeder:
+        assignments = feeder.exchange("a", [], 1)
         assert assignments
-        waiting = ThreadPoolExecutor(1).submit(feeding.exchange, "b", [], 1)
-        until(lambda: feeding._waiting)
-        feeding.exchange("a", [(0, assignments[0].fence, "untouched", None)], 0)
+        waiting = ThreadPoolExecutor(1).submit(feeder.exchange, "b", [], 1)
+        until(lambda: feeder._waiting)
+        feeder.exchange("a", [(0, assignments[0].fence, "untouched", None)], 0)
         again = waiting.result(SOON)
         assert again
         assert again[0].data == "0"
@@ -209,12 +209,12 @@ def test_returned_item_goes_to_a_waiting_consumer() -> None:
 
 def test_result_is_reduced_once_before_its_item_is_recorded_as_done() -> None:
     seen: list[tuple[int, int]] = []
-    with coordinator(range(3), lambda result: seen.append((result, feeding.state().progress.count()))) as feeding:
+    with coordinator(range(3), lambda result: seen.append((result, feeder.state().progress.count()))) as feeder:
         ended: list[tuple[int, int, str, str | None]] = []
-        while assignments := feeding.exchange("a", ended + ended, 1):
+        while assignments := feeder.exchange("a", ended + ended, 1):
             ended = [(assignment.number, assignment.fence, "done", assignment.data) for assignment in assignments]
         assert seen == [(0, 0), (1, 1), (2, 2)]
-        assert feeding.state().over is True
+        assert feeder.state().complete is True
 
 
 def test_items_can_finish_or_fail_before_the_new_feeder_rereads_them() -> None:
@@ -225,17 +225,17 @@ def test_items_can_finish_or_fail_before_the_new_feeder_rereads_them() -> None:
         yield from range(100, 109)
 
     state = FeedState(Progress(5, 8, 0b100), 5)
-    with coordinator(slowly, state=state, attempts=1) as feeding:
-        assert feeding.join("a", "a:1", 0, {5: 7, 6: 8}, 2)[1] == [5, 6]
-        feeding.exchange("a", [(5, 7, "done", None), (6, 8, "failed", "KeyError")], 0, 2)
-        assert feeding.state() == FeedState(Progress(5, 8, 0b111), 5, aside=1)
+    with coordinator(slowly, state=state, attempts=1) as feeder:
+        assert feeder.join("a", "a:1", 0, {5: 7, 6: 8}, 2)[1] == [5, 6]
+        feeder.exchange("a", [(5, 7, "done", None), (6, 8, "failed", "KeyError")], 0, 2)
+        assert feeder.state() == FeedState(Progress(5, 8, 0b111), 5, dead_letters=1)
         read.set()
-        until(lambda: feeding.state().position == 8)
-        (last,) = feeding.exchange("a", [], 9, 2) or ()
+        until(lambda: feeder.state().position == 8)
+        (last,) = feeder.exchange("a", [], 9, 2) or ()
         assert (last.number, last.data) == (8, "108")
-        assert feeding.exchange("a", [(8, last.fence, "done", None)], 1, 2) is None
-    with coordinator(slowly, state=replace(feeding.state(), over=False, order="again")) as feeding:
-        (again,) = feeding.exchange("a", [], 9) or ()
+        assert feeder.exchange("a", [(8, last.fence, "done", None)], 1, 2) is None
+    with coordinator(slowly, state=replace(feeder.state(), complete=False, retry_request="again")) as feeder:
+        (again,) = feeder.exchange("a", [], 9) or ()
         assert (again.number, again.data) == (6, "106")
 
 
@@ -243,17 +243,17 @@ def test_source_may_omit_finished_items() -> None:
     left = [0, 2, 4, 5]
     newest = [each[1] for each in as_source(range(6)).begin(None) if each][-1]
     state = FeedState(Progress(0, 5, 0b01010, free=(0, 4)), newest=newest)
-    assert FeedState.of(record(state.note("a"))) == state
-    with coordinator(lambda: [*left], state=state, store="memory://left") as feeding:
-        assert feeding.join("a", "a:1", 0, {2: 7}, 2)[1] == [2]
-        waiting = ThreadPoolExecutor(1).submit(feeding.exchange, "b", [], 1)
-        until(lambda: feeding._waiting)
+    assert FeedState.of(record(state.encode("a"))) == state
+    with coordinator(lambda: [*left], state=state, store="memory://left") as feeder:
+        assert feeder.join("a", "a:1", 0, {2: 7}, 2)[1] == [2]
+        waiting = ThreadPoolExecutor(1).submit(feeder.exchange, "b", [], 1)
+        until(lambda: feeder._waiting)
         left.remove(2)
-        feeding.exchange("a", [(2, 7, "done", None)], 0, 2)
+        feeder.exchange("a", [(2, 7, "done", None)], 0, 2)
         given, assignments = list[Any](), waiting.result(SOON)
         while assignments:
             given += [each.data for each in assignments]
-            assignments = feeding.exchange("b", [(each.number, each.fence, "done", None) for each in assignments], 1)
+            assignments = feeder.exchange("b", [(each.number, each.fence, "done", None) for each in assignments], 1)
         assert given == ["0", "4", "5"]
 
 
@@ -261,49 +261,49 @@ def test_failure_history_survives_renumbering() -> None:
     source = as_source(range(6))
     first = source.start
     newest = [each[1] for each in source.begin(first) if each][-1]
-    FailureStore(open_register("memory://bad"), "numbers").keep(ItemAttempts(0, first, attempts=2, consumer="gone"))
+    FailureStore(open_register("memory://bad"), "numbers").save(ItemAttempts(0, first, attempts=2, consumer="gone"))
     state = FeedState(Progress(0, 5, 0b01110, free=(0, 4)), first, newest=newest)
     given = list[Any]()
-    with coordinator(lambda: [0, 4, 5], state=state, store="memory://bad") as feeding:
+    with coordinator(lambda: [0, 4, 5], state=state, store="memory://bad") as feeder:
         while len(given) < 2:
-            given += [each.data for each in feeding.exchange("a", [], 1) or ()]
+            given += [each.data for each in feeder.exchange("a", [], 1) or ()]
         assert given == ["4", "5"]
-        assert [*feeding._table.trials] == [0]
+        assert [*feeder._table.failed_items] == [0]
 
 
 def test_source_may_omit_finished_items_and_add_new_ones() -> None:
     files = ["a", "b", "c"]
-    with coordinator(lambda: [*files], store="memory://more") as feeding:
-        first, *others = [each for _ in range(3) for each in feeding.exchange("a", [], 1) or ()]
+    with coordinator(lambda: [*files], store="memory://more") as feeder:
+        first, *others = [each for _ in range(3) for each in feeder.exchange("a", [], 1) or ()]
         assert first.data == '"a"'
-        feeding.exchange("a", [(each.number, each.fence, "done", None) for each in others], 0)
-        state = replace(feeding.state(), progress=Progress(0, 3, 0b110, free=(0,)))
+        feeder.exchange("a", [(each.number, each.fence, "done", None) for each in others], 0)
+        state = replace(feeder.state(), progress=Progress(0, 3, 0b110, free=(0,)))
     files = ["a", "d", "e", "f"]
-    with coordinator(lambda: [*files], state=FeedState.of(record(state.note("a"))), store="memory://more") as feeding:
-        given = [each.data for _ in range(4) for each in feeding.exchange("a", [], 1) or ()]
+    with coordinator(lambda: [*files], state=FeedState.of(record(state.encode("a"))), store="memory://more") as feeder:
+        given = [each.data for _ in range(4) for each in feeder.exchange("a", [], 1) or ()]
     assert given == ['"a"', '"d"', '"e"', '"f"']
 
 
 @pytest.mark.parametrize("number", [0.0, False, Decimal(0)])
 def test_non_integer_item_number_is_rejected_and_the_item_is_kept(number: Any) -> None:
-    with Candidate(open_register("memory://strangers"), "numbers").campaign() as lead:
+    with Candidate(open_register("memory://strangers"), "numbers").campaign() as lease_term:
         source, clock = as_source(range(1)), SystemClock()
-        shelf = FailureStore(open_register("memory://strangers"), "numbers")
-        feeding = FeedCoordinator(
-            lead,
+        failure_store = FailureStore(open_register("memory://strangers"), "numbers")
+        feeder = FeedCoordinator(
+            lease_term,
             FeedState(),
             source,
             reduce=None,
             record=lambda: True,
             clock=clock,
             timeout=60.0,
-            near_timeout=30.0,
-            shelf=shelf,
+            local_timeout=30.0,
+            failure_store=failure_store,
         )
-        thread = threading.Thread(target=feeding.run)
+        thread = threading.Thread(target=feeder.run)
         thread.start()
         endpoint = Endpoint()
-        endpoint.coordinator = feeding
+        endpoint.coordinator = feeder
         endpoint.join("stranger", "host:1", 0, []).next_batch()
         first = endpoint.exchange("stranger", [], 1)
         assert first
@@ -317,7 +317,7 @@ def test_non_integer_item_number_is_rejected_and_the_item_is_kept(number: Any) -
         thread.join()
 
 
-@pytest.mark.parametrize("paused_after", ["_settle", "_record"])
+@pytest.mark.parametrize("paused_after", ["_apply_outcomes", "_record"])
 def test_last_result_is_acknowledged_when_the_coordinator_exits_first(paused_after, monkeypatch):
     exhausted, recorded = threading.Event(), []
 
@@ -325,23 +325,23 @@ def test_last_result_is_acknowledged_when_the_coordinator_exits_first(paused_aft
         yield "only"
         exhausted.wait()
 
-    with Candidate(open_register("memory://last"), "numbers").campaign() as lead:
-        feeding = FeedCoordinator(
-            lead,
+    with Candidate(open_register("memory://last"), "numbers").campaign() as lease_term:
+        feeder = FeedCoordinator(
+            lease_term,
             FeedState(),
             as_source(items),
             reduce=None,
-            record=lambda: recorded.append(feeding.state().progress.mark) or True,
+            record=lambda: recorded.append(feeder.state().progress.mark) or True,
             clock=SystemClock(),
             timeout=60.0,
-            near_timeout=30.0,
-            shelf=FailureStore(open_register("memory://last"), "numbers"),
+            local_timeout=30.0,
+            failure_store=FailureStore(open_register("memory://last"), "numbers"),
         )
-        thread = threading.Thread(target=feeding.run)
+        thread = threading.Thread(target=feeder.run)
         thread.start()
-        feeding.join("a", "host:1", 0, {})
-        (item,) = feeding.exchange("a", [], 1)
-        step = getattr(feeding, paused_after)
+        feeder.join("a", "host:1", 0, {})
+        (item,) = feeder.exchange("a", [], 1)
+        step = getattr(feeder, paused_after)
 
         def pause(*args):
             step(*args)
@@ -349,8 +349,8 @@ def test_last_result_is_acknowledged_when_the_coordinator_exits_first(paused_aft
                 exhausted.set()
                 thread.join()
 
-        monkeypatch.setattr(feeding, paused_after, pause)
-        assert feeding.exchange("a", [(item.number, item.fence, "done", None)], 1) is None
+        monkeypatch.setattr(feeder, paused_after, pause)
+        assert feeder.exchange("a", [(item.number, item.fence, "done", None)], 1) is None
         assert recorded[-1] == 1
 
 
@@ -359,7 +359,7 @@ def test_last_result_is_acknowledged_when_the_coordinator_exits_first(paused_aft
     [
         ("x" * 65, []),
         (["x"], []),
-        ("x", [[number, 1, "done", None] for number in range(WINDOW + 1)]),
+        ("x", [[number, 1, "done", None] for number in range(WINDOW_ITEMS + 1)]),
         ("x", range(10**15)),
         ("x", [range(4)]),
         ("x", [[1, 1, 1]]),
@@ -374,19 +374,25 @@ def test_malformed_or_oversized_request_is_rejected(consumer: Any, ended: Any) -
 
 def test_items_held_in_a_dead_feeders_process_are_reassigned_first() -> None:
     progress = Progress(mark=0, assigned=6, done=0b000010)
-    state = FeedState(progress, near=(0, 2, 3))
-    assert FeedState.of(record(state.note("a"))).near == (0, 2, 3)
-    table = GrowingTable(
-        progress, size=6, fence=first_fence(2), timeout=TIMEOUT, now=0.0, near=state.near, near_timeout=1.0
+    state = FeedState(progress, local_items=(0, 2, 3))
+    assert FeedState.of(record(state.encode("a"))).local_items == (0, 2, 3)
+    table = StreamingTable(
+        progress,
+        size=6,
+        fence=first_fence(2),
+        timeout=TIMEOUT,
+        now=0.0,
+        local_items=state.local_items,
+        local_timeout=1.0,
     )
     assert table.join("alive", "a:1", {3: 7, 4: 8}, 0.5) == [3, 4]
     assert table.assign("alive", 9, 0.9) == []
     assert table.due(0.9) == 1.0
     table.expire(1.0)
-    assert table.deaths == [(0, "")], "the first item is suspected of the crash"
-    table.settle(table.tried(0, "", "", "its worker has died", None), 1.0)
+    assert table.crashes == [(0, "")], "the first item is suspected of the crash"
+    table.settle(table.with_failure(0, "", "", "its worker has died", None), 1.0)
     assert [each.number for _ in range(2) for each in table.assign("alive", 9, 1.0)] == [0, 2]
     assert table.renew("alive", 1.5)
     assert table.progress().free == ()
     table.expire(TIMEOUT)
-    assert table.deaths == [(0, ""), (5, "")]
+    assert table.crashes == [(0, ""), (5, "")]

@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 from discovery.errors import CannotTravel
 from politics import lines
 from politics.sharing.feeds import partial_line
-from politics.sharing.feeds.encoding import Joined, pack, packed
-from politics.sharing.feeds.textfile import BLOCK
+from politics.sharing.feeds.encoding import JoinedLines, pack, pack_buffered
+from politics.sharing.feeds.textfile import BLOCK_BYTES
 from tests.support.processes import python
 
 TEXT = "id;name\r\n1;Müller\r\n2;Łódź €\r\n"
@@ -30,7 +30,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "access.log"
 
 
-def dealt(path: Path, position: Any = None, **options: Any) -> list[list[str]]:
+def read_items(path: Path, position: Any = None, **options: Any) -> list[list[str]]:
     return [found[0] for found in lines(path, **options).begin(position) if found]
 
 
@@ -58,7 +58,7 @@ def dealt(path: Path, position: Any = None, **options: Any) -> list[list[str]]:
 )
 def test_common_formats_are_read_and_resumable_at_every_line(path: Path, saved: bytes, encoding: str) -> None:
     path.write_bytes(saved)
-    assert dealt(path, encoding=encoding) == [LINES]
+    assert read_items(path, encoding=encoding) == [LINES]
     source = lines(path, per_item=1, encoding=encoding)
     found = list(source.begin(None))
     assert [each and each[0] for each in found] == [[line] for line in LINES]
@@ -95,7 +95,7 @@ ZSTD = b"(\xb5/\xfd \nQ\x00\x00eins\nzwei\n"
 def test_zstd_needs_python_3_14_or_the_backport(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path.write_bytes(ZSTD)
     if sys.version_info >= (3, 14):
-        assert dealt(path) == [["eins", "zwei"]]
+        assert read_items(path) == [["eins", "zwei"]]
     for module in ("compression.zstd", "backports.zstd"):
         monkeypatch.setitem(sys.modules, module, None)
     with pytest.raises(ValueError, match=r"backports\.zstd"):
@@ -106,7 +106,7 @@ def test_stray_invalid_bytes_are_escaped(path: Path, caplog: pytest.LogCaptureFi
     for line, options in ((b"vi\xc3\xabr\xff", {}), (b"\x16\x03\xff", {}), (b"M\xfc", {"errors": "backslashreplace"})):
         path.write_bytes(line + b"\n")
         caplog.clear()
-        assert dealt(path, **options) == [[line.decode(errors="backslashreplace")]]
+        assert read_items(path, **options) == [[line.decode(errors="backslashreplace")]]
         assert ("not valid utf-8" in caplog.text) is not bool(options)
 
 
@@ -141,34 +141,34 @@ def test_multiline_csv_and_json_records_log_a_warning(tmp_path: Path, caplog: py
 
 def test_items_shrink_to_fit_and_an_oversized_line_is_named(path: Path) -> None:
     path.write_text(f"{'x' * 50_000}\n" * 150)
-    assert [len(item) for item in dealt(path)] == [50, 50, 50]
+    assert [len(item) for item in read_items(path)] == [50, 50, 50]
     path.write_text(f"short\nshort\n{'x' * 4_000_000}\n")
     with pytest.raises(CannotTravel, match=r"line 3 of .* 4,000,000 bytes"):
-        dealt(path)
+        read_items(path)
 
 
 @given(st.lists(st.text(st.characters(exclude_characters="\n")), min_size=1))
 @example(['"', "\\", "\\n", "\x00\r\u2028", "\udce9"])
 def test_joined_lines_serialize_like_a_list(lines: list[str]) -> None:
-    assert packed(Joined("\n".join(lines))) == pack(lines)
+    assert pack_buffered(JoinedLines("\n".join(lines))) == pack(lines)
 
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(partial_line, "POLL", 0.01)
-    monkeypatch.setattr(partial_line, "QUIET", 0.05)
+    monkeypatch.setattr(partial_line, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(partial_line, "QUIET_SECONDS", 0.05)
 
 
 @pytest.mark.usefixtures("quick")
 def test_partial_line_is_held_back_while_the_file_is_open_for_writing(path: Path) -> None:
-    go_on = path.with_name("go on")
+    resume = path.with_name("go on")
     writing = f"""
 import os, time
 with open({str(path)!r}, "w") as log:
     log.write("one\\ntw")
     log.flush()
     print("begun")
-    while not os.path.exists({str(go_on)!r}):
+    while not os.path.exists({str(resume)!r}):
         time.sleep(0.01)
     log.write("o\\nthr")
 """
@@ -177,17 +177,17 @@ with open({str(path)!r}, "w") as log:
         found = lines(path, per_item=1).begin(0)
         assert next(found) == (["one"], 4)
         assert [next(found) for _ in range(3)] == [None] * 3
-        go_on.touch()
+        resume.touch()
         assert [each for each in found if each] == [(["two"], 8), (["thr"], 11)]
 
 
 @pytest.mark.usefixtures("quick")
 def test_process_can_feed_a_file_that_it_still_has_open(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(partial_line, "PATIENCE", 0.1)
+    monkeypatch.setattr(partial_line, "OWN_WRITER_WAIT_SECONDS", 0.1)
     with path.open("w") as file:
         file.write("one\ntwo")
         file.flush()
-        assert dealt(path) == [["one", "two"]]
+        assert read_items(path) == [["one", "two"]]
 
 
 def test_renamed_log_is_read_to_the_end_and_its_replacement_is_detected(path: Path) -> None:
@@ -201,17 +201,17 @@ def test_renamed_log_is_read_to_the_end_and_its_replacement_is_detected(path: Pa
     for later in ("fours\nfive\n", "six\nfive\n"):
         path.write_text(later)
         with pytest.raises(ValueError, match=r"differs .* byte 4,.* new name"):
-            dealt(path, first[1])
+            read_items(path, first[1])
     old = path.with_name("access.log.1")
-    assert dealt(old, first[1]) == [["two", "three"]]
+    assert read_items(old, first[1]) == [["two", "three"]]
     old.write_bytes(gzip.compress(old.read_bytes()))
-    assert dealt(old, first[1]) == [["two", "three"]]
+    assert read_items(old, first[1]) == [["two", "three"]]
 
 
-@pytest.mark.parametrize("later", ["new\n", "new\n" * BLOCK])
+@pytest.mark.parametrize("later", ["new\n", "new\n" * BLOCK_BYTES])
 def test_truncated_log_raises_instead_of_ending(path: Path, later: str) -> None:
     """As with logrotate's `copytruncate`, which would otherwise lose the unread lines silently."""
-    path.write_text("one\ntwo\n" * BLOCK)
+    path.write_text("one\ntwo\n" * BLOCK_BYTES)
     found = lines(path).begin(None)
     first = next(found)
     path.write_text(later)
@@ -220,7 +220,7 @@ def test_truncated_log_raises_instead_of_ending(path: Path, later: str) -> None:
     assert first
     path.write_text("new\n")
     with pytest.raises(ValueError, match=r"has 4 bytes .* up to byte 400,"):
-        dealt(path, first[1])
+        read_items(path, first[1])
 
 
 def test_rescan_restarts_at_the_end_and_after_rotation(path: Path) -> None:

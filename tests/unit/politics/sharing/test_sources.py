@@ -15,9 +15,9 @@ import pytest
 
 from discovery.errors import CannotTravel
 from politics import lines, rows
-from politics.sharing.feeds.iterables import KEPT, as_source
-from politics.sharing.feeds.rows import plain
-from politics.sharing.feeds.sources import PATIENCE, Changed, Source, is_hopeless
+from politics.sharing.feeds.iterables import REPLAY_ITEMS, as_source
+from politics.sharing.feeds.rows import collation_key
+from politics.sharing.feeds.sources import PERMANENT_ERROR_SECONDS, Source, SourceChanged, is_permanent_error
 
 
 class Query(list[int]):
@@ -110,9 +110,9 @@ def test_rows_with_keys_equal_under_the_collation_stay_together(tmp_path: Path) 
 
 def test_keys_are_normalized_like_mysql_collations() -> None:
     for one, other in ("a", "A "), ("é", "E"), ("Łódź", "lodz"), ("Ærø", "aero"), ("Straße", "STRASSE"):
-        assert plain(one) == plain(other)
-    assert plain("a") != plain("b")
-    assert plain(b"a ") == b"a "
+        assert collation_key(one) == collation_key(other)
+    assert collation_key("a") != collation_key("b")
+    assert collation_key(b"a ") == b"a "
 
 
 def test_item_size_grows_with_the_rows_read(shop: Path) -> None:
@@ -183,11 +183,11 @@ def test_query_that_would_lose_or_repeat_rows_is_rejected(shop: Path, query: str
 
 
 def test_generator_replays_only_its_recent_items() -> None:
-    source = as_source(iter(range(3 * KEPT)))
-    assert next(source.begin(2 * KEPT)) == (2 * KEPT, 2 * KEPT + 1)
-    assert next(source.begin(KEPT + 1)) == (KEPT + 1, KEPT + 2)
+    source = as_source(iter(range(3 * REPLAY_ITEMS)))
+    assert next(source.begin(2 * REPLAY_ITEMS)) == (2 * REPLAY_ITEMS, 2 * REPLAY_ITEMS + 1)
+    assert next(source.begin(REPLAY_ITEMS + 1)) == (REPLAY_ITEMS + 1, REPLAY_ITEMS + 2)
     with pytest.raises(ValueError, match="rewind"):
-        next(source.begin(KEPT))
+        next(source.begin(REPLAY_ITEMS))
 
 
 @pytest.mark.parametrize(
@@ -208,13 +208,13 @@ def test_generator_replays_only_its_recent_items() -> None:
     ],
 )
 def test_changed_source_resumes_at_the_same_item_or_raises(now: str, left: str | int) -> None:
-    """An integer `left` is the position that `Changed` must report."""
+    """An integer `left` is the position that `SourceChanged` must report."""
     for source in map(as_source, ([*now], iter(now))):
         found = [each[1] for each in as_source([*"abcdefg"]).begin(None) if each]
         if isinstance(left, str):
             assert [each and each[0] for each in source.resumed(found[1], found[6])] == [*left]
         else:
-            with pytest.raises(Changed) as changed:
+            with pytest.raises(SourceChanged) as changed:
                 next(source.resumed(found[1], found[6]))
             assert changed.value.position == left
     for others in ([*"uvwxyz"], []):  # different items, or an unmounted directory
@@ -229,7 +229,7 @@ def test_query_may_omit_finished_rows(shop: Path) -> None:
     with contextlib.closing(sqlite3.connect(shop)) as db, db:
         db.execute("DELETE FROM clicks WHERE id IN (1, 13)")
     assert [*source.resumed(found[4][1], found[6][1])] == found[5:]
-    with pytest.raises(Changed):
+    with pytest.raises(SourceChanged):
         next(source.resumed(found[2][1], found[6][1]))
 
 
@@ -293,7 +293,11 @@ def test_unsuitable_source_is_rejected_with_advice(source: object, advice: str) 
 def test_source_errors_are_classified_as_permanent_or_transient(
     error: Exception, at_the_first_item: bool, later: bool, after_minutes: bool
 ) -> None:
-    tried = is_hopeless(error, 0, 1.0), is_hopeless(error, 9, 1.0), is_hopeless(error, 9, PATIENCE + 1)
+    tried = (
+        is_permanent_error(error, 0, 1.0),
+        is_permanent_error(error, 9, 1.0),
+        is_permanent_error(error, 9, PERMANENT_ERROR_SECONDS + 1),
+    )
     assert tried == (at_the_first_item, later, after_minutes)
 
 

@@ -10,8 +10,8 @@ from election.record import Record, State
 from election.rules import View
 from election.testing import FakeClock
 from politics import StaticQueueWorker, Term
-from politics.sharing.agenda import COORDINATOR_KEY, ITEMS, PROGRESS, ItemAgenda, ItemNote
-from politics.sharing.consumer import Notice
+from politics.sharing.agenda import COORDINATOR_KEY, ITEM_COUNT_KEY, PROGRESS_KEY, ItemAgenda, ItemMetadata
+from politics.sharing.consumer import CoordinatorInfo
 from politics.sharing.progress import Progress
 from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.agenda import SlotAgenda
@@ -31,7 +31,7 @@ class Analyzer(StaticQueueWorker):
 
 
 @pytest.mark.parametrize(
-    ("options", "says"),
+    ("options", "pattern"),
     [
         ({"buckets": 0}, "buckets.* 2048, not 0"),
         ({"buckets": 2049}, "not 2049"),
@@ -41,8 +41,8 @@ class Analyzer(StaticQueueWorker):
         ({"on_error": "retry", "on_failover": "skip"}, "on_failover"),
     ],
 )
-def test_invalid_setting_is_rejected(options: dict[str, Any], says: str) -> None:
-    with pytest.raises(BadPolicy, match=says):
+def test_invalid_setting_is_rejected(options: dict[str, Any], pattern: str) -> None:
+    with pytest.raises(BadPolicy, match=pattern):
         Analyzer(**options)
 
 
@@ -52,7 +52,7 @@ def test_unknown_option_is_rejected() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "says"),
+    ("change", "pattern"),
     [
         ({"bucket": 16}, r"bucket .*buckets"),
         ({"perform": lambda self, term: None}, r"perform\(bucket, term\).*too many"),
@@ -61,8 +61,8 @@ def test_unknown_option_is_rejected() -> None:
         ({"__init__": lambda self: None}, r"super\(\)\.__init__"),
     ],
 )
-def test_invalid_subclass_is_rejected_before_any_bucket_runs(change: dict[str, Any], says: str) -> None:
-    with pytest.raises(BadPolicy, match=says):
+def test_invalid_subclass_is_rejected_before_any_bucket_runs(change: dict[str, Any], pattern: str) -> None:
+    with pytest.raises(BadPolicy, match=pattern):
         type("Mistaken", (Analyzer,), change)().start()
 
 
@@ -71,22 +71,24 @@ class Scene:
 
     def __init__(self, remembers: bool = True) -> None:
         self.clock, policy = FakeClock(), LeasePolicy(1.0)
-        self.notices: list[Notice] = []
+        self.notices: list[CoordinatorInfo] = []
         slots = SlotAgenda(60.0, policy, self.clock, rerun=True, sticky=True)
-        self.agenda = ItemAgenda(slots, SIZE, lambda: ADDRESS, remembers=lambda: remembers, heard=self.notices.append)
+        self.agenda = ItemAgenda(
+            slots, SIZE, lambda: ADDRESS, remembers=lambda: remembers, on_leader=self.notices.append
+        )
 
     def start(self, record: Record | None) -> Progress | None:
         """Return the progress that a leader resumes from after this record, or None if the round is done."""
         view = View(record, 1, since=self.clock.now())
         self.agenda.learn(view, "me")
         note = self.agenda.take(view).note
-        return note.start if isinstance(note, ItemNote) else None
+        return note.start if isinstance(note, ItemMetadata) else None
 
 
 HALF = Progress(mark=2, assigned=6, done=0b10, free=(4,))
 LEFT = Record(
     fence=7, holder="other", seq=1, ttl_ms=1000, state=State.HELD,
-    note={**Slot(3, 50.0).note(0.0), COORDINATOR_KEY: "remote://192.0.2.6:1/x", PROGRESS: HALF.note()},
+    note={**Slot(3, 50.0).note(0.0), COORDINATOR_KEY: "remote://192.0.2.6:1/x", PROGRESS_KEY: HALF.encode()},
 )  # fmt: skip
 
 
@@ -105,14 +107,12 @@ def test_unfinished_items_are_in_doubt_if_writes_may_be_lost() -> None:
 
 
 def test_different_bucket_count_puts_all_buckets_in_doubt() -> None:
-    assert Scene().start(replace(LEFT, note={**LEFT.note, ITEMS: SIZE})) == HALF
-    assert Scene().start(replace(LEFT, note={**LEFT.note, ITEMS: SIZE + 1})) == Progress(assigned=SIZE)
+    assert Scene().start(replace(LEFT, note={**LEFT.note, ITEM_COUNT_KEY: SIZE})) == HALF
+    assert Scene().start(replace(LEFT, note={**LEFT.note, ITEM_COUNT_KEY: SIZE + 1})) == Progress(assigned=SIZE)
 
 
 @pytest.mark.parametrize(("remembers", "start"), [(True, Progress()), (False, Progress(assigned=SIZE))])
-def test_missing_record_puts_buckets_in_doubt_unless_the_store_is_old_enough(
-    remembers: bool, start: Progress
-) -> None:
+def test_missing_record_puts_buckets_in_doubt_unless_the_store_is_old_enough(remembers: bool, start: Progress) -> None:
     assert Scene(remembers).start(None) == start
 
 
@@ -126,7 +126,7 @@ def test_coordinator_is_discovered_only_from_held_records() -> None:
     scene = Scene()
     for record in (None, replace(LEFT, state=State.VACANT), LEFT, replace(LEFT, note=Slot(3, 5.0, True).note(0.0))):
         scene.start(record)
-    assert scene.notices == [Notice("remote://192.0.2.6:1/x", 7, 3), Notice("", 7, 3)]
+    assert scene.notices == [CoordinatorInfo("remote://192.0.2.6:1/x", 7, 3), CoordinatorInfo("", 7, 3)]
 
 
 def test_overrun_warning_names_the_bucket_holders(
