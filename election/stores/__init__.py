@@ -1,4 +1,10 @@
-"""The stores: `open_register(url)`, and an adapter for each kind of store, in a module or a folder of its own."""
+"""Store adapters, and `open_register(url)`, which selects one by URL scheme.
+
+Each adapter implements `election.register.Register`: named cells with compare-and-swap. A *generation* is a period in
+which a store has not been rolled back. Versions carry it, so a restore or failover invalidates all earlier versions.
+
+Start with `memory.py`, the smallest adapter, then `memcached/register.py`.
+"""
 
 import copyreg
 import importlib
@@ -17,13 +23,15 @@ from election.stores.passwords import redacted as redacted
 from election.stores.placeholders import warn_of_placeholders, warn_once
 from election.stores.urls import ignored_path, split_url, strip_quotes
 
-if TYPE_CHECKING:  # PyInstaller and its like bundle what an `import` names, and nothing else
+if TYPE_CHECKING:  # PyInstaller and similar tools only bundle modules named in an `import` statement
     from election.stores import etcd, memcached, memory, mysql, postgresql, quorum, redis, sqlite, zookeeper  # noqa: F401
 
 __all__ = ["open_register"]
 
-EXAMPLES = "memcached://10.0.0.5:11211, postgresql://user@10.0.0.5/database, redis://10.0.0.5/0, etcd://a,b,c, "
-EXAMPLES += "zookeeper://a,b,c, mysql://user@10.0.0.5/database, sqlite:////var/lib/politics.db or memory://"
+EXAMPLES = (
+    "memcached://host:11211, postgresql://user@host/database, mysql://user@host/database, redis://host/0, "
+    "etcd://a,b,c, zookeeper://a,b,c, sqlite:////var/lib/politics.db, memory://"
+)
 ADAPTERS = {
     "memcached": "memcached",
     "memcacheds": "memcached",
@@ -41,10 +49,10 @@ ADAPTERS = {
     "mysql": "mysql",
     "mariadb": "mysql",
 }
-"""The module for each scheme of a URL. If you add one, import it above, too.
+"""URL scheme -> adapter module. Add a new module to the `TYPE_CHECKING` import above too.
 
-Its function `connect(parts, options)` returns the register for a URL that `urlsplit` has split. It removes the options
-that it knows from `options`, and raises ValueError if the URL makes no sense.
+The module's `connect(parts, options)` takes the result of `urlsplit` and returns a register. It removes the options it
+recognizes from `options`, and raises ValueError for an invalid URL.
 """
 SAME = {
     "valkey": "redis",
@@ -56,36 +64,41 @@ SAME = {
     "mysql+mysqldb": "mysql",
     "mariadb+pymysql": "mysql",
 }
-"""What Valkey and SQLAlchemy call the schemes of the same servers."""
+"""Valkey's and SQLAlchemy's names for the schemes above."""
 WITHOUT_HOST = {"sqlite", "memory", "redis+unix"}
 WITH_EXTRA = {"postgresql", "mysql", "redis", "etcd", "zookeeper"}
-"""The modules that need a library which not everybody has. An extra of the same name installs it."""
+"""Adapters with optional dependencies, installed by the extra of the same name."""
 
 _urls: dict[int, tuple[str, int | None]] = {}  # by `id`: a custom register may be unhashable
-"""Whence each register comes: a URL, and which of its servers this is; None for the whole store."""
+"""The URL each register was opened from, and its server index (None for the whole store)."""
 
 
 def open_register(url: str) -> Register:
-    """Return the register behind a URL; nothing is connected yet.
+    """Return the register for a store URL. It connects on first use.
 
-    | URL | |
+    Example:
+        ```python
+        register = open_register("memcached://cache.example.com:11211?timeout=0.5")
+        ```
+
+    | URL | Notes |
     |---|---|
-    | `memcached://host[:port][,…]` | several servers share the names; `user:password@` before them; `///path.sock` |
-    | `memcacheds://…` | the same with TLS; options `ca`, `cert`, `key` |
-    | `quorum+memcached://a,b,c` | one register out of 3, 5, 7 or 9 memcacheds, of which a minority may fail |
-    | `postgresql://user:password@host/database` | with all options of libpq |
+    | `memcached://[user:password@]host[:port][,…]` | shards leases across servers; `///path.sock` for a Unix socket |
+    | `memcacheds://…` | memcached over TLS; options `ca`, `cert`, `key` |
+    | `quorum+memcached://a,b,c` | replicates across 3, 5, 7 or 9 servers; a minority may fail |
+    | `postgresql://user:password@host/database` | accepts all libpq options |
     | `mysql://user:password@host/database` | also `mariadb://`; options `ca`, `cert`, `key`, `ssl`, `socket` |
-    | `redis://user:password@host:port/db` | `rediss://…` with TLS, `redis+unix:///path?db=0` |
-    | `etcd://a,b,c[/prefix]`, `etcds://…` | `user:password@` before them; options `ca`, `cert`, `key` |
-    | `zookeeper://a,b,c[/prefix]` | the same |
-    | `sqlite:///path` | relative; `sqlite:////absolute` or with `~` |
+    | `redis://user:password@host:port/db` | `rediss://…` for TLS, `redis+unix:///path?db=0` for a Unix socket |
+    | `etcd://[user:password@]a,b,c[/prefix]` | `etcds://…` for TLS; options `ca`, `cert`, `key` |
+    | `zookeeper://[user:password@]a,b,c[/prefix]` | options `ca`, `cert`, `key` |
+    | `sqlite:///path` | a relative path or `~`; `sqlite:////path` is absolute |
     | `memory://` | this process only |
 
-    All but the last two have the option `timeout`, after `?`: the seconds that one answer may take (by default 0.5 or
-    1). docs/stores.md has the rest.
+    Args:
+        url: The store URL. Network stores accept `?timeout=`, in seconds per response (default 0.5 or 1).
 
     Raises:
-        BadStoreURL: the URL is none of these, or its library is missing. The message names it, without its password.
+        BadStoreURL: The URL is invalid, or its driver is not installed. The message redacts passwords.
     """
     try:
         parts = _split(url)
@@ -96,15 +109,15 @@ def open_register(url: str) -> Register:
     try:
         if not module:
             if not strip_quotes(url).strip():
-                raise ValueError("it is empty, so check for an unset variable")
+                raise ValueError("it is empty. Check for an unset variable")
             if "://" not in url and re.search(r"[/\\]", url):
-                raise ValueError(f"a file is written sqlite:///{url}")
+                raise ValueError(f"for a file, use sqlite:///{url}")
             if "://" not in url and re.search(r":\d", url):
-                raise ValueError(f"servers of memcached are written memcached://{url}")
-            raise ValueError(f"nothing is known of {parts.scheme + '://' if parts.scheme else 'such an address'}")
+                raise ValueError(f"for memcached servers, use memcached://{url}")
+            raise ValueError(f"unsupported scheme {parts.scheme}://" if parts.scheme else "the scheme is missing")
         if parts.scheme == "redis+unix":
             warn_of_placeholders(url)
-        with no_fork:  # here, so that you need, and pay for, only the one that you use
+        with no_fork:  # imported lazily, so that only this store's driver has to be installed
             adapter = importlib.import_module(f"election.stores.{module}")
         register: Register = adapter.connect(parts, options)
         if options:
@@ -114,10 +127,10 @@ def open_register(url: str) -> Register:
     except ImportError as exc:
         if module not in WITH_EXTRA:
             raise
-        raise BadStoreURL(f"{redacted(url)!r} needs a library: {install_command(module)} ({exc})") from exc
+        raise BadStoreURL(f"Store {redacted(url)!r} needs a library ({exc}). Run: {install_command(module)}") from exc
     if path := ignored_path(parts):
         warn_once(
-            f"The path {path} in {redacted(url)!r} is ignored: all clients of a memcached share the same groups. "
+            f"ignoring the path {path} in {redacted(url)!r}: all clients of a memcached share the same groups. "
             "To separate environments, use different group names or servers"
         )
     for number, part in [*enumerate(getattr(register, "servers", ())), (None, register)]:
@@ -128,7 +141,7 @@ def open_register(url: str) -> Register:
 
 
 def _split(url: str) -> SplitResult:
-    """Return the parts of a URL. Raises ValueError, or another error if it is no text."""
+    """Split a store URL. Raises ValueError if it is malformed, TypeError or AttributeError if it is not a string."""
     text = strip_quotes(url)
     typed, _, rest = text.partition(":")
     scheme = SAME.get(typed.strip().lower(), typed.strip().lower())
@@ -138,16 +151,16 @@ def _split(url: str) -> SplitResult:
 
 
 def store_kind(register: Register) -> str:
-    """Return the kind of a store: the name of its adapter's module, such as `postgresql`."""
+    """Return the name of the register's adapter module, such as `postgresql`."""
     return type(register).__module__.removeprefix(f"{__name__}.").partition(".")[0]
 
 
 def _to_another_process(register: Register) -> tuple[Callable[..., Register], tuple[Any, ...]]:
-    """Pickle or copy a register as its URL. The copy has connections of its own."""
+    """Pickle or copy a register as its URL. The copy opens its own connections."""
     url, number = _urls.get(id(register), ("", None))
-    if not url or url.startswith("memory:"):  # each process would have a store of its own, and a leader of its own
-        what = "memory:// is of one process" if url else f"{register!r} stays in its process"
-        raise TypeError(f"{what}: name a store that others reach, such as sqlite:///leases.db, by its URL")
+    if not url or url.startswith("memory:"):  # each process would get a separate store, and elect a separate leader
+        store = "memory://" if url else repr(register)
+        raise TypeError(f"{store} cannot be shared with another process. Use a store URL such as sqlite:///leases.db")
     return (open_register, (url,)) if number is None else (_open_server, (url, number))
 
 
@@ -158,11 +171,11 @@ def _open_server(url: str, number: int) -> Register:
 
 
 def _bad(url: object, exc: Exception) -> BadStoreURL:
-    return BadStoreURL(f"{redacted(url)!r} is no store URL: {describe_url_error(url, exc)}; try {EXAMPLES}")
+    return BadStoreURL(f"Invalid store URL {redacted(url)!r}: {describe_url_error(url, exc)}. Supported: {EXAMPLES}")
 
 
 def address_of(register: Register) -> str:
-    """Return the URL of a store without its password, so that it may be shown; "" if it was not opened by a URL."""
+    """Return a store's URL with its password redacted, or "" if it was not opened from a URL."""
     return str(redacted(_urls.get(id(register), ("", None))[0]))
 
 

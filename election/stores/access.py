@@ -1,4 +1,4 @@
-"""How to connect to a memcached: over TCP or a Unix socket, with TLS, with a user and a password."""
+"""Opens connections to memcached (TCP, Unix socket, TLS, login), and builds TLS contexts for other stores too."""
 
 import encodings.idna  # noqa: F401 - see `ServerAccess.connect`
 import socket
@@ -12,7 +12,7 @@ from pymemcache.exceptions import MemcacheClientError, MemcacheError, MemcacheSe
 from election.runtime.forks import no_fork
 
 LONGEST = 1 << 21
-"""The most bytes of an answer. The largest item that memcached takes by default has half of that."""
+"""Twice memcached's default item size limit."""
 LIMIT_RESPONSE = b"ERROR Too many open connections"
 """What a memcached at its connection limit sends before it disconnects: in plain text, before TLS and any login."""
 AT_CONNECTION_LIMIT = "Too many open connections: raise memcached's connection limit (-c)"
@@ -20,14 +20,13 @@ TLS_ALERT = b"\x15"
 
 
 class StoreRefused(ValueError):
-    """A connection is refused, and will be refused again: the password is wrong, or the certificate unknown."""
+    """The server cannot be used as configured, so retrying will not help: for example, the password is wrong."""
 
 
 def trusting(ca: str | None) -> ssl.SSLContext:
-    """Return a TLS context that trusts the authorities in a file; without one, those that the system trusts.
+    """Return a TLS context that trusts the CA file `ca`, or the system's CAs if it is empty.
 
-    Python 3.13 and later also refuse authorities whose certificates leave out a field that a standard wants. Most that
-    people make with openssl do.
+    Strict X.509 checks, the default since Python 3.13, are disabled: most CAs created with openssl fail them.
     """
     with no_fork:
         context = ssl.create_default_context(cafile=ca or None)
@@ -37,35 +36,28 @@ def trusting(ca: str | None) -> ssl.SSLContext:
 
 @dataclass(frozen=True)
 class Files:
-    """PEM files for TLS: the authorities that we trust, and our own certificate with its key.
-
-    Each may be empty. Without `ca` we trust the authorities that the system trusts.
-    """
+    """Paths of PEM files for TLS. All are optional, and `ca` defaults to the system's CAs."""
 
     ca: str = ""
     cert: str = ""
     key: str = ""
 
     def context(self) -> ssl.SSLContext:
-        """Return a TLS context with these files.
-
-        Raises:
-            StoreRefused: one of them cannot be used.
-        """
+        """Return a TLS context that uses these files. Raises `StoreRefused` if one cannot be loaded."""
         try:
             context = trusting(self.ca)
             if self.cert:
                 context.load_cert_chain(self.cert, self.key or None)
         except OSError as exc:  # ssl.SSLError too
             names = ", ".join(f"{name}={file}" for name, file in vars(self).items() if file)
-            raise StoreRefused(f"the files for TLS ({names}) cannot be used: {exc}") from exc
+            raise StoreRefused(f"cannot load the TLS files ({names}): {exc}") from exc
         return context
 
 
 class AnswerSocket:
-    """A connected socket as a `Client` uses it, on which an answer as a whole is limited in time and size.
+    """A socket wrapper for pymemcache that limits the total time and size of each response.
 
-    A socket limits each wait. So a server that sends one byte now and then could hold up a call for ever.
+    A socket timeout applies to each `recv`, so a server that trickles bytes could otherwise block a call forever.
     """
 
     def __init__(self, made: socket.socket, timeout: float) -> None:
@@ -74,21 +66,21 @@ class AnswerSocket:
         self.fileno, self.close = made.fileno, made.close
 
     def sendall(self, command: bytes) -> None:
-        """Send a command. Its answer may begin to arrive now."""
+        """Send a command and reset the limits for its response."""
         self._made.sendall(command)
         self._until, self._room = time.monotonic() + self._timeout, LONGEST
 
     def recv(self, size: int) -> bytes:
-        """Return the next part of the answer.
+        """Return the next chunk of the response.
 
         Raises:
-            OSError: it did not come in time.
-            ValueError: the answer is too long.
+            OSError: The response timed out, or the connection was closed.
+            ValueError: The response is too long.
         """
         if time.monotonic() > self._until:
             raise TimeoutError("timed out")
         if self._room < 0:
-            raise ValueError("the answer is too long")
+            raise ValueError("the response is too long")
         if not (more := self._made.recv(size)):
             raise ConnectionError("it closed the connection")
         self._room -= len(more)
@@ -100,9 +92,9 @@ class ServerAccess:
     """How to connect to a server.
 
     Args:
-        path: the path of a Unix socket, which is used instead of host and port.
-        login: the user and the password, with a space between them; empty if the server wants none.
-        tls: the files for TLS; None without TLS.
+        path: A Unix socket to use instead of host and port.
+        login: User and password, separated by a space. Empty for no authentication.
+        tls: The TLS files, or None for plain text.
     """
 
     path: str = ""
@@ -110,16 +102,16 @@ class ServerAccess:
     tls: Files | None = None
 
     def connect(self, host: str, port: int, timeout: float) -> Client:
-        """Return a connected client. Each step here, and each later answer, may take `timeout` seconds.
+        """Return a connected client. `timeout` applies to each step of connecting, and to each later response.
 
-        Throw the client away after any error, and when it was closed. It would connect again by itself, and not as we
-        do: it tries only the first address of a host, where memcached may not listen.
+        Discard the client after an error or `close`. pymemcache would reconnect by itself, but it only tries a host's
+        first address, where memcached may not be listening.
 
-        This imports nothing. A process that is forked while a thread imports a module can never import it.
+        This method must not trigger an import: a child forked during an import can never import that module.
 
         Raises:
-            OSError: the server does not answer.
-            StoreRefused: the server refuses the password, or we do not trust its certificate.
+            OSError: The server is unreachable.
+            StoreRefused: The password is rejected, or the server's certificate is not trusted.
         """
         client = Client(self.path or (host, port))
         made = self._open(host, port, timeout)
@@ -131,14 +123,14 @@ class ServerAccess:
                 self._log_in(client)
         except ssl.SSLCertVerificationError as exc:
             made.close()
-            raise StoreRefused(f"its certificate is not accepted: {exc.verify_message}") from exc
+            raise StoreRefused(f"its certificate is not trusted: {exc.verify_message}") from exc
         except ssl.SSLError as exc:
             made.close()
-            if exc.reason != "WRONG_VERSION_NUMBER":  # what is no TLS begins with no version of it
+            if exc.reason != "WRONG_VERSION_NUMBER":  # OpenSSL's error for a plain-text response
                 raise
             if not self._serves_plain_text(host, port, timeout):
                 raise ConnectionError(AT_CONNECTION_LIMIT) from exc
-            raise StoreRefused("it answers without TLS: write memcached:// in place of memcacheds://") from exc
+            raise StoreRefused("it does not use TLS. Use memcached:// instead of memcacheds://") from exc
         except BaseException:
             made.close()
             raise
@@ -156,7 +148,7 @@ class ServerAccess:
 
     def _open(self, host: str, port: int, timeout: float) -> socket.socket:
         if not self.path:
-            # /etc/hosts may name ::1 first, where memcached does not listen.
+            # /etc/hosts may list ::1 first, where memcached does not listen.
             made = socket.create_connection(("127.0.0.1" if host == "localhost" else host, port), timeout)
             made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return made
@@ -170,7 +162,7 @@ class ServerAccess:
         return made
 
     def _log_in(self, client: Client) -> None:
-        # A server that wants a password takes the first `set` for it. Another one writes an item that has expired.
+        # A server with authentication treats the first `set` as the login. Any other server stores an expired item.
         try:
             client.set("politics", self.login, expire=-1, noreply=False)
         except MemcacheUnknownCommandError:  # pymemcache's name for any `ERROR`, and every memcached knows `set`
@@ -178,7 +170,7 @@ class ServerAccess:
         except MemcacheServerError:
             raise ConnectionError("it responded to the login with SERVER_ERROR") from None
         except MemcacheClientError:
-            raise StoreRefused("it does not accept this user with this password") from None
+            raise StoreRefused("it rejected the user or password") from None
         except MemcacheError:
-            # What it says is not shown: it may contain the password.
-            raise StoreRefused("it does not answer a password as memcached does") from None
+            # The response is left out because it may echo the password.
+            raise StoreRefused("its response to the password is not valid memcached protocol") from None

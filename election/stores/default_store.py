@@ -1,4 +1,4 @@
-"""Which store is used: the one that the program names, or `$POLITICS_STORE`, or a file of this user."""
+"""Selects the store: an explicit argument, then `$POLITICS_STORE`, then a per-user SQLite file."""
 
 import functools
 import logging
@@ -16,51 +16,51 @@ log = logging.getLogger("election")
 
 
 def default_store() -> str:
-    """Return the URL of the store if the program names none: `$POLITICS_STORE`, or else a file of this user.
+    """Return `$POLITICS_STORE`, or else the URL of a per-user SQLite file.
 
     Raises:
-        BadStoreURL: this user has no home directory.
+        BadStoreURL: The variable is unset and the user has no home directory.
     """
     if url := os.environ.get("POLITICS_STORE"):
         return url
-    import platformdirs  # here, because most programs name their store
+    import platformdirs  # lazily, because most applications configure a store
 
     try:
         return f"sqlite:///{platformdirs.user_state_path('politics') / 'politics.db'}"
-    except RuntimeError as exc:  # neither $HOME nor an entry for this user
+    except RuntimeError as exc:  # no $HOME and no passwd entry
         raise BadStoreURL(
-            "no store is named, and there is no home directory for a file: name one with servers=, store= or "
-            "$POLITICS_STORE (on the command line --servers or --store)"
+            "No store is configured, and there is no home directory for the default file. Set servers=, store= or "
+            "$POLITICS_STORE (--servers or --store on the command line)"
         ) from exc
 
 
 def explain_default_store() -> str:
-    """Return why the default store is used. A variable that was to name one may have been empty itself."""
-    return "$POLITICS_STORE is empty" if "POLITICS_STORE" in os.environ else "no store is named"
+    """Return why the default store is in use, pointing out a variable that is set but empty."""
+    return "$POLITICS_STORE is empty" if "POLITICS_STORE" in os.environ else "no store is configured"
 
 
 def choose_store(store: str | Register | None = None, servers: Sequence[str] | None = None) -> str | Register:
-    """Return the store to use, as a URL or a `Register`: `store`, or that of the `servers`, or the default.
+    """Return the store to use, as a URL or a `Register`. With no arguments, return the default store.
 
     Args:
-        store: a URL or a `Register`.
-        servers: memcached servers, each `host:port`, or one text with all of them, as people write it.
+        store: A URL or a `Register`.
+        servers: memcached servers, as a list of `host:port` or as one delimited string.
 
     Raises:
-        BadStoreURL: both are given, or one of them is invalid.
+        BadStoreURL: Both arguments are given, or one is invalid.
     """
     if servers is not None and ("@" in repr(servers) or redacted(servers) != servers):
-        raise BadStoreURL("servers are host:port; a password goes into a store's URL, memcached://user:password@host")
+        raise BadStoreURL("servers must be host:port. Put a password in a store URL: memcached://user:password@host")
     if store is not None and servers is not None:
-        raise BadStoreURL(f"name one store, not both {redacted(store)!r} and the servers {servers!r}")
+        raise BadStoreURL(f"Both the store {redacted(store)!r} and the servers {servers!r} are given. Pass only one")
     if servers is not None:
         listed = [servers] if isinstance(servers, str) else servers
         if not listed or not all(isinstance(server, str) and server.strip() for server in listed):
-            empty = " (is a variable empty?)" if "" in servers else ""
-            raise BadStoreURL(f"servers must be a list such as ['10.0.0.5:11211'], not {servers!r}{empty}")
-        if listed is servers and (several := next((each for each in listed if re.search(r"\w[;\s]+[\w\[]", each)), "")):
-            # Released versions took this for the name of one host. A comma has always separated two.
-            raise BadStoreURL(f"{several!r} is no host:port: write each server of the list as a text of its own")
+            hint = ". Check for an unset variable" if "" in servers else ""
+            raise BadStoreURL(f"servers must be a list such as ['localhost:11211'], not {servers!r}{hint}")
+        if listed is servers and (joined := next((item for item in listed if re.search(r"\w[;\s]+[\w\[]", item)), "")):
+            # Older releases read this as one host name, so splitting it would disagree with them. Commas always split.
+            raise BadStoreURL(f"{joined!r} is not host:port. Give each server as a separate list item")
         store = "memcached://" + ",".join(listed)
     if store is not None and not isinstance(store, str) and not hasattr(store, "swap"):
         raise BadStoreURL(f"store must be a URL or a Register, not {redacted(store)!r}")
@@ -75,25 +75,25 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
 
 @functools.cache
 def _warn_of_default(store: str) -> None:
-    """Say once per process that no store was named, however many workers it has."""
+    """Warn once per process, however many workers it has."""
     log.warning(
-        "%s: using %s, which elects a leader for this user on this machine only. For others, name one with servers=, "
+        "%s: using %s, which elects a leader for this user on this host only. To coordinate with others, set servers=, "
         "store= or $POLITICS_STORE",
         explain_default_store(),
-        shlex.quote(store),  # it is pasted into shells, and has a space on macOS
+        shlex.quote(store),  # users paste it into shells, and the macOS path contains a space
     )
 
 
 def open_store(store: str | Register) -> Register:
-    """Open the store at a URL; return a `Register` as it is. Raises `BadStoreURL`."""
+    """Open a store URL, or return a `Register` unchanged. Raises `BadStoreURL`."""
     if isinstance(store, str):
-        test = current_fake_machine()
-        return test.open_store(store) if test else open_register(store)
+        fake_machine = current_fake_machine()
+        return fake_machine.open_store(store) if fake_machine else open_register(store)
     return store
 
 
 def open_shared_store(store: str | Register) -> Register:
-    """Do what `open_store` does, but open each URL once. Its users share connections and the thread that renews."""
+    """Like `open_store`, but cached by URL, so that callers share connections and the renewal thread."""
     return _open_once(store) if isinstance(store, str) and not current_fake_machine() else open_store(store)
 
 

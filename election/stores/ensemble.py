@@ -1,7 +1,4 @@
-"""What the adapters of etcd and ZooKeeper share: one store of several servers, and a connection to one of them.
-
-When that one fails, the next one is asked.
-"""
+"""Base class for etcd and ZooKeeper: one connection to a cluster, failing over from server to server."""
 
 import abc
 import ssl
@@ -20,10 +17,7 @@ from election.stores.urls import address, pop_files, pop_timeout
 
 @dataclass(frozen=True)
 class EnsembleSettings:
-    """Where the servers are, the folder of our cells there, and how to connect.
-
-    Each answer may take `timeout` seconds. `ca`, `cert` and `key` are files for TLS.
-    """
+    """Connection settings. `timeout` is in seconds per response, and `ca`, `cert` and `key` are paths of TLS files."""
 
     endpoints: Sequence[tuple[str, int]] = ()
     prefix: str = "politics"
@@ -37,12 +31,10 @@ class EnsembleSettings:
 
 
 def settings_of(parts: SplitResult, options: dict[str, str], default_port: int) -> EnsembleSettings:
-    """Return the settings in `//[user:password@]host[:port][,host[:port]…][/prefix]`, and in `options`.
-
-    The options that it knows are removed from `options`.
+    """Parse `//[user:password@]host[:port][,host[:port]…][/prefix]`, removing recognized options from `options`.
 
     Raises:
-        ValueError: an address or an option makes no sense; the message names it.
+        ValueError: An address or option is invalid.
     """
     timeout = pop_timeout(options, 1)
     who, _, hosts = parts.netloc.rpartition("@")
@@ -55,7 +47,7 @@ def settings_of(parts: SplitResult, options: dict[str, str], default_port: int) 
 
 
 def is_untrusted(exc: BaseException | None) -> bool:
-    """Return whether an error was caused by a certificate that is not accepted. That will not change by itself."""
+    """Return whether a failed certificate check caused `exc`. Retrying will not help."""
     while exc is not None and not isinstance(exc, ssl.SSLCertVerificationError):
         exc = exc.__context__
     return exc is not None
@@ -69,7 +61,7 @@ C = TypeVar("C", bound=_Connection)
 
 
 class EnsembleRegister(BatchRegister, Generic[C]):
-    """A register with one connection, to one of several servers. Versions are tuples that begin with the generation."""
+    """A register connected to one server of a cluster. Versions are tuples that start with the generation."""
 
     def __init__(self, settings: EnsembleSettings) -> None:
         self.settings, self.endpoints = settings, settings.endpoints
@@ -85,22 +77,22 @@ class EnsembleRegister(BatchRegister, Generic[C]):
 
     @abc.abstractmethod
     def _new(self, host: str, port: int) -> C:
-        """Return a connection to this server. It is not open yet."""
+        """Return an unopened connection to this server."""
 
     @abc.abstractmethod
     def _prepare(self, connection: C) -> None:
-        """Connect and find the generation. Begin another one if the servers may have gone back to an earlier state."""
+        """Connect and load the generation, starting a new one if the cluster may have been rolled back."""
 
     @abc.abstractmethod
     def _stream(self) -> HintStream:
-        """Return what tells of changes, on a connection that is open."""
+        """Return a stream of change notifications over an open connection."""
 
     def _next(self) -> C:
-        """Return a connection to the server whose turn it is. It is not open yet."""
+        """Return an unopened connection to the current endpoint."""
         return self._new(*self.endpoints[self._turn % len(self.endpoints)])
 
     def _connect(self) -> C:
-        """Return an open connection to the first server that answers, after `_prepare`."""
+        """Return a prepared connection to the first server that responds."""
         lasts = True
         for remaining in reversed(range(len(self.endpoints))):
             connection = self._next()
@@ -112,12 +104,12 @@ class EnsembleRegister(BatchRegister, Generic[C]):
                 if not isinstance(exc, StoreUnavailable):
                     raise
                 lasts = lasts and exc.permanent
-                if not remaining:  # waiting is of use if it is for any of them
+                if not remaining:  # permanent only if it is permanent on every server
                     raise StoreUnavailable(str(exc), permanent=lasts) from exc
-            else:  # only now: if Ctrl-C came earlier, `_connection` would be a closed one
+            else:  # assigned last, so that Ctrl-C cannot leave a closed connection in `_connection`
                 self._connection = connection
                 return connection
-        raise AssertionError("there is no endpoint")
+        raise AssertionError("no endpoints")
 
     def _drop(self) -> None:
         connection, self._connection = self._connection, None
@@ -129,9 +121,9 @@ class EnsembleRegister(BatchRegister, Generic[C]):
         return str(version[0])
 
     def watch(self, name: str, news: Callable[[], object]) -> Watching:
-        """Have `news` called when the cell changes."""
+        """Call `news` when the cell changes."""
         if self._forked():
-            self._begin()  # here, since the thread that listens may need a connection while we make one
+            self._begin()  # before the listener thread starts, since it uses the lock and the connection too
         return self._listener.watch(name, news)
 
     def close(self) -> None:

@@ -1,8 +1,8 @@
-"""Whether a connection that nobody has used for a while is still good.
+"""Detects idle connections that may have died.
 
-Servers and proxies close idle connections, and firewalls drop them silently. The store still works then, so no call may
-fail. So an adapter checks the connection before it sends anything, and replaces it if necessary. In this way it sends
-nothing twice, and never waits for two timeouts.
+Servers and proxies close idle connections, and firewalls drop them silently. The store is still healthy, so the next
+call must not fail. Adapters check the connection before sending and replace it if needed. That way no request is sent
+twice, and no call waits for two timeouts.
 """
 
 import selectors
@@ -11,22 +11,21 @@ from collections.abc import Callable
 from typing import Protocol
 
 BRIEF = 0.1
-"""Seconds without use after which a system call finds out whether the connection was closed."""
+"""Idle time after which a system call checks whether the peer closed the connection."""
 LONG = 60.0
-"""Seconds without use after which a connection is replaced. Some firewalls forget one after four minutes."""
+"""Idle time after which a connection is always replaced. Some firewalls drop one after four minutes."""
 
 
 class LastUse:
-    """When a connection was last used."""
+    """Tracks when a connection was last used."""
 
     def __init__(self) -> None:
-        self._at = time.monotonic()  # the cheapest clock, since it is asked before each swap
+        self._at = time.monotonic()  # the cheapest clock: it is read before every swap
 
     def is_over(self, has_news: Callable[[], bool]) -> bool:
-        """Return whether the connection must be replaced before it is used now.
+        """Record a use, and return whether the connection must be replaced first.
 
-        `has_news` returns whether there is something to read. No answer is due, so this means that the connection has
-        ended.
+        `has_news` returns whether the socket is readable. No response is pending, so readable means closed.
         """
         before, self._at = self._at, time.monotonic()
         pause = self._at - before
@@ -38,14 +37,14 @@ class _Connection(Protocol):
 
 
 def new_selector() -> selectors.BaseSelector:
-    """Return a selector that needs no file descriptor of its own. The default one may need one."""
-    # Windows has no `poll`, and eventlet takes away all but `select`.
-    kind: type[selectors.BaseSelector] = getattr(selectors, "PollSelector", selectors.SelectSelector)
-    return kind()
+    """Return a selector that, unlike the default one, does not allocate a file descriptor."""
+    # Windows has no `poll`, and eventlet removes everything except `select`.
+    selector_class: type[selectors.BaseSelector] = getattr(selectors, "PollSelector", selectors.SelectSelector)
+    return selector_class()
 
 
 def is_readable(connection: _Connection, seconds: float = 0) -> bool:
-    """Return whether there is something to read, or the connection has ended. Wait for that so many seconds at most."""
+    """Return whether the connection has data or was closed, waiting up to `seconds`."""
     with new_selector() as selector:
         selector.register(connection, selectors.EVENT_READ)
         return bool(selector.select(seconds))

@@ -1,4 +1,4 @@
-"""Cells in the memory of this process: for tests, and for threads of one process."""
+"""An in-memory register, for tests and for the threads of one process."""
 
 import itertools
 import os
@@ -12,7 +12,7 @@ from election.runtime.forks import fork_detector
 
 
 class MemoryRegister(FullRegister):
-    """Cells in a dictionary. A forked child has a copy of its own, with another identity."""
+    """Stores cells in a dict. A forked child gets a separate copy with a different identity."""
 
     def __init__(self) -> None:
         self._cells: dict[str, Cell] = {}
@@ -22,15 +22,15 @@ class MemoryRegister(FullRegister):
         self._identity = uuid.uuid4().hex
 
     def identity(self) -> str:
-        """Return a name for the copy that this process has."""
+        """Return an ID that is unique to this register and process."""
         return f"memory:{self._identity}:{os.getpid()}"
 
     def shard(self, name: str) -> "MemoryRegister":
-        """Return itself."""
+        """Return self: this store is not sharded."""
         return self
 
     def read(self, name: str) -> Cell | None:
-        """Return the cell, or None."""
+        """Return the cell, or None if it does not exist."""
         return self._cells.get(name)
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
@@ -57,21 +57,21 @@ class MemoryRegister(FullRegister):
         return len(old)
 
     def watch(self, name: str, news: Callable[[], object]) -> "MemoryHints":
-        """Have `news` called after each swap, in the thread that swaps."""
+        """Call `news` after each swap, in the swapping thread."""
         self._begin_in_child()
         return MemoryHints(self, name, news)
 
     def _begin_in_child(self) -> None:
-        """In a forked child, replace the lock, which may be held for ever, and drop the watches of the parent."""
+        """After a fork, replace the lock, which may never be released, and drop the parent's watches."""
         if self._forked():
             self._lock, self._watches, self._forked = threading.Lock(), {}, fork_detector()
 
     def remembers(self, seconds: float) -> bool:
-        """Return True: no cell is ever lost while the process lives."""
+        """Return True: cells are never lost while the process lives."""
         return True
 
     def names(self) -> Iterable[str]:
-        """Return all names, sorted."""
+        """Return all lease names, sorted."""
         return lease_names(name.encode() for name in self._cells)
 
     def close(self) -> None:
@@ -79,7 +79,7 @@ class MemoryRegister(FullRegister):
 
 
 class MemoryHints:
-    """Tells of each swap of one name until it is closed."""
+    """A subscription to the swaps of one cell."""
 
     live = True
 
@@ -89,7 +89,7 @@ class MemoryHints:
             register._watches.setdefault(name, []).append(self)
 
     def close(self) -> None:
-        """Send no more hints."""
+        """Stop the notifications."""
         register, name = self._register, self._name
         register._begin_in_child()
         with register._lock:
@@ -102,10 +102,10 @@ _shared: dict[str, MemoryRegister] = {}
 
 
 def connect(parts: SplitResult, options: dict[str, str]) -> MemoryRegister:
-    """Return the register for `//space`."""
+    """Return the register for `memory://space`."""
     return shared(parts.netloc)
 
 
 def shared(space: str) -> MemoryRegister:
-    """Return the register of `memory://space`, which all threads of this process share."""
+    """Return the process-wide register for a namespace."""
     return _shared.setdefault(space, MemoryRegister())

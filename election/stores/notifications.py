@@ -1,4 +1,4 @@
-"""Hints of changes: each register has one thread, which listens to one stream for all watches of its cells."""
+"""Change notifications (hints). One thread per register reads a single stream and dispatches to all watches."""
 
 import contextlib
 import logging
@@ -13,39 +13,37 @@ from election.retries import backoff
 from election.runtime.forks import fork_detector
 
 FIRST, LONGEST = 0.1, 30.0
-"""Seconds between two attempts to listen, at most: after the first failure, and after many failures."""
+"""Upper bounds of the reconnect delay: after the first failure, and after many."""
 
 log = logging.getLogger(__name__)
 
 
 class HintStream(Protocol):
-    """A connection that yields the names of cells that have changed, or None if any cell may have changed.
+    """A connection that yields the names of changed cells, or None if any cell may have changed.
 
-    The first thing that it yields says that the connection is open.
+    The first item signals that the connection is up.
     """
 
     def __iter__(self) -> Iterator[Collection[str] | None]: ...
 
     def want(self, name: str) -> None:
-        """Yield this name too, from now on. By default a stream yields all names. Any thread may call this."""
+        """Subscribe to `name`. A no-op for streams that yield all names. Thread-safe."""
         return
 
     def forget(self, name: str) -> None:
-        """Stop yielding this name, if the stream can. Any thread may call this."""
+        """Unsubscribe from `name`, if the stream supports that. Thread-safe."""
         return
 
     def close(self) -> None:
-        """End the iteration, from any thread."""
+        """End the iteration. Thread-safe."""
         ...
 
 
 class HintListener:
-    """Listens to a stream in a thread, which runs while there is a watch.
-
-    When the stream yields a name, the thread calls `news` of each watch of that name.
+    """Dispatches a stream's notifications from a thread that runs while there are watches.
 
     Args:
-        connect: returns a stream within seconds, or raises `StoreUnavailable`. The thread calls it.
+        connect: Called on that thread. Must return a stream or raise `StoreUnavailable` within seconds.
     """
 
     def __init__(self, connect: Callable[[], HintStream]) -> None:
@@ -58,24 +56,24 @@ class HintListener:
         self._run: _Run | None = None
 
     def watch(self, name: str, news: Callable[[], object]) -> "Watching":
-        """Have `news` called when the cell `name` may have changed. This starts the thread if there is none."""
+        """Call `news` when the cell may have changed. Starts the thread if needed."""
         if self._forked():
             self._begin()
         with self._lock:
             if self._run and not self._run.stop.is_set():
                 return Watching(self._run, name, news)
             self._run = _Run(self._connect)
-            # Before the thread starts, since it tells every watch when the stream is up.
+            # Register the watch first, so that it is notified when the stream comes up.
             watching = Watching(self._run, name, news)
             try:
                 threading.Thread(target=self._run.listen, name="store hints", daemon=True).start()
-            except RuntimeError as exc:  # there is no thread left, or the interpreter exits: it takes no hints to poll
-                log.debug("no hints: %s", exc)
+            except RuntimeError as exc:  # out of threads, or the interpreter is exiting; polling still works
+                log.debug("change notifications are unavailable: %s", exc)
                 self._run = None
             return watching
 
     def close(self) -> None:
-        """End the thread, if this process started it. Then no watch is live any more."""
+        """Stop the thread, if this process started it. No watch is live afterwards."""
         if not self._forked():
             with self._lock:
                 run, self._run = self._run, None
@@ -84,7 +82,7 @@ class HintListener:
 
 
 class Watching:
-    """One watch of one name. It is what `Register.watch` returns."""
+    """A subscription to one cell, as returned by `Register.watch`."""
 
     def __init__(self, run: "_Run", name: str, news: Callable[[], object]) -> None:
         self.name, self.news, self._run, self._closed = name, news, run, False
@@ -92,18 +90,18 @@ class Watching:
 
     @property
     def live(self) -> bool:
-        """Whether the stream is up, as far as is known."""
+        """Whether the stream is believed to be connected."""
         return self._run.live and not self._closed and not self._run.forked()
 
     def close(self) -> None:
-        """Send no more hints. When the last watch closes, the thread ends."""
+        """Stop the notifications. Closing the last watch stops the thread."""
         self._closed = True
         if not self._run.forked():
             self._run.remove(self)
 
 
 class _Run:
-    """One thread, from its start to its end."""
+    """The state of one listener thread."""
 
     def __init__(self, connect: Callable[[], HintStream]) -> None:
         self.forked = fork_detector()
@@ -156,7 +154,7 @@ class _Run:
                         self.live, failures, up = not self.stop.is_set(), 0, True
                         self._tell(names)
             except StoreUnavailable as exc:
-                log.debug("no hints: %s", exc)
+                log.debug("change notifications are unavailable: %s", exc)
             self._stream, self.live = None, False
             if up:
                 self._tell(None)
@@ -164,7 +162,7 @@ class _Run:
 
     def _tell(self, names: Collection[str] | None) -> None:
         with self._lock:
-            found = self._watching if names is None else names
-            told = [each for name in found for each in self._watching.get(name, ())]
-        for each in told:
-            each.news()
+            changed = self._watching if names is None else names
+            watches = [watch for name in changed for watch in self._watching.get(name, ())]
+        for watch in watches:
+            watch.news()

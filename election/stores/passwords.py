@@ -2,9 +2,7 @@
 
 import re
 
-UNESCAPED = (
-    "write what is no letter or digit in a password as % and its number: %25 %3A %2F %40 %3F %23 for % : / @ ? #"
-)
+UNESCAPED = "percent-encode special characters in the password: %25 %3A %2F %40 %3F %23 for % : / @ ? #"
 NOT_A_URL = "expected a URL, with any password percent-encoded, as in postgresql://user:password@host/database"
 
 PASSWORD_KEY = re.compile(
@@ -32,7 +30,7 @@ def redacted(url: object) -> object:
 
 
 def describe_url_error(url: object, exc: Exception) -> object:
-    """Return `exc`, or general advice if a parser may have taken part of a password for something that `exc` quotes."""
+    """Return `exc`, or generic advice if `exc` might quote a misparsed fragment of the password."""
     text = url if isinstance(url, str) else repr(url)
     for start, end in _password_spans(text):
         if not _SCHEME.match(text):

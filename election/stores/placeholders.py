@@ -32,10 +32,10 @@ def warn_of_placeholders(url: str) -> None:
     """
     shown = str(redacted(url))
     if found := POSSIBLE_VARIABLE.search(shown):
-        warn_once(f"Store URL {shown!r} contains the unexpanded variable {found[0]}, which is used literally")
+        warn_once(f"store URL {shown!r} contains the unexpanded variable {found[0]}, which is used literally")
     empty = [part for part, pattern in _EMPTY_PARTS.items() if pattern.search(shown)]
     for part in empty + [f"option {name}" for name in _EMPTY_OPTION.findall(shown)]:
-        warn_once(f"Store URL {shown!r} has an empty {part}. Check for an unset variable, or remove the empty part")
+        warn_once(f"store URL {shown!r} has an empty {part}. Check for an unset variable, or remove the empty part")
 
 
 def check_path(path: str) -> None:
@@ -44,7 +44,7 @@ def check_path(path: str) -> None:
         literal = path[: found.end()] + re.split(r"[/\\]", path[found.end() :])[0]
         if not os.path.exists(os.path.expanduser(literal)):
             raise ValueError(
-                f"the variable {found[0]} was not replaced by its value. Use the full path, or ~ for the home "
+                f"the variable {found[0]} was not expanded. Use the full path, or ~ for the home "
                 f"directory. If the name is intended, create {literal!r} first"
             )
-        warn_once(f"Store path {path!r} contains the unexpanded variable {found[0]}; using it because it exists")
+        warn_once(f"store path {path!r} contains the unexpanded variable {found[0]}; using it because it exists")

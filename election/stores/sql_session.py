@@ -1,4 +1,4 @@
-"""What the adapters of SQL databases share: one session at a time, and the generation that each answer names."""
+"""Base class for PostgreSQL and MySQL: one session at a time, and tracking of the generation in each response."""
 
 import abc
 import contextlib
@@ -13,7 +13,7 @@ from election.runtime.forks import fork_detector
 from election.stores.idle_connection import LastUse, is_readable
 
 Version = tuple[str, bytes]
-"""The generation, and the version of the row. That is random, so none is used twice."""
+"""(generation, row version). Row versions are random, so they never repeat."""
 
 
 class _Session(Protocol):
@@ -26,7 +26,7 @@ S = TypeVar("S", bound=_Session)
 
 
 class SessionRegister(BatchRegister, Generic[S]):
-    """A register with one session, with the first of several places that can be used."""
+    """A register with one session, connected to the first usable endpoint."""
 
     def __init__(self) -> None:
         self._begin()
@@ -42,7 +42,7 @@ class SessionRegister(BatchRegister, Generic[S]):
 
     @abc.abstractmethod
     def _places(self) -> Iterable[Any]:
-        """Return what `_connect` may be given, in the order in which it is tried."""
+        """Return the arguments for `_connect`, in the order to try them."""
 
     @abc.abstractmethod
     def _connect(self, place: Any) -> S:
@@ -50,29 +50,25 @@ class SessionRegister(BatchRegister, Generic[S]):
 
     @abc.abstractmethod
     def _check(self, session: S, place: Any) -> None:
-        """Make the table if it is missing. Refuse a server that cannot be used.
-
-        Raises:
-            StoreUnavailable: the message says why the server cannot be used.
-        """
+        """Create the table if it is missing. Raise `StoreUnavailable` if the server is unsuitable."""
 
     @abc.abstractmethod
     def _look(self) -> str:
-        """Ask for the present generation, tell `_found` of it, and return it. It is empty if there is no table."""
+        """Query the current generation, pass it to `_found` and return it. Return "" if there is no table."""
 
     @contextlib.contextmanager
     def _use(self) -> Iterator[S]:
         if self._forked():
-            self._begin()  # the connection of our parent stays open
+            self._begin()  # leave the parent's connection open
         with self._lock:
             try:
-                # If another generation has begun, it may be of a server or a table that `_check` refuses.
+                # A new generation may mean a different server or table, so reconnect to validate it.
                 if self._last_use.is_over(self._has_news) or self._stale:
                     self._close()
                 self._session = self._session or self._open()
                 yield self._session
             except BaseException:
-                # Also after Ctrl-C: an answer that is still on its way must not be taken for the next one.
+                # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
                 self._close()
                 raise
 
@@ -80,7 +76,7 @@ class SessionRegister(BatchRegister, Generic[S]):
         return self._session is not None and is_readable(self._session)
 
     def _open(self) -> S:
-        """Return a new session with the first place that `_check` accepts."""
+        """Return a new session with the first endpoint that passes `_check`."""
         troubles = list[StoreUnavailable]()
         for place in self._places():
             try:
@@ -102,7 +98,7 @@ class SessionRegister(BatchRegister, Generic[S]):
             session.close()
 
     def _found(self, generation: str, version: bytes) -> Version:
-        """Return the version of a row that was just read or written in `generation`."""
+        """Record `generation` as current, and return the full version of a row just read or written in it."""
         if generation != self._seen[0]:
             self._stale = self._seen[0] is not None
             self._seen = generation, self._clock.now()
@@ -113,7 +109,7 @@ class SessionRegister(BatchRegister, Generic[S]):
         return version[0]
 
     def remembers(self, seconds: float) -> bool:
-        """Return whether this process has seen the present generation for that long."""
+        """Return whether this process has seen the current generation for longer than `seconds`."""
         return self._look() != "" and self._clock.now() - self._seen[1] > seconds
 
     def close(self) -> None:

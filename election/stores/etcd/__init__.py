@@ -1,4 +1,4 @@
-"""Cells in etcd 3.4 or later, through its HTTP gateway."""
+"""The etcd store (3.4 or later), through its HTTP gateway. Start at `register.py`."""
 
 from dataclasses import replace
 from urllib.parse import SplitResult
@@ -15,9 +15,9 @@ def connect(parts: SplitResult, options: dict[str, str]) -> EtcdRegister:
     """Return the register for `//[user:password@]host[:port][,host[:port]…][/prefix]`.
 
     Raises:
-        ValueError: an address or an option makes no sense; the message names it.
+        ValueError: An address or option is invalid.
     """
     settings, secure = settings_of(parts, options, DEFAULT_PORT), parts.scheme == "etcds"
     if settings.tls and not secure:
-        raise ValueError("ca, cert and key are for TLS: write etcds://")
+        raise ValueError("ca, cert and key require TLS. Use etcds://")
     return EtcdRegister(replace(settings, tls=secure))

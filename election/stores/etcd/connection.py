@@ -21,36 +21,34 @@ from election.stores.etcd.generation import Generation, MemberState
 from election.stores.etcd.operations import Json
 
 with warnings.catch_warnings():
-    # It imports eventlet if that is installed, which says each time that it is deprecated. Under cron this is a mail.
+    # etcd3gw imports eventlet if installed, whose deprecation warning would make cron send an email on every run.
     warnings.simplefilter("ignore")
     from etcd3gw.client import Etcd3Client
     from etcd3gw.exceptions import Etcd3Exception
 
 SILENCE = 60.0
-"""Seconds without a change after which a watch connects again. Its connection may have died unnoticed."""
+"""Time without a change after which a watch reconnects, in case its connection died silently."""
 PERMANENT = re.compile("authentication failed|permission denied|user name is empty")
-"""What etcd says in errors that last."""
 GATEWAY = " (its HTTP gateway is off: set enable-grpc-gateway: true in its configuration)"
-"""What to do if a member does not know our requests, as etcd 3.4 that was started with a file."""
+"""Advice for a 404. etcd 3.4 disables the gateway by default when started with a configuration file."""
 HUNG_UP = re.compile("Remote end closed|UNEXPECTED_EOF|WRONG_VERSION|reset by peer")
-"""What is said of a member that speaks TLS and we do not, or the other way round. Which of these is chance."""
+"""Symptoms of a TLS mismatch between client and member. Which one appears depends on timing."""
 UNAUTHENTICATED = 16
-"""The code of the error that the server does not know our token. It has expired, or the server was restarted."""
+"""gRPC status for a token that has expired or was lost in a server restart."""
 
 
 class NotDone(StoreUnavailable):
-    """The request did nothing for certain, so it may be sent again, even if it is a swap.
+    """The request definitely had no effect, so even a swap is safe to retry.
 
-    The connection was closed before anything was sent, or the server did not know our token. It checks the token before
-    it proposes anything to the cluster.
+    Either the connection closed before anything was sent, or the server rejected our token, which it checks before
+    proposing anything to the cluster.
     """
 
 
 class EtcdConnection:
-    """One connection to one member. The first request opens it, and nothing opens it again.
+    """A connection to one member. It opens on the first request and never reconnects.
 
-    `requests` and urllib3 would silently connect again when they find a connection closed. Then they would send a swap
-    to a cluster that may have been restored since we looked.
+    By default urllib3 reconnects silently, which could send a swap to a cluster restored since the generation check.
     """
 
     def __init__(self, host: str, port: int, settings: EnsembleSettings) -> None:
@@ -62,7 +60,7 @@ class EtcdConnection:
         self._headers = {"Content-Type": "application/json"}
         self._settings = settings
         session = Session()
-        # Take no proxies from the environment, and no passwords from ~/.netrc.
+        # Ignore proxy variables and ~/.netrc.
         session.trust_env = False
         session.verify = settings.ca or True
         session.cert = (settings.cert, settings.key) if settings.cert and settings.key else settings.cert
@@ -70,7 +68,7 @@ class EtcdConnection:
         classes = adapter.poolmanager.pool_classes_by_scheme
         adapter.poolmanager.pool_classes_by_scheme = {scheme: self._once(pool) for scheme, pool in classes.items()}
         if settings.tls:
-            # One that is as patient with the certificates that people make as `election.stores.access.trusting`.
+            # A bare context has no strict X.509 checks; see `election.stores.access.trusting`.
             with no_fork:
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             adapter.poolmanager.connection_pool_kw["ssl_context"] = context
@@ -93,27 +91,27 @@ class EtcdConnection:
                 connection.dropped = True
                 raise ConnectionError("the connection was closed")
 
-        # urllib3's own queue has a lock. A child that is forked while a thread has it would wait for it at its end.
+        # urllib3's default queue has a lock. A child forked while another thread holds it would hang at exit.
         queue = staticmethod(lambda _: SimpleQueue[Any]())
         return type("Pool", (pool,), {"ConnectionCls": Connection, "QueueCls": queue})
 
     def ask(self, path: str, body: Json) -> Json:
-        """Send one request, and return its answer.
+        """Send one request and return its response.
 
         Raises:
-            StoreUnavailable: there was no answer in time, or etcd refused the request.
-            NotDone: the request did nothing for certain.
+            StoreUnavailable: The request timed out or was rejected.
+            NotDone: The request definitely had no effect.
         """
         with self.errors():
             url = self._client.get_url(path)
             answer = self._client.post(url, data=json.dumps(body), headers=self._headers, allow_redirects=False)
             if not isinstance(answer, dict):
-                raise ValueError("the answer is no object")
+                raise ValueError("the response is not a JSON object")
             return answer
 
     @contextlib.contextmanager
     def errors(self) -> Iterator[None]:
-        """Raise `StoreUnavailable` for whatever goes wrong with a request, or in reading its answer."""
+        """Translate errors in a request, or in parsing its response, to `StoreUnavailable`."""
         try:
             yield
         except (Etcd3Exception, OSError, LookupError, ValueError, TypeError, AttributeError) as exc:
@@ -123,16 +121,16 @@ class EtcdConnection:
             advice = GATEWAY if first and off else ""
             if first and HUNG_UP.search(said):
                 tls = self._settings.tls
-                advice = f" (if it {'speaks no' if tls else 'wants'} TLS, write {'etcd' if tls else 'etcds'}://)"
+                advice = " (if it does not use TLS, use etcd://)" if tls else " (if it requires TLS, use etcds://)"
             lasts = off or is_untrusted(exc) or bool(code and PERMANENT.search(said))
             raise kind(f"etcd at {self.address}: {said}{advice}", permanent=lasts) from exc
 
     def transact(self, compare: Sequence[Json], success: Sequence[Json], failure: Sequence[Json] = ()) -> Json:
-        """Do one transaction."""
+        """Run one transaction."""
         return self.ask("/kv/txn", {"compare": list(compare), "success": list(success), "failure": list(failure)})
 
     def sign_in(self) -> None:
-        """Get a token, if there is a user."""
+        """Fetch an auth token if a user is configured."""
         if self._settings.user:
             user = {"name": self._settings.user, "password": self._settings.password}
             try:
@@ -148,14 +146,14 @@ class EtcdConnection:
         except StoreUnavailable as exc:
             if "permission denied" not in str(exc):
                 raise
-            # Some versions of etcd let only the role `root` ask for this.
+            # Some etcd versions restrict the status endpoint to the `root` role.
             said = self.transact([], [])
         with self.errors():
             applied = int(said["raftAppliedIndex"]) if "raftAppliedIndex" in said else None
             return MemberState(said["header"]["cluster_id"], int(said["header"]["revision"]), applied)
 
     def stream(self, path: str, body: Json) -> Iterator[Json]:
-        """Send one request, and yield the lines of its answer, which may never end."""
+        """Send one request and yield the JSON lines of its streaming response."""
         with self.errors():
             timeouts = (self._settings.timeout, SILENCE)
             url, session = self._client.get_url(path), self._session
@@ -167,13 +165,13 @@ class EtcdConnection:
                     yield json.loads(text)
 
     def cut(self) -> None:
-        """End whatever waits on this connection, from any thread."""
+        """Interrupt any blocked read. Thread-safe."""
         if self.socket is not None:
             with contextlib.suppress(OSError):
                 self.socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Close the connection for good, also if Ctrl-C has removed it from the session."""
+        """Close the connection permanently, even if Ctrl-C has detached it from the session."""
         self.closed = True
         self._session.close()
         if self.socket is not None:
@@ -181,12 +179,12 @@ class EtcdConnection:
 
 
 def _refusal(exc: BaseException) -> tuple[str, int | None]:
-    """Return what an error says, and its gRPC code if it is an error of etcd's."""
+    """Return an error's message, and its gRPC status if it came from etcd."""
     text = (exc.detail_text if isinstance(exc, Etcd3Exception) else None) or str(exc) or type(exc).__name__
     with contextlib.suppress(ValueError, TypeError, AttributeError):
         said = json.loads(text)
         return str(said.get("error") or said.get("message")), said.get("code")
-    # The libraries wrap an error of the network in several others, each with more words. Take the innermost.
+    # The libraries wrap network errors in several verbose layers. Use the innermost message.
     cause = exc.__context__
     while cause is not None:
         if isinstance(cause, OSError) and str(cause):

@@ -1,46 +1,42 @@
-"""How we notice that an etcd cluster was restored from a snapshot.
+"""Detects that an etcd cluster was restored from a snapshot.
 
-Each revision of a cluster is one entry of its log. So the number of applied entries, less the revision, never falls
-while the cluster lives. A restored cluster keeps its revision and begins a new log, so this difference is smaller than
-it ever was. The key `generation` has a lower bound of the difference, as it was when the key was written.
+Every revision takes one Raft log entry, so `applied entries - revision` never decreases in a running cluster. A restore
+keeps the revision but starts a new log, which makes the difference smaller than it has ever been. The `generation` key
+stores a lower bound on the difference at the time it was written.
 
-This works until the restored cluster has made as many entries without a revision (failed transactions, sign-ins) as the
-snapshot had revisions. So each connection looks before it does anything else.
+The check stops working once the restored cluster has logged as many entries without a revision (failed transactions,
+logins) as the snapshot had revisions. Every new connection therefore runs it first.
 
-The format of the key never changes: whatever we cannot read there begins another generation. Another format needs
-another key.
+The key's format must never change, because an unreadable value starts a new generation. A new format needs a new key.
 """
 
 import re
 from typing import NamedTuple
 
 UNKNOWN = -(1 << 62)
-"""A bound that is below every difference."""
+"""A bound lower than any real difference."""
 
 
 class Generation(NamedTuple):
-    """The value of the key `generation`: a random name, the id of the cluster, and the bound of the difference."""
+    """The value of the `generation` key: a random name, the cluster ID and the lower bound."""
 
     name: str
     cluster: str
     bound: int
 
     def dump(self) -> bytes:
-        """Return the bytes for the key."""
+        """Serialize the value."""
         return " ".join(map(str, self)).encode()
 
 
 def parse_generation(value: bytes | None) -> Generation | None:
-    """Return the generation that `dump` has written; None if the value is anything else."""
+    """Parse the output of `Generation.dump`. Return None for anything else."""
     found = re.fullmatch(rb"([0-9a-f]{32}) (\d{1,20}) (-?\d{1,19})", value or b"")
     return Generation(found[1].decode(), found[2].decode(), int(found[3])) if found else None
 
 
 class MemberState(NamedTuple):
-    """The state of one member: the id of the cluster, the revision, and the number of log entries that were applied.
-
-    `applied` is None if the member does not tell the number.
-    """
+    """A member's cluster ID, revision and number of applied log entries (None if it is not reported)."""
 
     cluster: str
     revision: int
@@ -48,20 +44,20 @@ class MemberState(NamedTuple):
 
 
 def restored(kept: Generation | None, first: MemberState, second: MemberState, seen: float) -> bool:
-    """Return whether the cluster may have gone back to an earlier state since `kept` was written. Pure.
+    """Return whether the cluster may have been rolled back since `kept` was written.
 
     Args:
-        kept: the key. It was read before the two looks, linearizably and from the same member. So the member is not
-            behind the key.
-        first, second: two looks at that member, one after the other.
-        seen: the largest revision that this process has seen in this generation; infinite if it has seen a later one.
+        kept: The stored generation. It must be read linearizably from the same member before the two samples, so that
+            the member is not behind it.
+        first, second: Two consecutive samples of that member's state.
+        seen: The highest revision this process has seen in the generation, or infinity if it has seen a later one.
     """
     if kept is None or kept.cluster != second.cluster or second.revision < seen:
         return True
-    # The two numbers of one look may be of different moments. Two looks give an upper bound of the difference.
+    # The two numbers in a sample are not read atomically. Combining two samples gives an upper bound on the difference.
     return second.applied is not None and second.applied + 1 - first.revision < kept.bound
 
 
 def bound(first: MemberState, second: MemberState) -> int:
-    """Return a lower bound of `applied - revision` at the second look."""
+    """Return a lower bound on `applied - revision` at the second sample."""
     return UNKNOWN if first.applied is None else first.applied - second.revision

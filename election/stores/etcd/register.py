@@ -1,4 +1,4 @@
-"""Cells in etcd. A swap is a transaction that compares the revision of a key."""
+"""A register in etcd. A swap is a transaction that compares a key's revision."""
 
 import math
 import uuid
@@ -35,19 +35,17 @@ T = TypeVar("T")
 
 
 class EtcdRegister(EnsembleRegister[EtcdConnection]):
-    """Cells in an etcd cluster, under the prefix in `settings`.
+    """Stores cells in an etcd cluster, under the prefix in `settings`.
 
-    A version is the name of the generation and the revision of the key's last write. Revisions are those of the whole
-    cluster. A transaction writes a key at most once, and a key that is deleted and made again has a later revision. So
-    no two writes of a generation have the same version.
+    A version is (generation, revision of the key's last write). Revisions are cluster-wide, a transaction writes a key
+    at most once, and a recreated key gets a later revision, so versions never repeat within a generation.
 
-    Every transaction compares the key `generation`, also one that only reads. So if one process begins another
-    generation, it begins for all. Each new connection first checks whether this is necessary (`generation.py`). All
-    members are stopped while a cluster is restored, which ends all connections. So nobody uses a restored cluster
-    before that check.
+    Every transaction, including reads, compares the `generation` key, so a new generation applies to all clients. Each
+    new connection checks whether one is needed (see `generation.py`). A restore stops every member and so breaks every
+    connection, which means that no client can use a restored cluster before that check.
     """
 
-    batch_size = 100  # operations in one transaction: etcd refuses more than 128
+    batch_size = 100  # operations in one transaction: etcd rejects more than 128
 
     def __init__(self, settings: EnsembleSettings) -> None:
         self._cells, self._kept = f"{settings.prefix}/cells/", f"{settings.prefix}/generation"
@@ -64,18 +62,18 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         *,
         repeat: bool = True,
     ) -> T:
-        """Do a transaction in the present generation, and return what `parse` makes of the answer.
+        """Run a transaction in the current generation and return its parsed response.
 
         Args:
-            operations: gets the name of the generation, and returns the operations of the transaction.
-            parse: gets the connection and its answer.
-            repeat: whether to ask another member if it is unknown whether the transaction was done.
+            operations: Builds the transaction's operations from the generation's name.
+            parse: Builds the result from the connection and the response.
+            repeat: Whether to retry on another member when the outcome is unknown.
         """
         if self._forked():
-            # We are a forked child. The connection belongs to our parent, and its lock may be held for ever.
+            # The connection belongs to the parent, and the inherited lock may never be released.
             self._begin()
         with self._lock:
-            if self._last_use.is_over(lambda: False):  # urllib3 finds out if it was closed
+            if self._last_use.is_over(lambda: False):  # urllib3 detects a closed connection itself
                 self._drop()
             for remaining in reversed(range(len(self.endpoints) + 1)):
                 connection = self._connection or self._connect()
@@ -86,22 +84,21 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
                         if answer.get("succeeded"):
                             self._seen[name] = max(self._seen[name], revision(answer))
                             return parse(connection, answer)
-                    self._drop()  # somebody has begun another generation, and nothing was done
+                    self._drop()  # another client started a new generation, so the transaction had no effect
                 except StoreUnavailable as exc:
                     self._drop()
                     if isinstance(exc, NotDone) and remaining and not exc.permanent:
                         continue
                     self._turn += 1
-                    if remaining <= 1 or exc.permanent or not repeat:  # each member is waited for once
+                    if remaining <= 1 or exc.permanent or not repeat:  # at most one timeout per member
                         raise
                 except BaseException:
-                    # Also after Ctrl-C: an answer that is still on its way must not be taken for the next one.
+                    # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
                     self._drop()
                     raise
-        raise StoreUnavailable("etcd cannot be used: other clients keep replacing the key `generation` of this store")
+        raise StoreUnavailable("etcd cannot be used: other clients keep replacing this store's `generation` key")
 
     def _prepare(self, connection: EtcdConnection) -> None:
-        """Find the generation. Begin another one if the cluster may have gone back to an earlier state."""
         connection.sign_in()
         while True:
             answer = connection.transact([], [key_range(self._kept)])
@@ -114,12 +111,12 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
             if connection.transact([compare(self._kept, mod=mod)], [put(self._kept, kept.dump())]).get("succeeded"):
                 break
         if kept.name not in self._seen:
-            self._seen = dict.fromkeys(self._seen, math.inf)  # if one of these comes again, the cluster was restored
+            self._seen = dict.fromkeys(self._seen, math.inf)  # seeing one of these again means a restore
         self._seen.setdefault(kept.name, second.revision)
         connection.generation, connection.since = kept, SystemClock().now()
 
     def identity(self) -> str:
-        """Return a random name that the cluster keeps under the prefix."""
+        """Return a random ID stored under the prefix."""
         key, name = f"{self.settings.prefix}/identity", uuid.uuid4().hex.encode()
         make = transaction([compare(key, mod=0)], [put(key, name)], [key_range(key)])
 
@@ -131,16 +128,16 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         return store_identity("etcd", self._do(lambda _: [make], parse))
 
     def read(self, name: str) -> Cell | None:
-        """Return the value of the key. The read is linearizable."""
+        """Return the cell, or None if it does not exist. The read is linearizable."""
         return self.read_batch([name])[0]
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Ask for the values of all keys in one transaction."""
+        """Read the cells in one transaction."""
         cells, generation = self._ranges(names, keys_only=False)
         return [Cell(each[0], (generation, each[1])) if each else None for each in cells]
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
-        """Ask for the revisions of all keys in one transaction."""
+        """Read the versions in one transaction."""
         cells, generation = self._ranges(names, keys_only=True)
         return [(generation, each[1]) if each else None for each in cells]
 
@@ -151,10 +148,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         return self._do(lambda _: [key_range(self._cells + name, keys_only=keys_only) for name in names], parse)
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
-        """Do the swaps in one transaction, each as a transaction within it.
-
-        Each succeeds or fails by itself. Together they are one entry of the cluster's log, and one wait for the disks.
-        """
+        """Run the swaps as independent nested transactions, which cost one log entry and one disk sync in total."""
         some: dict[str, Swap] = {}
         for each in swaps:
             if each.name in some:
@@ -173,7 +167,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         answers += self._do(lambda name: [operation(name, swap) for swap in some.values()], parse, repeat=False)
 
     def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
-        """Remove the keys in one transaction, each in a transaction within it."""
+        """Run the deletions as independent nested transactions."""
 
         def operation(generation: str, name: str, version: Version) -> Json:
             key = self._cells + name
@@ -185,12 +179,12 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         return self._do(lambda now: [operation(now, *each) for each in cells], parse, repeat=False)
 
     def remembers(self, seconds: float) -> bool:
-        """Return whether the present connection is that old. The cluster was not restored while it lasts."""
+        """Return whether the connection is `seconds` old. A restore would have broken it."""
         now = SystemClock().now()
         return now - self._do(lambda _: [key_range(self._kept)], lambda connection, _: connection.since) >= seconds
 
     def names(self) -> Iterable[str]:
-        """Return all names, sorted."""
+        """Return all lease names, sorted."""
 
         def parse(_: EtcdConnection, answer: Json) -> list[bytes]:
             return [b64decode(each["key"]) for each in answer["responses"][0]["response_range"].get("kvs", ())]
@@ -209,14 +203,14 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
 
 def _unchanged(key: str, version: Version, generation: str) -> Json:
-    """Return the condition that a key still has a version, in the present `generation`."""
+    """Return the condition that a key still has `version` in the current `generation`."""
     return compare(key, mod=version[1] if version[0] == generation else NEVER)
 
 
 class _Changes(HintStream):
-    """The names of the cells that change, from a watch of all keys under `prefix`.
+    """Streams the names of changed cells from a watch on `prefix`.
 
-    Names that begin with a tab are left out: these cells are written all the time (`discovery/board`).
+    Names that start with a tab are excluded, because `discovery.board` writes those cells constantly.
     """
 
     def __init__(self, connection: EtcdConnection, prefix: str) -> None:

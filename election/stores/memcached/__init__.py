@@ -1,4 +1,4 @@
-"""The memcached store, through pymemcache. Start at `register.py`."""
+"""The memcached store, built on pymemcache. Start at `register.py`."""
 
 from election.stores.memcached.register import MemcachedRegister, ShardedRegister, connect
 

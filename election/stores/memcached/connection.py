@@ -1,20 +1,19 @@
-"""A connection to a memcached, through the library pymemcache, and the lives of the server.
+"""One connection to memcached, with detection of server restarts.
 
-A server that restarts has lost all cells, and counts its CAS ids from 1 again. So an id of before may match a cell of
-today. Usually nobody can be mistaken, since the connection is lost as well. But a proxy may keep it. So each version
-names the *life* of the server in which it was read: the random identity that the server keeps under a key of its own.
-Each question asks for the identity too.
+A restarted server has lost all cells and numbers its CAS IDs from 1 again, so an old ID may match a new cell. A restart
+normally breaks the connection too, but a proxy may keep it open. Every version therefore includes the server's *epoch*:
+a random identity stored under a dedicated key and fetched with every request.
 
-- A cell was read in one life if the identity is the one that was known before the question was sent.
-- A swap counts if the identity is the one that its version names, after it. If not, nobody knows what became of it: it
-  may have landed on a record that its sender has never seen.
-- Such a *stray* is not believed. Each swap writes a number for the life of its version beside the data, as the item's
-  flags. A record with the number of another life is read as a vacant one that others have to wait out.
+- A read belongs to an epoch if the returned identity matches the one known before the request was sent.
+- A swap succeeds only if the identity read after it matches its version's epoch. Otherwise the outcome is unknown: it
+  may have overwritten a record that its sender never saw.
+- Such a *stray write* is detected on read. Every swap stores a hash of its version's epoch in the item's flags. A
+  record flagged with another epoch reads as vacant, and candidates must wait out a full lease.
 
-docs/proof.md says why that is enough. Released versions write no number. What they wrote is believed.
+See docs/proof.md for the argument. Older releases write no flags, and their records are trusted.
 
-pymemcache has no method that writes and asks at once, and its `raw_command` loses all but the last part of an answer.
-So cells go over the client's socket, and everything else through its methods.
+pymemcache cannot pipeline a write with a read, and its `raw_command` keeps only the last chunk of a response. So cell
+operations use the client's socket directly, and everything else uses its methods.
 """
 
 import contextlib
@@ -49,8 +48,8 @@ from election.stores.memcached.protocol import (
 
 IDENTITY_KEY = b"politics-identity"
 MANY = 48
-"""For how many cells to ask at once. The answer to a swap has the whole record."""
-LARGE = 1 << 16  # with more bytes, malloc may need a system call each time
+"""Cells per request. Each swap's response contains the whole record."""
+LARGE = 1 << 16  # a larger buffer may cost malloc a system call on every read
 
 
 class ClosedAtStats(ConnectionError):
@@ -58,17 +57,17 @@ class ClosedAtStats(ConnectionError):
 
 
 class LifeVersion(NamedTuple):
-    """The CAS id of an item, and the life of the server in which it has this id."""
+    """An item's CAS ID, and the server epoch in which that ID is valid."""
 
     life: str
     cas: bytes
 
 
 class ServerConnection:
-    """A connection to a server. One thread at a time uses it, and nobody after an error.
+    """A connection to one server. Not thread-safe, and must be discarded after any error.
 
-    Every method raises `OSError`, `ValueError` or `MemcacheError` if the server does not answer as it should, and
-    `StoreRefused` if waiting does not help.
+    Methods raise `OSError`, `ValueError` or `MemcacheError` for a missing or invalid response, and `StoreRefused` if
+    retrying will not help.
     """
 
     def __init__(self, access: ServerAccess, host: str, port: int, timeout: float) -> None:
@@ -80,7 +79,7 @@ class ServerConnection:
         except BaseException as exc:
             self.close()
             if isinstance(exc, ConnectionError) and not access.tls:
-                advice = "If it wants TLS, write memcacheds://. If it was started with -S or -B binary, leave that out"
+                advice = "If it requires TLS, use memcacheds://. If it runs with -S or -B binary, remove that option"
                 raise ConnectionError(f"{exc}. It may be at its connection limit (-c). {advice}") from exc
             raise
 
@@ -89,49 +88,49 @@ class ServerConnection:
         self.socket.close()
 
     def __del__(self) -> None:
-        """Close it also if nobody has, as at the end of a program that has used a `Lock`. Python would warn of it."""
+        """Avoid a ResourceWarning when the application never closes its store, as is usual with `Lock`."""
         if hasattr(self, "socket"):
             self.close()
 
     def refuse_many_servers(self) -> None:
-        """Refuse a proxy that spreads the keys over several servers. It has no identity that tells of all of them.
+        """Reject a proxy that shards keys, since one identity key cannot cover several servers.
 
-        One server counts the ids of all its items together. So those of items that are written one after the other
-        grow. Of a hundred thousand proxies for two servers one or two would pass.
+        A single server has one CAS counter, so consecutive writes get increasing IDs. A two-server proxy passes this
+        test about once or twice in 100,000 tries.
 
         Raises:
-            StoreRefused: this is such a proxy, or mcrouter, which may become one.
+            StoreRefused: The server is a sharding proxy, or mcrouter, which can be reconfigured into one.
         """
         names = [b"one-server-" + uuid.uuid4().hex.encode() for _ in range(20)]
         self._client.set_many(dict.fromkeys(names, b""), expire=10, noreply=False)
         items = self._look(*names)
         ids = [int(items[name].cas) for name in names if name in items]
         if ids != sorted(set(ids)) or b"mcrouter" in self.stats().get(b"version", b""):
-            raise StoreRefused("it is a proxy for several servers: name the memcached itself, or all of them")
+            raise StoreRefused("it is a proxy for several servers. Connect directly to one memcached, or list them all")
 
     def identity(self) -> str:
-        """Return the name of the present life."""
+        """Return the server's current epoch."""
         self._look()
         return self.life
 
     def stats(self) -> dict[bytes, Any]:
-        """Return what the server counts."""
+        """Return the server's `stats` counters."""
         try:
             return dict(self._client.stats())
         except MemcacheServerError:
             raise
-        except ConnectionError as exc:  # the server may have ended at this moment, so it may be worth while to wait
-            raise ClosedAtStats("it closed the connection at `stats`: if it is a proxy, name the memcached") from exc
+        except ConnectionError as exc:  # the server may just have exited, so this is worth retrying
+            raise ClosedAtStats("it closed the connection at `stats`. If it is a proxy, connect directly") from exc
         except (MemcacheError, LookupError) as exc:
-            raise StoreRefused("it does not answer `stats` as memcached does: name the memcached itself") from exc
+            raise StoreRefused("its response to `stats` is invalid. Connect to memcached directly") from exc
 
     def keep(self, name: str, data: bytes, seconds: float) -> None:
-        """Write an item over whatever is there. The server drops it after so many seconds, or after a month."""
-        until = max(1, math.ceil(min(seconds, EXPIRY)))
-        self._client.set(key(name), data, until, noreply=False)
+        """Write an item unconditionally. It expires after `seconds`, or 30 days at most."""
+        expiry = max(1, math.ceil(min(seconds, EXPIRY)))
+        self._client.set(key(name), data, expiry, noreply=False)
 
     def names(self) -> list[str]:
-        """Return the names in the server's list that have a cell."""
+        """Return the indexed names whose cells exist."""
         listed = lease_names(name_index.read(self._client))
         found = list[str]()
         for begin in range(0, len(listed), MANY):
@@ -140,15 +139,15 @@ class ServerConnection:
         return found
 
     def add_names(self, names: Iterable[str]) -> bool:
-        """Add what is missing to the server's list of names. Return False if others have been quicker each time."""
+        """Add names to the index. Return False if concurrent writers won every attempt."""
         return name_index.add(self._client, [name.encode() for name in names])
 
     def read(self, name: str) -> Cell | None:
-        """Return the item and its version, or None."""
+        """Return the cell, or None if it does not exist."""
         return self.read_batch([name])[0]
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Ask for several items at once, and return them with their versions."""
+        """Read several cells in one request."""
         items = self._look(*map(key, names))
         found = [(name, items.get(key(name))) for name in names]
         return [item and self._cell(name, item) for name, item in found]
@@ -157,15 +156,15 @@ class ServerConnection:
         return Cell(believed(name, item.data, item.flags, self.life), LifeVersion(self.life, item.cas))
 
     def versions(self, names: Sequence[str]) -> list[LifeVersion | None]:
-        """Ask for several items at once, and return their versions."""
+        """Read several versions in one request."""
         keys = [key(name) for name in names]
         items = self._look(*keys)
         return [LifeVersion(self.life, items[key].cas) if key in items else None for key in keys]
 
     def swap(self, swaps: Sequence[Swap], answers: list[LifeVersion | None]) -> None:
-        """Do the first swaps, in one write, and append to `answers` what becomes of each.
+        """Pipeline the swaps up to the first stale version, and append each result to `answers`.
 
-        A version of another life is refused here.
+        If the first swap has a stale version, it fails without being sent.
         """
         sent = list(takewhile(lambda each: each.expected is None or self._has(each.expected), swaps))
         if not sent:
@@ -173,7 +172,7 @@ class ServerConnection:
             return
         cells = [key(each.name) for each in sent]
         commands = [
-            # Only vacant records are written where there is no cell. They mean the same in each life.
+            # A missing cell is only ever created as a vacant record, which is valid in any epoch.
             swap(cell, data, None, IDENTITY_KEY)
             if expected is None
             else swap(cell, data, expected.cas, IDENTITY_KEY, flags=self._number)
@@ -184,7 +183,7 @@ class ServerConnection:
             answers.append(None if cas is None else LifeVersion(self.life, cas))
 
     def swap_one(self, name: str, data: bytes, expected: LifeVersion | None) -> LifeVersion | None:
-        """Do what `swap` does with this one swap, more quickly."""
+        """Fast path of `swap` for a single cell."""
         if expected is None or not self._has(expected):
             answers: list[LifeVersion | None] = []
             self.swap([Swap(name, data, expected)], answers)
@@ -193,18 +192,18 @@ class ServerConnection:
         self.socket.sendall(swap(cell, data, expected.cas, IDENTITY_KEY, flags=self._number))
         received = self.socket.recv(LARGE)
         found = self._swapped(cell, data, received, 0)
-        if found is None or found[1] != len(received):  # the answer comes in parts, or something is wrong with it
+        if found is None or found[1] != len(received):  # a partial or malformed response
             (found,) = self._read(received, [functools.partial(self._swapped, cell, data)])
         cas = found[0]
         return None if cas is None else LifeVersion(self.life, cas)
 
     def _swapped(self, cell: bytes, data: bytes, received: bytes, begin: int) -> tuple[bytes | None, int] | None:
-        """Return the CAS id of our write, or None if it was refused, and where the answer ends; None if it has no end.
+        """Parse a swap response into (CAS ID or None if rejected, end offset). Return None if it is incomplete.
 
         Raises:
-            ValueError: the server has restarted, so nobody knows what became of the swap.
+            ValueError: The server restarted, so the outcome of the swap is unknown.
         """
-        # If all has gone well, nothing but the CAS id is new in the answer. To compare that is quicker than to read it.
+        # On success everything but the CAS ID is predictable, and comparing is faster than parsing.
         head, tail = b"STORED\r\nVALUE %b %d %d " % (cell, self._number, len(data)), b"\r\n%b\r\n%b" % (data, self._end)
         if received.startswith(head, begin):
             end = received.find(b"\r\n", begin + len(head))
@@ -216,14 +215,14 @@ class ServerConnection:
             return None
         cas, items, end = found
         if cas is not None and (IDENTITY_KEY not in items or items[IDENTITY_KEY].data != self._identity):
-            raise ValueError("it has restarted in the middle")
+            raise ValueError("it restarted during a write")
         return cas, end
 
     def _has(self, version: LifeVersion) -> bool:
         return version.life == self.life and version.cas != NO_CAS
 
     def _look(self, *keys: bytes) -> Items:
-        """Return these items as they were in `life`."""
+        """Return the items as read within a single epoch, updating `life` if the server has restarted."""
         for _ in range(5):
             (answer,) = self._ask(gets(*keys, IDENTITY_KEY), [items_in])
             items: Items = answer[0]
@@ -237,13 +236,13 @@ class ServerConnection:
                     )
                 if known or not keys:
                     return items
-                # These items may be older than this life. So ask again, now that the identity is known.
+                # These items may predate the new epoch, so read them again.
             else:
                 self._client.add(IDENTITY_KEY, uuid.uuid4().hex, noreply=False)
-        raise ValueError("it does not keep its identity")
+        raise ValueError("it keeps losing its identity key")
 
     def _ask(self, commands: bytes, readers: Iterable[Callable[[bytes, int], Any]]) -> Iterator[Any]:
-        """Send commands in one write, and yield what each reader makes of its answer, as soon as it is there."""
+        """Pipeline the commands, and yield each parsed response as it arrives."""
         self.socket.sendall(commands)
         return self._read(self.socket.recv(LARGE), readers)
 
@@ -255,27 +254,26 @@ class ServerConnection:
             yield found
             begin = found[-1]
         if begin != len(received):
-            raise ValueError("there are more answers than questions")
+            raise ValueError("it sent more responses than requested")
 
 
 def epoch_flags(life: str) -> int:
-    """Return the number of a life, for the flags of items. It is never 0, which released versions write."""
+    """Return an epoch's hash for item flags. It is never 0, the value that older releases write."""
     return zlib.crc32(life.encode()) | 1
 
 
 def believed(name: str, data: bytes, flags: int, life: str) -> bytes:
-    """Return what a cell says that was found in this `life` of the server.
+    """Return a cell's data, or a vacant record if the data was written against a version from another epoch.
 
-    If it was written over a version of another life, it may have replaced any record, and the holder of that one may
-    still lead. So it counts as vacant and forgotten.
+    Such a write may have replaced the record of a leader that is still active, so it is also marked as forgotten.
     """
     if flags in (0, epoch_flags(life)):
         return data
     try:
-        # Without what is only for people there is room for the mark.
+        # Dropping the informational fields makes room for the `forgotten` flag.
         stray = replace(decode(name, data), state=State.VACANT, forgotten=True, host="", pid=0, at_ms=0)
     except BadRecord:
-        return data  # nobody takes it for a free lease
+        return data  # an undecodable record is never treated as a free lease
     with contextlib.suppress(BadPolicy):
         return stray.encode()
     return replace(stray, note={}).encode()

@@ -1,12 +1,11 @@
-"""Which names are in the list of groups that memcacheds keep, since memcached cannot list its keys."""
+"""The page format and client-side cache of the name index, shared by the memcached and quorum stores."""
 
 import time
 from collections.abc import Iterable, Sequence
 
 LISTED_FOR = 3600.0
-"""Seconds after which we look whether the list still has a name."""
+"""How long a name is assumed to stay in the index."""
 MOST = 20_000
-"""Of how many names we remember that they are in the list."""
 SMALL_PAGE_BYTES = 1 << 10
 PAGE_BYTES = 1 << 13
 
@@ -29,13 +28,13 @@ def unpack_page(page: bytes) -> list[bytes]:
 
 
 class Listed:
-    """The names that this process has lately seen in the list, or has added."""
+    """The names that this process recently found in the index or added to it."""
 
     def __init__(self) -> None:
         self._until: dict[str, float] = {}
 
     def due(self, names: Iterable[str]) -> list[str]:
-        """Return the names that may be missing in the list. They are not due again before `LISTED_FOR` is over."""
+        """Return the names to check against the index, and treat them as indexed for `LISTED_FOR`."""
         now = time.monotonic()
         if due := [name for name in names if now >= self._until.get(name, now)]:
             if len(self._until) > MOST:
@@ -44,5 +43,5 @@ class Listed:
         return due
 
     def try_again(self, names: Iterable[str], pause: float = 0.0) -> None:
-        """Let these names be due again after a pause, since they could not be added."""
+        """Make names that could not be added due again after `pause` seconds."""
         self._until |= dict.fromkeys(names, time.monotonic() + pause)

@@ -1,11 +1,11 @@
-"""memcached's ordinary commands for cells, and how its answers are read. Pure.
+"""Builds memcached text-protocol commands and parses their responses. No I/O.
 
-Every memcached since 1.4 and every proxy knows `gets`, `add` and `cas`. None of them says which CAS id an item has
-just got. So each swap asks for the item as well, in the same write. If the server has stored our data and still has
-them, the id that it names is that of our write, as long as no two writes have the same data.
+`gets`, `add` and `cas` work on memcached 1.4 and later and on every proxy, but a write does not return its CAS ID. So
+each swap is pipelined with a `gets`. If the write succeeded and the item still has our data, its CAS ID is ours,
+provided that no two writes have the same data.
 
-Each reader takes what a connection has `received` and where the answer begins. It returns None while the answer is not
-complete, and otherwise also where the answer ends. So it serves a socket that blocks, and one that does not.
+Parsers take the bytes `received` so far and an offset. They return None for an incomplete response, and otherwise
+include its end offset, so they work with both blocking and non-blocking sockets.
 """
 
 import functools
@@ -17,14 +17,14 @@ from urllib.parse import quote
 from election.stores.access import AT_CONNECTION_LIMIT, LIMIT_RESPONSE, StoreRefused
 
 EXPIRY = 30 * 24 * 3600
-"""Seconds after which an item may go. This is only to clean up: no lease ends by it, since memcached counts seconds."""
+"""Item TTL, for cleanup only. Leases do not rely on it, because memcached's clock has one-second resolution."""
 LONGEST_KEY = 250
 NO_CAS = b"0"
 """A CAS id that no item has."""
 
 
 class CachedItem(NamedTuple):
-    """What the server keeps for a key: the data, their CAS id, and a number of 32 bits that the writer has chosen."""
+    """An item's data, CAS ID and 32-bit client flags."""
 
     data: bytes
     cas: bytes
@@ -32,28 +32,27 @@ class CachedItem(NamedTuple):
 
 
 Items = dict[bytes, CachedItem]
-"""The items that the server has, by their keys."""
 
 _PLAIN = re.compile(r"[A-Za-z0-9_.~-]+").fullmatch
 
 
 @functools.lru_cache(maxsize=16384)
 def key(name: str, prefix: bytes = b"politics:") -> bytes:
-    """Return memcached's key for a cell. If it would be too long, it has a hash of the name instead."""
-    # `quote` leaves a plain name as it is, and takes five times as long as this check.
+    """Return the memcached key for a cell, hashing the name if the key would be too long."""
+    # `quote` would not change a plain name, and is five times slower than this check.
     found = prefix + (name if _PLAIN(name) else quote(name, safe="")).encode()
     return found if len(found) <= LONGEST_KEY else prefix + b"#" + hashlib.sha256(found).hexdigest().encode()
 
 
 def gets(*keys: bytes) -> bytes:
-    """Return the command that asks for these items. `items_in` reads the answer."""
+    """Build a `gets` command. Parse its response with `items_in`."""
     return b"gets %b\r\n" % b" ".join(keys)
 
 
 def swap(key: bytes, data: bytes, cas: bytes | None, *others: bytes, flags: int = 0) -> bytes:
-    """Return the commands that write `data` if the item has this CAS id (None: if there is no item).
+    """Build a write conditional on `cas` (None: the item must not exist), then a `gets` for `key` and `others`.
 
-    They also ask for the item, and for the `others`, after the write. `swapped_in` reads the answer.
+    Parse the response with `swapped_in`.
     """
     asked = b" ".join((key, *others))
     if cas is None:
@@ -67,11 +66,11 @@ _STORED = {b"STORED\r\n": True, b"EXISTS\r\n": False, b"NOT_FOUND\r\n": False, b
 
 
 def items_in(received: bytes, begin: int = 0) -> tuple[Items, int] | None:
-    """Return the items in an answer to `gets`, and where it ends; None if it is not complete.
+    """Parse a `gets` response into (items, end offset). Return None if it is incomplete.
 
     Raises:
-        StoreRefused: no memcached answers so, or it was started without CAS ids, or wants a password.
-        ValueError: the server could not do what it was asked.
+        StoreRefused: The server is not memcached, has CAS disabled, or requires a password.
+        ValueError: The server reported an error.
     """
     items = dict[bytes, CachedItem]()
     while not received.startswith(b"END\r\n", begin):
@@ -82,7 +81,7 @@ def items_in(received: bytes, begin: int = 0) -> tuple[Items, int] | None:
             return None
         key, flags, size, cas = head.groups()
         if cas == NO_CAS:
-            raise StoreRefused("it was started with -C, so it cannot compare versions: start it without -C")
+            raise StoreRefused("it runs with -C, which disables compare-and-swap. Restart it without -C")
         data, end = head.end(), head.end() + int(size)
         if len(received) < end + 2:
             return None
@@ -92,18 +91,17 @@ def items_in(received: bytes, begin: int = 0) -> tuple[Items, int] | None:
 
 
 def format_item_response(key: bytes, item: CachedItem) -> bytes:
-    """Return what the server answers for one item."""
+    """Return one item as it appears in a `gets` response."""
     return b"VALUE %b %d %d %b\r\n%b\r\n" % (key, item.flags, len(item.data), item.cas, item.data)
 
 
 def swapped_in(received: bytes, begin: int, key: bytes, data: bytes) -> tuple[bytes | None, Items, int] | None:
-    """Return what became of a `swap`, the items after it, and where the answer ends; None if it is not complete.
+    """Parse a `swap` response into (CAS ID, items, end offset). Return None if it is incomplete.
 
-    What became of it is the CAS id of our write. It is None if `data` was not written and never will be, and `NO_CAS`
-    if it was written, and somebody has written after us.
+    The CAS ID is None if the write was rejected, and `NO_CAS` if it succeeded but was already overwritten.
 
     Raises:
-        StoreRefused, ValueError: as for `items_in`. Then nobody knows what became of the swap.
+        StoreRefused, ValueError: As for `items_in`. The outcome of the swap is then unknown.
     """
     line = _line_in(received, begin)
     if line and line not in _STORED:
@@ -119,7 +117,7 @@ def swapped_in(received: bytes, begin: int, key: bytes, data: bytes) -> tuple[by
 
 
 def _line_in(received: bytes, begin: int) -> bytes:
-    """Return the line that begins there; nothing if it is not complete."""
+    """Return the line at this offset, or empty bytes if it is incomplete."""
     end = received.find(b"\r\n", begin, begin + _LONGEST_LINE) + 2
     if end < 2 and len(received) - begin >= _LONGEST_LINE:
         raise unexpected(received[begin:])
@@ -127,15 +125,15 @@ def _line_in(received: bytes, begin: int) -> bytes:
 
 
 def unexpected(line: bytes) -> ValueError:
-    """Return the error for a line that answers nothing that we ask."""
+    """Return the exception for an unexpected response line."""
     if line.startswith(b"CLIENT_ERROR unauthenticated"):
-        return StoreRefused("it wants a password: memcached://user:password@host")
+        return StoreRefused("it requires a password. Use memcached://user:password@host")
     if line.startswith(b"SERVER_ERROR object too large"):
-        return StoreRefused("it takes no item of this size: start it with a larger -I")
+        return StoreRefused("the item exceeds its size limit. Restart it with a larger -I")
     if line.startswith(b"SERVER_ERROR out of memory"):
-        return ValueError("it is out of memory: give it more, with -m")
+        return ValueError("it is out of memory. Restart it with a larger -m")
     if line.startswith(LIMIT_RESPONSE):
         return ValueError(AT_CONNECTION_LIMIT)
     if line.startswith(b"SERVER_ERROR "):
-        return ValueError(f"it says {line[:60].rstrip()!r}")
-    return StoreRefused(f"no memcached would answer {line[:60]!r}")
+        return ValueError(f"it returned {line[:60].rstrip()!r}")
+    return StoreRefused(f"{line[:60]!r} is not a memcached response")

@@ -1,4 +1,4 @@
-"""Cells in memcached, by its ordinary commands. Each server has one connection (`memcached_server`)."""
+"""Registers for one memcached server, and for several servers that shard the leases between them."""
 
 import contextlib
 import hashlib
@@ -33,14 +33,13 @@ LONGEST_LOGIN = 255
 DATA_LOSS_STATS = {b"cmd_flush", b"evictions", b"store_no_memory", b"store_too_large", b"slab_reassign_busy_deletes"}
 
 AHEAD = 3
-"""The counter `uptime` is ahead of the server's age by less than so many seconds.
+"""Upper bound on how far the `uptime` counter overstates the server's age.
 
-It begins at 2. Each tick adds the difference of two times, both rounded down to whole seconds. A late tick, on a busy
-machine or after a pause, may fall into the next second. Then it adds one second more than have passed.
+The counter starts at 2, and is computed from times truncated to whole seconds, so a late tick can add one more.
 """
 
 TRIES = 6
-"""How many more connections tell whether there is another server behind the same address."""
+"""Connections to open when checking for several servers behind one address."""
 MAX_BALANCER_PROBES = 24
 """Connections to open in total once two servers have responded, to tell a load balancer from a restart."""
 STATS_ATTEMPTS = 3
@@ -50,12 +49,12 @@ T = TypeVar("T")
 
 
 def has_returned(lives: Sequence[str]) -> bool:
-    """Return whether a life was seen again after another one. A server that restarts never has an earlier one again."""
+    """Return whether an epoch recurs after a different one, which a single restarting server never causes."""
     return len([*itertools.groupby(lives)]) > len({*lives})
 
 
 class MemcachedRegister(BatchRegister):
-    """Cells in one memcached server."""
+    """Stores cells in one memcached server, over one connection shared by all threads."""
 
     batch_size = MANY
 
@@ -79,13 +78,13 @@ class MemcachedRegister(BatchRegister):
 
     @property
     def servers(self) -> list["MemcachedRegister"]:
-        """Itself, as the only server of this store."""
+        """This register alone, mirroring `ShardedRegister.servers`."""
         return [self]
 
     def _use(self, work: Callable[..., T], *args: Any) -> T:
-        """Return `work(connection, *args)`. One thread at a time does this."""
+        """Return `work(connection, *args)` under the lock, connecting if needed. Raises `StoreUnavailable`."""
         if self._forked():
-            # We are a forked child. The socket belongs to our parent, and its lock may be held for ever.
+            # The socket belongs to the parent, and the inherited lock may never be released.
             self._begin()
         with self._lock:
             try:
@@ -97,16 +96,16 @@ class MemcachedRegister(BatchRegister):
                     self._checked = True
                 return work(connection, *args)
             except BaseException as exc:
-                # Also after Ctrl-C: an answer that is still on its way must not be taken for that of the next command.
+                # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
                 self._drop()
                 if not isinstance(exc, OSError | ValueError | MemcacheError):
                     raise
-                said = isinstance(exc, MemcacheServerError) and exc.args  # pymemcache leaves out the first word
-                error = unexpected(b"SERVER_ERROR %b" % said[0]) if said else exc
+                detail = isinstance(exc, MemcacheServerError) and exc.args  # pymemcache strips the SERVER_ERROR prefix
+                error = unexpected(b"SERVER_ERROR %b" % detail[0]) if detail else exc
                 refused = isinstance(error, StoreRefused)
-                trouble = "cannot be used" if refused else "did not answer"
-                why = str(error) or type(error).__name__
-                raise StoreUnavailable(f"memcached at {self.address} {trouble}: {why}", permanent=refused) from exc
+                problem = "cannot be used" if refused else "is unavailable"
+                reason = str(error) or type(error).__name__
+                raise StoreUnavailable(f"memcached at {self.address} {problem}: {reason}", permanent=refused) from exc
 
     def _connect(self, host: str) -> ServerConnection:
         return ServerConnection(self.access, host, self.port, self.timeout)
@@ -124,21 +123,21 @@ class MemcachedRegister(BatchRegister):
                     raise
             else:
                 return connection
-        raise StoreRefused("proxies without `stats`, such as twemproxy, are unsupported: connect to memcached directly")
+        raise StoreRefused("proxies without `stats`, such as twemproxy, are unsupported. Connect to memcached directly")
 
     def _refuse_balancer(self, connection: ServerConnection) -> ServerConnection:
-        """Refuse a name or an address that leads to any of several servers: each of them would have a leader.
+        """Reject an address that load-balances across servers, since each server would elect its own leader.
 
-        A service of Kubernetes with several pods does so. Return the connection to go on with. There is one at a time,
-        since a server has a limit, and many processes may start at the same moment.
+        A Kubernetes service with several pods is the usual case. Probes use one connection at a time, because many
+        processes may start together and the server limits connections. Return the connection to use afterwards.
 
         Raises:
-            StoreRefused: it does so now. With two randomly chosen servers, one process in 64 does not notice it.
+            StoreRefused: Several servers responded. With two servers picked at random, 1 process in 64 misses this.
         """
         lives = [connection.life]
         self._drop()
         hosts = [self.host]
-        # A certificate may name the host alone, and `localhost` always means 127.0.0.1 to us.
+        # A certificate may only be valid for the host name, and we always map `localhost` to 127.0.0.1.
         if not (self.access.tls or self.access.path or self.host == "localhost"):
             hosts = sorted(
                 {str(info[4][0]) for info in socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)}
@@ -155,11 +154,10 @@ class MemcachedRegister(BatchRegister):
                     silent.add(host)
         connection = self._connection = self._connect(self.host)
         if has_returned([*lives, connection.life]):
-            raise StoreRefused("several memcacheds answer there, and each would have a leader: run one, or name each")
+            raise StoreRefused("several memcacheds share this address and would each elect a leader. List each server")
         return connection
 
     def _has_news(self) -> bool:
-        """Return whether there is something to read, or the server has closed the connection."""
         return self._connection is not None and is_readable(self._connection.socket)
 
     def _drop(self) -> None:
@@ -168,47 +166,47 @@ class MemcachedRegister(BatchRegister):
             connection.close()
 
     def identity(self) -> str:
-        """Return a random name that the server keeps. After a restart it has another one."""
+        """Return a random ID stored on the server. It changes when the server restarts."""
         return self._use(ServerConnection.identity)
 
     def read(self, name: str) -> Cell | None:
-        """Return the item, or None."""
+        """Return the cell, or None if it does not exist."""
         return self._use(ServerConnection.read, name)
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Ask for all of them at once."""
+        """Read the cells in one request."""
         return self._use(ServerConnection.read_batch, names)
 
     def versions_batch(self, names: Sequence[str]) -> list[LifeVersion | None]:
-        """Ask for all of them at once."""
+        """Read the versions in one request."""
         return self._use(ServerConnection.versions, names)
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[LifeVersion | None]) -> None:
-        """Send all commands in one write, and read all answers."""
+        """Pipeline the swaps in one round trip."""
         begin = len(answers)
         self._use(ServerConnection.swap, swaps, answers)
         self._list([swap.name for swap, answer in zip(swaps, answers[begin:], strict=False) if answer])
 
     def swap(self, name: str, data: bytes, expected: LifeVersion | None) -> LifeVersion | None:
-        """Do what `swap_many` does with this one swap, but more quickly."""
+        """Compare and swap one cell, without the overhead of a batch."""
         version = self._use(ServerConnection.swap_one, name, data, expected)
         if version:
             self._list([name])
         return version
 
     def _list(self, names: Iterable[str]) -> None:
-        """Have the server list these names, for `names`."""
+        """Add names to the server's index, which backs `names`."""
         if due := self._listed.due(name for name in names if name.isprintable()):
-            with contextlib.suppress(StoreUnavailable):  # the swap itself has landed
+            with contextlib.suppress(StoreUnavailable):  # the swap itself has succeeded
                 if not self._use(ServerConnection.add_names, due):
                     self._listed.try_again(due)
 
     def keep(self, name: str, data: bytes, seconds: float) -> None:
-        """Write data that are no lease over whatever is there. The server drops them after so many seconds."""
+        """Unconditionally store data that is not a lease, expiring after `seconds`."""
         self._use(ServerConnection.keep, name, data, seconds)
 
     def remembers(self, seconds: float) -> bool:
-        """Return whether the server has been up for longer, and has counted no loss since it started."""
+        """Return whether the server has been up for longer than `seconds` and has never dropped an item."""
         self._loss_reason = reason = _loss_reason(self._use(ServerConnection.stats), seconds)
         return not reason
 
@@ -225,9 +223,9 @@ class MemcachedRegister(BatchRegister):
             )
 
     def names(self) -> list[str]:
-        """Return the names of the cells that were written lately. memcached cannot list its keys, so we keep a list.
+        """Return the names of recently written cells, from our own index: memcached cannot list its keys.
 
-        It lacks what only version 0.2.0 and earlier have written, and for up to an hour what the server has lost.
+        Releases up to 0.2.0 do not index their cells. If the server loses the index, it takes up to an hour to refill.
         """
         return self._use(ServerConnection.names)
 
@@ -251,10 +249,9 @@ def _loss_reason(stats: dict[bytes, Any], seconds: float) -> str:
 
 
 class ShardedRegister(FullRegister):
-    """Several memcached servers, each of which keeps its share of the names.
+    """Shards cells across several memcached servers by rendezvous hashing.
 
-    A name belongs to the server for which the hash of both is the highest (rendezvous hashing). It stays there when
-    that server is down: no leader is better than two.
+    A cell does not move when its server is down: having no leader is safer than having two.
     """
 
     def __init__(self, servers: list[MemcachedRegister]) -> None:
@@ -265,23 +262,23 @@ class ShardedRegister(FullRegister):
         return ",".join(sorted(server.identity() for server in self.servers))
 
     def shard(self, name: str) -> MemcachedRegister:
-        """Return the server that keeps `name`. It depends on the address alone, not on TLS or a password."""
+        """Return the server that owns `name`. Only addresses affect the choice, not TLS or passwords."""
         return max(self.servers, key=lambda s: hashlib.sha256(f"{s.address} {name}".encode()).digest())
 
     def read(self, name: str) -> Cell | None:
-        """Ask the server that keeps `name`."""
+        """Read the cell from its server."""
         return self.shard(name).read(name)
 
     def version(self, name: str) -> Any | None:
-        """Ask the server that keeps `name`."""
+        """Read the version from its server."""
         return self.shard(name).version(name)
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
-        """Ask each server for what it keeps."""
+        """Read the cells, batched by server."""
         return self._ask_each(names, MemcachedRegister.read_many)
 
     def versions(self, names: Sequence[str]) -> list[Any | None]:
-        """Ask each server for what it keeps."""
+        """Read the versions, batched by server."""
         return self._ask_each(names, MemcachedRegister.versions)
 
     def _ask_each(self, names: Sequence[str], ask: Callable[[MemcachedRegister, list[str]], list[T]]) -> list[T]:
@@ -292,11 +289,11 @@ class ShardedRegister(FullRegister):
         return [found[name] for name in names]
 
     def swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
-        """Swap on the server that keeps `name`."""
+        """Compare and swap on the cell's server."""
         return self.shard(name).swap(name, data, expected)
 
     def swap_many(self, swaps: Sequence[Swap]) -> list[Any | StoreUnavailable | None]:
-        """Swap on each server the cells that it keeps. If one does not answer, the others still do."""
+        """Swap the cells, batched by server. An unavailable server fails only its own swaps."""
         answers: dict[int, Any] = {}
         for server in self.servers:
             mine = [number for number, swap in enumerate(swaps) if self.shard(swap.name) is server]
@@ -304,11 +301,11 @@ class ShardedRegister(FullRegister):
         return [answers[number] for number in range(len(swaps))]
 
     def remembers(self, seconds: float) -> bool:
-        """Return whether all servers remember that long."""
+        """Return whether no server can have lost a cell in the last `seconds`."""
         return all(server.remembers(seconds) for server in self.servers)
 
     def names(self) -> list[str]:
-        """Return the names that all servers list."""
+        """Return the indexed names of all servers."""
         return sorted(name for server in self.servers for name in server.names())
 
     def close(self) -> None:
@@ -320,10 +317,10 @@ class ShardedRegister(FullRegister):
 def connect(parts: SplitResult, options: dict[str, str]) -> Register:
     """Return the register for `//[user:password@]host[:port][,host[:port]…]` or `//[user:password@]/path.sock`.
 
-    Each answer may take `timeout` seconds. `memcacheds` is TLS, with the files `ca`, `cert` and `key`.
+    The `memcacheds` scheme enables TLS, with the options `ca`, `cert` and `key`.
 
     Raises:
-        ValueError: an address or an option makes no sense; the message names it, without the password.
+        ValueError: An address or option is invalid. The message never contains the password.
     """
     timeout = timeout_of(options)
     login, hosts = _login(parts)
@@ -331,10 +328,10 @@ def connect(parts: SplitResult, options: dict[str, str]) -> Register:
     if parts.scheme == "memcacheds":
         tls = Files(*(options.pop(name, "") for name in ("ca", "cert", "key")))
         if tls.key and not tls.cert:
-            raise ValueError("key= needs cert=, the certificate to which it belongs")
+            raise ValueError("key= requires cert=")
     if not hosts and parts.path.strip("/"):
         if tls:
-            raise ValueError("there is no TLS on a socket of this machine: write memcached://")
+            raise ValueError("TLS is not supported on a Unix socket. Use memcached://")
         check_local_sockets()
         return MemcachedRegister("", 0, timeout, ServerAccess(unquote(parts.path), login))
     access = ServerAccess("", login, tls)
@@ -343,20 +340,12 @@ def connect(parts: SplitResult, options: dict[str, str]) -> Register:
 
 
 def timeout_of(options: dict[str, str]) -> float:
-    """Take the option `timeout` and return it, or its default.
-
-    Raises:
-        ValueError: it makes no sense.
-    """
+    """Remove the `timeout` option and return it in seconds. Raises ValueError."""
     return pop_timeout(options, 0.5)
 
 
 def addresses_of(hosts: str) -> list[tuple[str, int]]:
-    """Return the servers that a URL names.
-
-    Raises:
-        ValueError: one of them makes no sense; the message names it.
-    """
+    """Parse a comma-separated list of `host[:port]`. Raises ValueError."""
     return [address(part, DEFAULT_PORT) for part in hosts.split(",")]
 
 
@@ -364,14 +353,14 @@ def _login(parts: SplitResult) -> tuple[bytes, str]:
     """Return the login for `ServerAccess`, and the hosts."""
     known, at, hosts = parts.netloc.rpartition("@")
     if "@" in parts.path and not at:
-        raise ValueError("a / in a password is written %2F")
+        raise ValueError("a / in a password must be encoded as %2F")
     user, _, password = known.partition(":")
     user, password = unquote(user), unquote(password)
     if not at:
         return b"", hosts
     login = f"{user} {password}".encode()
     if not all(each and each.isprintable() and " " not in each for each in (user, password)):
-        raise ValueError("a user and a password without spaces are wanted, as in memcached://user:password@host")
+        raise ValueError("expected a user and a password without spaces, as in memcached://user:password@host")
     if len(login) > LONGEST_LOGIN:
-        raise ValueError(f"user and password have more than {LONGEST_LOGIN - 1} bytes")
+        raise ValueError(f"the user and password together exceed {LONGEST_LOGIN - 1} bytes")
     return login, hosts

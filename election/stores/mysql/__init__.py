@@ -1,4 +1,4 @@
-"""Cells in a table of MySQL 8.0 or later, or MariaDB 10.5 or later."""
+"""The MySQL store (MySQL 8.0 or MariaDB 10.5, or later). Start at `register.py`."""
 
 from urllib.parse import SplitResult
 
@@ -10,25 +10,23 @@ __all__ = ["MySQLRegister", "access", "connect"]
 
 DEFAULT_PORT = 3306
 MODES = ("DISABLED", "PREFERRED", "REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY")
-"""What `ssl-mode` may be. They mean what they mean for MySQL's own programs."""
+"""Values of `ssl-mode`, with the same meanings as in the `mysql` client."""
 NAMES = {"ssl_ca": "ca", "ssl_cert": "cert", "ssl_key": "key", "ssl_mode": "ssl-mode"}
-"""What SQLAlchemy and PyMySQL call our options."""
+"""SQLAlchemy's and PyMySQL's names for our options."""
 
 
 def connect(parts: SplitResult, options: dict[str, str]) -> MySQLRegister:
-    """Return the register for a URL; raise ValueError as `access` does."""
+    """Return the register for a URL. Raises ValueError if it is invalid."""
     return MySQLRegister(*access(parts, options))
 
 
 def access(parts: SplitResult, options: dict[str, str]) -> tuple[EnsembleSettings, str, str]:
-    """Return how to connect to `//[user:password@]host[:port][,host[:port]…][/database]`.
-
-    That is the settings, the path of a socket on this machine, and one of `MODES`.
+    """Parse `//[user:password@]host[:port][,host[:port]…][/database]` into (settings, socket path, SSL mode).
 
     Raises:
-        ValueError: an address or an option makes no sense; the message names it.
+        ValueError: An address or option is invalid.
     """
-    options.pop("charset", None)  # it changes nothing for us, and stands in many URLs
+    options.pop("charset", None)  # common in URLs, and irrelevant to binary columns
     for name in NAMES.keys() & options.keys():
         options[NAMES[name]] = options.pop(name)
     path, tls, mode = options.pop("socket", ""), options.pop("ssl", "false"), options.pop("ssl-mode", "").upper()
@@ -36,15 +34,15 @@ def access(parts: SplitResult, options: dict[str, str]) -> tuple[EnsembleSetting
         check_local_sockets()
         who, at, host = parts.netloc.rpartition("@")
         if host not in ("", "localhost"):
-            raise ValueError(f"socket={path} is of this machine: leave out {host}")
+            raise ValueError(f"socket={path} is local. Remove the host {host}")
         parts = parts._replace(netloc=f"{who}{at}localhost")
     if tls not in ("true", "false"):
-        raise ValueError(f"ssl={tls} is neither true nor false")
+        raise ValueError(f"ssl={tls} is invalid. Use true or false")
     if mode and mode not in MODES:
-        raise ValueError(f"ssl-mode={mode} is none of {', '.join(MODES)}")
+        raise ValueError(f"ssl-mode={mode} is invalid. Use one of {', '.join(MODES)}")
     settings = settings_of(parts, options, DEFAULT_PORT)
     if "/" in settings.prefix:
-        raise ValueError(f"{settings.prefix!r} is no name of a database")
+        raise ValueError(f"{settings.prefix!r} is not a database name")
     if mode == "REQUIRED" and settings.ca:
         mode = "VERIFY_CA"
     return settings, path, mode or ("VERIFY_IDENTITY" if settings.tls or tls == "true" else "PREFERRED")

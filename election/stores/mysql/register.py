@@ -1,13 +1,13 @@
-"""Cells in a table of MySQL or MariaDB.
+"""A register in a MySQL or MariaDB table.
 
-**A swap is one statement about one row**, which compares the row's version. If another transaction has just changed the
-row, the statement waits until that has ended, and then compares the version that the row has now.
+**A swap is a single-row statement** that compares the row's version. After a concurrent write, the statement waits for
+that transaction and compares the new version.
 
-**Each call is one message, and one transaction**, which is sent once. Values are in it as hexadecimal digits, so
-neither the encoding nor `sql_mode` can change them.
+**Each call is one message and one transaction**, sent exactly once. Values are hex-encoded, so neither the character
+set nor `sql_mode` can alter them.
 
-**What others see may not be on the disk yet**, and with some settings not even what was confirmed is. A crash undoes
-it. For this reason another generation begins with each start of the server.
+**A visible commit may not be durable yet**, and with some settings neither is an acknowledged one. A crash can undo it,
+so every server start begins a new generation.
 """
 
 import re
@@ -32,28 +32,27 @@ COLUMNS = {("name", "varbinary(255)", "PRI"), ("data", "blob", ""), ("version", 
 T = TypeVar("T")
 OLDEST = {"MySQL": (8, 0), "MariaDB": (10, 5)}
 
-# The row without a name has the identity of the store, and the server that was the last to be its primary. No lease has
-# an empty name. Whenever another server is the primary, this row is written, and has another version.
+# The metadata row has an empty name, which no lease has. It holds the store's identity and the last known primary, and
+# is rewritten with a new version whenever the primary changes.
 _MAIN = "SELECT data, version FROM politics_cells WHERE name = x''"
 _SERVER = "CONCAT_WS('/', @@server_id, @@hostname, @@port)"
 _OURS = "WHERE table_schema = DATABASE() AND table_name = 'politics_cells'"
-# A hash of what changes when an old state may have come back.
+# A hash of everything that changes when the data may have been rolled back:
 #
-# - The server and its start: UUID_SHORT() begins with the time of the start in seconds, and this part of UUID() is
-#   chosen anew then. (After 16 million calls of UUID_SHORT() the next second begins, which does no harm.)
-# - Whether it is a replica, which may be behind: what was read there does not count after a promotion.
-# - The version of the row without a name: it tells that another server was the primary meanwhile, or that the table was
-#   emptied.
-# - When the table was made, as a reloaded dump does.
+# - The server and its start. UUID_SHORT() begins with the start time in seconds, and this part of UUID() is chosen at
+#   startup. (16 million UUID_SHORT() calls carry into the time, which harmlessly starts a new generation.)
+# - Whether the server is a replica. A replica may lag, so versions read from it are invalid after a promotion.
+# - The metadata row's version, which reveals an interim primary or a truncated table.
+# - The table's creation time, which reveals a reloaded dump.
 #
-# The statement opens the table, so nobody can replace that before our transaction ends. It is no SET, which would lock
-# the row.
+# The statement opens the table, so it cannot be replaced before the transaction ends. It uses SELECT INTO because SET
+# would lock the row.
 _GENERATION = (
     f"SELECT LEFT(SHA2(CONCAT_WS('/', {_SERVER}, UUID_SHORT() >> 24, SUBSTR(UUID(), 20, 4), "
     "@@read_only, (SELECT HEX(version) FROM politics_cells WHERE name = x''), "
     f"(SELECT UNIX_TIMESTAMP(create_time) FROM information_schema.tables {_OURS})), 256), 16) INTO @politics_generation"
 )
-# Clusters in which several servers are written at the same time: Galera, and MySQL's Group Replication.
+# Detects multi-primary clusters: Galera and MySQL Group Replication.
 _SEVERAL = (
     "SHOW VARIABLES WHERE (variable_name = 'wsrep_on' AND value = 'ON') "
     "OR (variable_name = 'group_replication_single_primary_mode' AND value = 'OFF')"
@@ -61,12 +60,12 @@ _SEVERAL = (
 
 
 class MySQLRegister(SessionRegister[MySQLSession]):
-    """Cells in the table `politics_cells` of one database. The table is made if it is missing.
+    """Stores cells in the `politics_cells` table, creating it if needed.
 
     Args:
-        settings: the servers, of which one at a time is the primary; the database (`prefix`), the user, the time limit.
-        path: the socket of a server on this machine.
-        tls: the mode of TLS, as MySQL's own programs call it.
+        settings: The servers (one of which is the primary), database (`prefix`), credentials and timeout.
+        path: A Unix socket to use instead of the servers.
+        tls: The `ssl-mode`.
     """
 
     def __init__(self, settings: EnsembleSettings, path: str = "", tls: str = "PREFERRED") -> None:
@@ -85,11 +84,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         return MySQLSession(self._settings, place, self._path, self._tls)
 
     def _check(self, session: MySQLSession, place: object) -> None:
-        """Make the table and its first row if they are missing. Refuse a server or a table that cannot be used.
-
-        Raises:
-            StoreUnavailable: the message says why.
-        """
+        """Create the table and metadata row if missing. Raise `StoreUnavailable` for an unsuitable server or table."""
         number, read_only, server, engine, columns = _state(session)
         if engine is None and not read_only:
             session.ask(TABLE)
@@ -98,10 +93,10 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         version = tuple(map(int, re.findall(r"\d+", number)[:2]))
         oldest = ".".join(map(str, OLDEST[kind]))
         reasons = [
-            (version < OLDEST[kind], f"is {kind} {number}: use {oldest} or later"),
-            (read_only, "is read-only, as a replica is: name the primary, or all servers"),
-            (columns != COLUMNS, f"has a politics_cells that is not ours: drop or rename it, or make it so: {TABLE}"),
-            (engine != "InnoDB", f"keeps politics_cells in {engine}, which has no transactions: use InnoDB"),
+            (version < OLDEST[kind], f"is {kind} {number}. Use {oldest} or later"),
+            (read_only, "is read-only, probably a replica. Connect to the primary, or list all servers"),
+            (columns != COLUMNS, f"has an incompatible politics_cells table. Drop or rename it. Expected: {TABLE}"),
+            (engine != "InnoDB", f"stores politics_cells in {engine}, which has no transactions. Use InnoDB"),
         ]
         for wrong, text in reasons:
             if wrong:
@@ -113,7 +108,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
             session.ask(_write(b"", data, secrets.token_bytes(8), rows[0][1] if rows else None))
 
     def _ask(self, *statements: str) -> list[tuple[int, Sequence[Row]]]:
-        """Do these statements in one transaction that knows its generation, and return what came of them."""
+        """Run the statements in one transaction that first sets `@politics_generation`, and return their results."""
         with self._use() as session:
             return session.ask(_GENERATION, *statements)[1:]
 
@@ -122,25 +117,25 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         return self._found(generation, b"")[0]
 
     def identity(self) -> str:
-        """Return a random name, kept in a row of the table."""
+        """Return a random ID stored in the table."""
         ((_, rows),) = self._ask(_MAIN)
         return store_identity("mysql", rows[0][0].partition(b" ")[0] if rows else b"")
 
     def read(self, name: str) -> Cell | None:
-        """Return the row, or None."""
+        """Return the cell, or None if it does not exist."""
         return self.read_batch([name])[0]
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Return the rows, which one statement reads."""
-        # Data that are too long for a cell need not be read to their end.
+        """Read the cells in one statement."""
+        # One byte over the limit is enough to detect an oversized cell.
         return self._rows(names, f"SUBSTR(data, 1, {MAX_CELL_BYTES + 1})", lambda version, data: Cell(data, version))
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
-        """Return the versions of the rows, which one statement reads."""
+        """Read the versions in one statement."""
         return self._rows(names, "NULL", lambda version, _: version)
 
     def _rows(self, names: Sequence[str], column: str, made: Callable[[Version, Any], T]) -> list[T | None]:
-        """Return what `made` makes of the version and a column of each row; None where there is no row."""
+        """Return `build(version, column)` for each name, or None where the row is missing."""
         keys = ", ".join(_bytes(name.encode()) for name in names)
         ((_, rows),) = self._ask(
             f"SELECT name, @politics_generation, version, {column} FROM politics_cells WHERE name IN ({keys})"
@@ -149,8 +144,8 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         return [found.get(name.encode()) for name in names]
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
-        """Do the swaps in one transaction. Each succeeds or is refused by itself, unless nothing is known of any."""
-        # Each transaction locks its rows in the order of their names, so hardly ever do two wait for each other.
+        """Run the swaps in one transaction. They succeed independently, but an error leaves all outcomes unknown."""
+        # Locking rows in name order makes deadlocks rare.
         order = sorted(range(len(swaps)), key=lambda number: swaps[number].name.encode())
         versions = [secrets.token_bytes(8) for _ in swaps]
         found: list[Version | None] = [None] * len(swaps)
@@ -166,7 +161,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         answers += found
 
     def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
-        """Remove the rows in one transaction, which locks them in the order of their names, as `swap_batch` does."""
+        """Delete the unchanged rows in one transaction, locking them in name order."""
         order = sorted((name.encode(), version) for name, version in cells)
         try:
             done = self._ask(*(f"DELETE FROM politics_cells {_unchanged(*each)}" for each in order))
@@ -175,13 +170,13 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         return sum(changed for changed, _ in done)
 
     def names(self) -> Iterable[str]:
-        """Return all names, sorted."""
+        """Return all lease names, sorted."""
         ((_, rows),) = self._ask("SELECT name FROM politics_cells")
         return lease_names(row[0] for row in rows)
 
 
 def _state(session: MySQLSession) -> tuple[str, bool, str, str | None, set[Row]]:
-    """Return the server's version, whether it is read-only, its name, and the engine and the columns of our table."""
+    """Return the server's version, read-only flag and name, and the table's engine and columns."""
     (_, ((number, read_only, server, engine),)), (_, columns) = session.ask(
         f"SELECT VERSION(), @@read_only, {_SERVER}, (SELECT engine FROM information_schema.tables {_OURS})",
         f"SELECT column_name, column_type, column_key FROM information_schema.columns {_OURS}",
@@ -190,12 +185,12 @@ def _state(session: MySQLSession) -> tuple[str, bool, str, str | None, set[Row]]
 
 
 def _bytes(raw: bytes) -> str:
-    """Return bytes as SQL."""
+    """Return an SQL literal for `raw`."""
     return f"x'{raw.hex()}'"
 
 
 def _write(key: bytes, data: bytes, version: bytes, expected: bytes | None) -> str:
-    """Return the statement that writes a row over the version `expected`, or a new one. It then changes one row."""
+    """Return an UPDATE of version `expected`, or an INSERT if it is None. On success it changes one row."""
     if expected is None:
         return (
             f"INSERT INTO politics_cells (name, data, version) VALUES ({_bytes(key)}, {_bytes(data)}, "
@@ -209,7 +204,7 @@ def _where(key: bytes, version: bytes) -> str:
 
 
 def _unchanged(key: bytes, expected: Version) -> str:
-    """Return the condition that a row still has a version, in a transaction that knows its generation."""
+    """Return a WHERE clause that matches the row only at version `expected`. Needs `@politics_generation`."""
     generation, version = expected
     return f"{_where(key, version)} AND @politics_generation = '{generation}'"
 

@@ -1,7 +1,4 @@
-"""Sessions with MySQL or MariaDB, over PyMySQL.
-
-Each message is sent once, and each wait for an answer has a limit.
-"""
+"""MySQL and MariaDB sessions, built on PyMySQL. Messages are never resent, and every wait has a timeout."""
 
 import socket
 import ssl
@@ -20,40 +17,39 @@ from election.stores.urls import HOSTNAME_MISMATCH_HINT
 
 Row = tuple[Any, ...]
 
-# Errors that last: a wrong user, password, host, database or way to log in, a missing right, a column or a table of
-# another shape, a binary log that cannot have what we write, no TLS where the server wants it.
+# Permanent errors: a wrong user, password, host, database or auth plugin, a missing privilege, an incompatible table or
+# binlog format, or a server that requires TLS.
 _PERMANENT = {
     1044, 1045, 1049, 1054, 1130, 1142, 1143, 1251, 1524, 1665, 1698, 1820, 1862, 2026, 2059, 3118, 3159, 4151,
 }  # fmt: skip
-_LOCKED = "somebody has locked politics_cells, as mysqldump does without --single-transaction"
+_LOCKED = "another session has locked politics_cells, as mysqldump does without --single-transaction"
 _ADVICE = {
     1129: "flush the server's host cache, and raise max_connect_errors or set skip_name_resolve",
-    1142: "it takes SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE while it is missing",
-    1205: f"{_LOCKED}: let that transaction end",
+    1142: "grant SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE to create it",
+    1205: f"{_LOCKED}. End that transaction",
     1665: "set binlog_format to ROW or MIXED",
     3159: "add ca=/path/ca.pem or ssl=true to the URL",
 }
-# The whole transaction was rolled back, and none of it will ever land: a deadlock, or in Galera a write on another node
-# that was first (1213); a row that has changed since the transaction began (1020); the same as 1213 in MySQL's Group
-# Replication (3101).
+# Errors that roll back the whole transaction: a row changed since it began (1020), a deadlock or Galera write conflict
+# (1213), and a Group Replication conflict (3101).
 _ROLLED_BACK = {1020, 1213, 3101}
 
 
 class RolledBack(StoreUnavailable):
-    """The store has undone the whole transaction, since others were first. Nothing of it has landed, or ever will."""
+    """The transaction lost a conflict and was rolled back, so it definitely had no effect."""
 
 
 class MySQLSession:
-    """One connection to one server, which is used by one thread at a time.
+    """A connection to one server. Not thread-safe.
 
     Args:
-        settings: the user, the password, the database (`prefix`), the time limit, and the files for TLS.
-        place: host and port.
-        path: the socket of a server on this machine, instead of `place`.
-        tls: the mode of TLS, as MySQL's own programs call it.
+        settings: Credentials, database (`prefix`), timeout and TLS files.
+        place: Host and port.
+        path: A Unix socket to use instead of `place`.
+        tls: The `ssl-mode`.
 
     Raises:
-        StoreUnavailable: so do all methods. Close the session then.
+        StoreUnavailable: Also raised by every method, after which the session must be closed.
     """
 
     def __init__(self, settings: EnsembleSettings, place: tuple[str, int], path: str, tls: str) -> None:
@@ -63,7 +59,7 @@ class MySQLSession:
             self._mysql, self._fileno = open_connection(
                 settings, place, path, tls, conv={}, client_flag=CLIENT.MULTI_STATEMENTS, autocommit=None
             )
-            # The server gives up before we do, or soon after us. So no session is left waiting for a lock.
+            # The server times out at about the same time as we do, so abandoned sessions do not wait for locks.
             wait = max(1, int(timeout * 0.9))
             self._mysql.query("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
             self._mysql.query(f"SET SESSION innodb_lock_wait_timeout = {wait}, lock_wait_timeout = {wait}")
@@ -75,15 +71,15 @@ class MySQLSession:
         return self._fileno
 
     def ask(self, *statements: str) -> list[tuple[int, Sequence[Row]]]:
-        """Do these statements in one transaction. Return for each how many rows it changed, and the rows that it found.
+        """Run the statements as one transaction in a single message. Return (rows changed, rows found) for each.
 
-        They are one message. After an error the server does no more of it, and `close` undoes what it has done.
+        After an error the server skips the remaining statements, and `close` rolls back the earlier ones.
 
         Raises:
-            RolledBack: nothing of it has landed, or ever will.
+            RolledBack: The transaction definitely had no effect.
         """
-        # A proxy that lets replicas answer what begins with SELECT sends this to the primary. The end of the
-        # transaction is spelled out, since `completion_type` may be set to something else.
+        # START TRANSACTION makes a read/write-splitting proxy choose the primary. The COMMIT options override any
+        # `completion_type` setting.
         message = "; ".join(["START TRANSACTION", *statements, "COMMIT AND NO CHAIN NO RELEASE"])
         found = []
         try:
@@ -96,7 +92,7 @@ class MySQLSession:
         return found[:-1]
 
     def close(self) -> None:
-        """End the session. A statement that is under way may still be done."""
+        """Close the session. A statement in flight may still commit."""
         if self._mysql.open:
             self._mysql.close()
 
@@ -106,12 +102,9 @@ class MySQLSession:
         lasts = code in _PERMANENT or isinstance(exc, StoreRefused) or "certificate verify failed" in text
         advice = HOSTNAME_MISMATCH_HINT if "mismatch, certificate" in text else _ADVICE.get(code, "")
         if code == CR.CR_SERVER_LOST and "timed out" in text:
-            advice = f"it is busy or cut off, or {_LOCKED}"
+            advice = f"the server is overloaded or unreachable, or {_LOCKED}"
         if isinstance(exc, RuntimeError):  # PyMySQL needs a library to encrypt the password
-            lasts, advice = (
-                True,
-                "install it with pip. With TLS, which ssl=true or ca= asks for, cryptography is not needed",
-            )
+            lasts, advice = True, "install it with pip, or enable TLS with ssl=true or ca=, which needs no cryptography"
         kind = RolledBack if code in _ROLLED_BACK else StoreUnavailable
         said = f"MySQL at {self.place} cannot be used: {text}{advice and f' ({advice})'}"
         return kind(said, permanent=lasts)
@@ -120,22 +113,22 @@ class MySQLSession:
 def open_connection(
     settings: EnsembleSettings, place: tuple[str, int], path: str, tls: str, **options: Any
 ) -> tuple[Any, int]:
-    """Return a new connection of PyMySQL, and its socket. `options` are more of PyMySQL's own.
+    """Return a new PyMySQL connection and its file descriptor. `options` are passed to PyMySQL.
 
     Raises:
-        pymysql.MySQLError, OSError: the server does not answer, or refuses.
-        StoreRefused: the files for TLS cannot be used, or the server has no TLS.
-        RuntimeError: PyMySQL lacks a library to encrypt the password.
+        pymysql.MySQLError, OSError: The server is unreachable or rejects the connection.
+        StoreRefused: The TLS files cannot be loaded, or the server does not support TLS.
+        RuntimeError: PyMySQL lacks the library that encrypts the password.
     """
     context = None
     if tls not in ("DISABLED", "PREFERRED"):
         context = Files(settings.ca or "", settings.cert or "", settings.key or "").context()
         context.check_hostname = tls == "VERIFY_IDENTITY"
         context.verify_mode = ssl.CERT_NONE if tls == "REQUIRED" else ssl.CERT_REQUIRED
-    # Bytes, since PyMySQL knows only passwords of Western Europe as text.
+    # PyMySQL encodes string passwords as Latin-1, so pass bytes.
     login = {"user": settings.user or None, "password": settings.password.encode(), "database": settings.prefix}
     options = {"read_timeout": settings.timeout, "write_timeout": settings.timeout, **options}
-    with no_fork:  # it makes a TLS context
+    with no_fork:  # PyMySQL creates a TLS context
         connection = pymysql.connect(
             host=place[0], port=place[1], **login, ssl=context, ssl_disabled=tls == "DISABLED",
             program_name="politics", defer_connect=True, **options,
@@ -144,11 +137,11 @@ def open_connection(
     made = _connected(place, path, settings.timeout)
     if not path:  # MySQL does not count errors on a Unix socket
         wait_for_greeting(connection, made, place, options["read_timeout"])
-    fileno = made.fileno()  # which stays the same with TLS
+    fileno = made.fileno()  # unchanged by the TLS upgrade
     connection.connect(made)
-    if context and made.fileno() >= 0:  # PyMySQL before 1.2 goes on without, and has left this socket as it was
+    if context and made.fileno() >= 0:  # PyMySQL before 1.2 falls back to plain text, leaving this socket unwrapped
         connection.close()
-        raise StoreRefused("it has no TLS")
+        raise StoreRefused("it does not support TLS")
     return connection, fileno
 
 

@@ -1,4 +1,4 @@
-"""Cells in a table of PostgreSQL 13 or later."""
+"""The PostgreSQL store (13 or later). Start at `register.py`."""
 
 from urllib.parse import SplitResult
 
@@ -9,18 +9,18 @@ __all__ = ["PostgreSQLRegister", "connect"]
 
 
 def connect(parts: SplitResult, options: dict[str, str]) -> PostgreSQLRegister:
-    """Return the register for a URL that libpq reads.
+    """Return the register for a libpq URL.
 
-    It may have two options of ours. `timeout` is the seconds for each answer. `durable=yes` says that what the server
-    confirms is safe although it has `fsync = off`.
+    Two extra options are accepted: `timeout`, in seconds per response, and `durable=yes`, which declares that commits
+    are durable even though the server has `fsync = off`.
 
     Raises:
-        ValueError: libpq cannot read it, or an option of ours makes no sense.
+        ValueError: The URL or one of the extra options is invalid.
     """
     timeout, durable = pop_timeout(options, 1), options.get("durable")
     if durable not in (None, "yes"):
-        raise ValueError(f"durable={durable} is not durable=yes, which is for a server whose storage syncs by itself")
-    options.clear()  # libpq reads the others, and refuses those that it does not know
+        raise ValueError(f"durable={durable} is invalid. Use durable=yes if the storage is durable without fsync")
+    options.clear()  # libpq validates the rest
     query = "&".join(each for each in parts.query.split("&") if not each.startswith(("timeout=", "durable=")))
     fragment = f"#{parts.fragment}" if parts.fragment else ""
     return PostgreSQLRegister(

@@ -1,4 +1,4 @@
-"""Hints of changes in PostgreSQL. Each swap notifies the channel of its cell when it commits."""
+"""Change notifications through LISTEN/NOTIFY. Each swap notifies its cell's channel on commit."""
 
 import contextlib
 import hashlib
@@ -11,7 +11,7 @@ from election.stores.idle_connection import new_selector
 from election.stores.postgresql.session import PostgreSQLSession
 
 BEAT = 5.0
-"""Seconds without a notification after which we ask whether the session still listens."""
+"""Time without a notification after which the session is checked."""
 
 
 def channel_of(name: str) -> str:
@@ -20,17 +20,17 @@ def channel_of(name: str) -> str:
 
 
 class Notifications:
-    """A `HintStream` over a session of its own, which listens to the channel of each cell that is watched."""
+    """A `HintStream` with a dedicated session that listens on the channel of each watched cell."""
 
     def __init__(self, connect: Callable[[], PostgreSQLSession]) -> None:
         self._connect = connect
         self._wanted = dict[str, str]()
         self._closed = False
         self._waker: socket.socket | None = None
-        """A byte that is sent here ends the pause of the thread that iterates."""
+        """Sending a byte here wakes the listener thread."""
 
     def __iter__(self) -> Iterator[list[str]]:
-        """Yield each name once we listen to its channel, and again whenever its channel is notified."""
+        """Yield each name once it is subscribed, and again on every notification."""
         wakeups, waker = socket.socketpair()
         with wakeups, waker, contextlib.closing(self._connect()) as session:
             waker.setblocking(False)
@@ -41,13 +41,13 @@ class Notifications:
                 changes = [f"LISTEN {each}" for each in sorted(wanted.keys() - heard.keys())]
                 changes += [f"UNLISTEN {each}" for each in sorted(heard.keys() - wanted.keys())]
                 (row,) = session.ask("SELECT pg_backend_pid(), pg_is_in_recovery()")[-1]
-                # A pooler lends us any of its sessions, and does not pass on what they hear. So listen only after this:
-                # otherwise the session would listen for whoever has it next.
+                # A pooler multiplexes its sessions and does not forward notifications. Check before LISTEN, or the
+                # subscription would leak to the session's next user.
                 if row != [b"%d" % session.pid, b"f"]:
-                    raise StoreUnavailable("notifications do not pass a pooler")
+                    raise StoreUnavailable("Notifications do not work through a connection pooler")
                 if changes:
                     session.ask(*changes)
-                # A cell may have changed before we listened to its channel.
+                # A cell may have changed before the subscription took effect.
                 news, heard = wanted.keys() - heard.keys(), wanted
                 while True:
                     yield [heard[each] for each in news | session.heard() if each in heard]
@@ -56,12 +56,12 @@ class Notifications:
                     news = set()
 
     def want(self, name: str) -> None:
-        """Listen to the channel of this cell too."""
+        """Subscribe to this cell's channel."""
         self._wanted[channel_of(name)] = name
         self._wake()
 
     def forget(self, name: str) -> None:
-        """Listen to it no more."""
+        """Unsubscribe from this cell's channel."""
         self._wanted.pop(channel_of(name), None)
         self._wake()
 
@@ -72,12 +72,12 @@ class Notifications:
 
     def _wake(self) -> None:
         if self._waker:
-            with contextlib.suppress(OSError):  # the socket is full, so it will wake up; or the stream has ended
+            with contextlib.suppress(OSError):  # a wake-up is already pending, or the stream has ended
                 self._waker.send(b"!")
 
 
 def _pause(wakeups: socket.socket, session: int) -> bool:
-    """Wait until the names change or the session has news, at most `BEAT` seconds. Return False if only news came."""
+    """Wait for a notification (return False), or for a subscription change or the heartbeat (return True)."""
     with new_selector() as selector:
         selector.register(wakeups, EVENT_READ)
         selector.register(session, EVENT_READ)

@@ -1,16 +1,14 @@
-"""Cells in a table of PostgreSQL.
+"""A register in a PostgreSQL table.
 
-**A swap is one statement about one row**, which compares the row's version. `READ COMMITTED` is enough for that. If
-another transaction has just changed the row, the statement waits until that has ended, and then compares the version
-that the row has now. (At a higher isolation level it would fail, and nobody would know whether the swap has landed.) An
-`INSERT … ON CONFLICT DO NOTHING` waits in the same way, and then does nothing.
+**A swap is a single-row statement** that compares the row's version, so `READ COMMITTED` is enough. After a concurrent
+write, the statement waits for that transaction and compares the new version. `INSERT … ON CONFLICT DO NOTHING` waits
+likewise. At a stricter isolation level the statement would raise an error instead, leaving the outcome unknown.
 
-**Each call is one message, and one transaction.** It sets the isolation level and the time limit itself, and leaves
-nothing in the session. So a pooler may give it to any of its sessions. It is sent once: neither we nor libpq repeat it.
-Values are in it as hexadecimal digits, so neither the encoding nor a setting can change them.
+**Each call is one message and one transaction**, sent exactly once. It sets its own isolation level and timeout and
+leaves no session state, so it works through a pooler. Values are hex-encoded, so no encoding or setting can alter them.
 
-**What was confirmed is on the disk.** PostgreSQL shows nobody a commit that it has not flushed, unless
-`synchronous_commit` is off for it. For our swaps it never is.
+**Acknowledged writes are durable.** PostgreSQL flushes a commit before making it visible unless `synchronous_commit`
+is off, and swaps override that setting.
 """
 
 import re
@@ -32,21 +30,20 @@ TABLE = (
 )
 T = TypeVar("T")
 OLDEST = 13
-"""The oldest version that will do. Earlier ones apply `statement_timeout` to a message as a whole."""
+"""Earlier versions apply `statement_timeout` to a whole message instead of each statement."""
 IDENTITY = ""
-"""The name of the row that has the identity of the store. No lease has an empty name."""
+"""Name of the row that holds the store's identity. Lease names are never empty."""
 
-# A hash of the server's start time and of the path of the table's file. The start time changes when the server is
-# restarted or restored, or a replica is promoted. The path changes when the table is dropped, truncated or restored,
-# and has the number of the database. Each statement has this in it, since behind a pooler a connection outlives its
-# server, and a table can be replaced at any time. It costs no round trip, and every user may read it, also where a
-# provider runs the server.
+# A hash of the server's start time and the table's file path. The start time changes on a restart, restore or failover.
+# The path includes the database's OID, and changes when the table is dropped, truncated or restored. Every statement
+# computes it, because a pooled connection can outlive its server and the table can be replaced at any time. It costs no
+# round trip and needs no privileges, even on managed servers.
 _GENERATION = (
     "encode(substr(sha256(timestamptz_send(pg_postmaster_start_time()) || "
     "textsend(pg_relation_filepath(tableoid))), 1, 8), 'hex')"
 )
-# Sends the notification at the commit. The commit must wait for the disk, whatever the default of the database is.
-# Without fsync the disk is elsewhere, and `local` would not wait for it.
+# Notifies on commit, and forces a synchronous commit whatever the database's default. With fsync off, durability comes
+# from remote storage, which `local` would not wait for.
 _NOTE = (
     "SELECT generation, pg_notify('{channel}', ''), CASE WHEN current_setting('synchronous_commit') = 'off' OR "
     "current_setting('synchronous_commit') = 'local' AND current_setting('fsync') = 'off' "
@@ -61,7 +58,7 @@ _SERVER = (
 
 
 class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
-    """Cells in the table `politics_cells` of one database. The table is made if it is missing."""
+    """Stores cells in the `politics_cells` table, creating it if needed."""
 
     def __init__(self, url: str, timeout: float = 1.0, *, durable: bool = False) -> None:
         super().__init__()
@@ -82,18 +79,14 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         return PostgreSQLSession(place, self._connect_timeout, self.timeout)
 
     def _check(self, session: PostgreSQLSession, settings: Settings) -> None:
-        """Make the table if it is missing. Refuse a server that may lose what it has confirmed.
-
-        Raises:
-            StoreUnavailable: the message says why the server cannot be used.
-        """
+        """Create the table if it is missing. Raise `StoreUnavailable` if the server may lose acknowledged writes."""
         (found,) = session.ask(_SERVER)[0]
         if found[0] == b"f" and found[4] is None:
             try:
                 session.ask(TABLE)
                 (found,) = session.ask(_SERVER)[0]
             except StoreUnavailable:
-                # If several processes make the table at once, all but one may fail. Then it is there.
+                # Concurrent CREATE TABLE statements can fail even with IF NOT EXISTS.
                 (found,) = session.ask(_SERVER)[0]
                 if found[4] is None:
                     raise
@@ -102,18 +95,18 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         reasons = [
             (
                 bool(re.search("CockroachDB|-YB-", product or "")),
-                "is several servers (CockroachDB, YugabyteDB), which do not say together whether older data have come "
-                "back: use PostgreSQL itself",
+                "is a distributed database (CockroachDB, YugabyteDB), where rollbacks cannot be detected. "
+                "Use PostgreSQL itself",
             ),
-            (recovery != "f", "is a standby, which cannot be written: name the primary, or all hosts of the cluster"),
-            (version < OLDEST, f"is version {version}: use {OLDEST} or later"),
+            (recovery != "f", "is a read-only standby. Connect to the primary, or list all hosts of the cluster"),
+            (version < OLDEST, f"is version {version}. Use {OLDEST} or later"),
             (
                 fsync != "on" and not self._durable,
-                "has fsync = off, so a power cut undoes what it has confirmed: set fsync = on. If its storage syncs by "
-                "itself, as that of Neon does, add ?durable=yes to the URL",
+                "has fsync = off, so a power failure can undo commits. Set fsync = on, or add ?durable=yes to the URL "
+                "if its storage is durable without fsync, as on Neon",
             ),
-            (persistence != "p", "has an unlogged or temporary table politics_cells, which a crash empties: drop it"),
-            (kind != "r" or not generation, "has a politics_cells that is no ordinary table: drop or rename it"),
+            (persistence != "p", "has an unlogged or temporary politics_cells table, which a crash empties. Drop it"),
+            (kind != "r" or not generation, "has a politics_cells that is not an ordinary table. Drop or rename it"),
         ]
         for wrong, text in reasons:
             if wrong:
@@ -132,7 +125,7 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         return self._found((generation or b"").decode(), version or b"")
 
     def identity(self) -> str:
-        """Return a random name, kept in a row of the table."""
+        """Return a random ID stored in the table."""
         cell = self.read(IDENTITY)
         if cell is None:
             self._ask(f"{_insert(IDENTITY.encode(), uuid.uuid4().hex.encode(), b'1')} SELECT 1")
@@ -140,21 +133,21 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         return store_identity("postgresql", cell.data if cell else b"")
 
     def read(self, name: str) -> Cell | None:
-        """Return the row, or None."""
+        """Return the cell, or None if it does not exist."""
         return self.read_batch([name])[0]
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Return the rows, which one statement reads."""
-        # Data that are too long for a cell need not be read to their end.
+        """Read the cells in one statement."""
+        # One byte over the limit is enough to detect an oversized cell.
         data = f"encode(substr(data, 1, {MAX_CELL_BYTES + 1}), 'hex')"
         return self._rows(names, data, lambda version, raw: Cell(bytes.fromhex(raw.decode()), version))
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
-        """Return the versions of the rows, which one statement reads."""
+        """Read the versions in one statement."""
         return self._rows(names, "''", lambda version, _: version)
 
     def _rows(self, names: Sequence[str], column: str, made: Callable[[Version, bytes], T]) -> list[T | None]:
-        """Return what `made` makes of the version and a column of each row; None where there is no row."""
+        """Return `build(version, column)` for each name, or None where the row is missing."""
         keys = ", ".join(_bytes(name.encode()) for name in names)
         rows = self._ask(
             f"SELECT encode(name, 'hex'), {_GENERATION}, encode(version, 'hex'), {column} FROM politics_cells "
@@ -164,8 +157,8 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         return [found.get(name.encode().hex().encode()) for name in names]
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
-        """Do the swaps in one transaction. Each succeeds or is refused by itself, unless nothing is known of any."""
-        # Each transaction locks its rows in the order of their names, so no two transactions wait for each other.
+        """Run the swaps in one transaction. They succeed independently, but an error leaves all outcomes unknown."""
+        # Locking rows in name order prevents deadlocks.
         order = sorted(range(len(swaps)), key=lambda number: swaps[number].name.encode())
         versions = [secrets.token_hex(8).encode() for _ in swaps]
         found: list[Version | None] = [None] * len(swaps)
@@ -175,28 +168,28 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         answers += found
 
     def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
-        """Remove the rows in one transaction, which locks them in the order of their names, as `swap_batch` does."""
+        """Delete the unchanged rows in one transaction, locking them in name order."""
         order = sorted((name.encode(), version) for name, version in cells)
         rows = self._ask(*(f"DELETE FROM politics_cells {_unchanged(*each)} RETURNING 1" for each in order))
         return sum(map(len, rows))
 
     def watch(self, name: str, news: Callable[[], object]) -> Hints:
-        """Have `news` called when a swap notifies the channel of the cell."""
+        """Call `news` when a swap notifies the cell's channel."""
         return self._listener.watch(name, news)
 
     def names(self) -> Iterable[str]:
-        """Return all names, sorted."""
+        """Return all lease names, sorted."""
         rows = self._ask("SELECT encode(name, 'hex') FROM politics_cells")[0]
         return lease_names(bytes.fromhex((row[0] or b"").decode()) for row in rows)
 
     def close(self) -> None:
-        """Close the connections, if this process opened them, and end all hints."""
+        """Close the connections, if this process opened them, and end all watches."""
         self._listener.close()
         super().close()
 
 
 def _bytes(raw: bytes) -> str:
-    """Return bytes as SQL."""
+    """Return an SQL expression for `raw`."""
     return f"decode('{raw.hex()}', 'hex')"
 
 
@@ -220,7 +213,7 @@ def _statement(swap: Swap, version: bytes) -> str:
 
 
 def _unchanged(key: bytes, expected: Version) -> str:
-    """Return the condition that a row still has a version."""
+    """Return a WHERE clause that matches the row only at version `expected`."""
     generation, version = expected
     return (
         f"WHERE name = {_bytes(key)} AND version = {_bytes(bytes.fromhex(version.decode()))} "

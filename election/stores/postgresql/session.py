@@ -1,7 +1,7 @@
-"""Sessions with PostgreSQL, over psycopg's binding of libpq.
+"""PostgreSQL sessions, built on psycopg's libpq binding.
 
-Each message is sent once. Each wait has a limit of ours, since libpq waits until the TCP connection ends. We cancel
-nothing when we give up: a commit that waits for its replica would then be confirmed without it.
+Messages are never resent. We enforce our own timeouts, because libpq waits until the TCP connection fails. A timed-out
+statement is not cancelled: cancelling a commit that is waiting for a replica would acknowledge it unreplicated.
 """
 
 import os
@@ -21,32 +21,32 @@ from election.stores.urls import POOLER_OPTIONS_HINT, UNESCAPED
 Row = list[bytes | None]
 Settings = dict[str, Any]
 
-# The codes of errors that last: a missing right, database, schema or column, or a table of another shape.
+# SQLSTATEs of permanent errors: a missing privilege, database, schema or column, or an incompatible table.
 _PERMANENT = ("28", "3D", "3F", "42501", "42P10", "42703", "42804")
-# Something is missing that each PostgreSQL has: a feature, a setting, a function.
+# A feature, setting or function that every real PostgreSQL has is missing.
 _NOT_POSTGRESQL = ("0A", "42704", "42883")
-# Errors that last and have no code: those of libpq, Supabase and Neon before there is a session. In other languages we
-# do not know them, and try again.
+# Permanent connection errors from libpq, Supabase and Neon, which have no SQLSTATE. Translated messages do not match,
+# so they are retried.
 _TEXTS = ("authentication failed", "does not exist", "no pg_hba.conf entry", "no password supplied",
           "certificate verify failed", "does not match host name", "does not support SSL", "Tenant or user not found",
           "Endpoint ID is not specified", "unsupported startup parameter")  # fmt: skip
 
 
 def more_settings(given: Iterable[str]) -> Settings:
-    """Return the settings to add to those whose names are `given`.
+    """Return default settings, given the names of those already set.
 
-    On macOS libpq may crash in a forked process when it asks Kerberos for encryption. psycopg[binary] 3.3 and later do
-    not ask by themselves, others do.
+    On macOS, libpq may crash in a forked process when it negotiates GSS encryption. psycopg[binary] 3.3 and later
+    disable that by default, but other builds do not.
     """
     chosen = {"gssencmode", "service"}.intersection(given) or {"PGGSSENCMODE", "PGSERVICE"}.intersection(os.environ)
     return {"gssencmode": "disable"} if sys.platform == "darwin" and not chosen else {}
 
 
 def parse(url: str) -> Settings:
-    """Return the settings in a URL as libpq reads it.
+    """Parse a URL with libpq.
 
     Raises:
-        ValueError: libpq cannot read it. The message has no part of the URL that may be of a password.
+        ValueError: The URL is invalid. The message never contains part of the password.
     """
     try:
         settings: Settings = {"fallback_application_name": "politics", **conninfo_to_dict(url)}
@@ -60,7 +60,7 @@ def parse(url: str) -> Settings:
         not all(port.isdecimal() or not port for port in ports)
         or "@" in f"{settings.get('host')}{settings.get('dbname')}"
     ):
-        # libpq has taken a part of the password for a port, a host or a name, and its errors would show that.
+        # libpq mistook part of the password for a port, host or database name, which its errors would reveal.
         raise ValueError(UNESCAPED)
     return settings
 
@@ -75,7 +75,7 @@ def attempts(settings: Settings) -> list[Settings]:
     """Return the settings for each host, and for each of its addresses.
 
     Raises:
-        StoreUnavailable: no host has an address.
+        StoreUnavailable: No host name resolves.
     """
     try:
         return conninfo_attempts(settings)
@@ -84,20 +84,20 @@ def attempts(settings: Settings) -> list[Settings]:
 
 
 class PostgreSQLSession:
-    """One connection to one host, which is used by one thread at a time.
+    """A connection to one host. Not thread-safe.
 
     Args:
-        settings: one of `attempts`.
-        connect: seconds for connecting.
-        timeout: seconds for each answer.
+        settings: One item from `attempts`.
+        connect: Connection timeout in seconds.
+        timeout: Response timeout in seconds.
 
     Raises:
-        StoreUnavailable: so do all methods. Close the session then.
+        StoreUnavailable: Also raised by every method, after which the session must be closed.
     """
 
     def __init__(self, settings: Settings, connect: float, timeout: float) -> None:
         self._settings, self._timeout = settings, timeout
-        # The server gives up before we do, also if it waits for a lock. So no session is left waiting there.
+        # The server times out first, even while waiting for a lock, so abandoned sessions do not pile up.
         self._before = (
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "
             f"SET LOCAL statement_timeout = {max(1, int(timeout * 900))}; "
@@ -108,7 +108,7 @@ class PostgreSQLSession:
         except (psycopg.Error, OSError) as exc:
             raise _unavailable(exc, settings) from exc
         self._heard = set[str]()
-        # Notifications may also come with the answer to a statement.
+        # Notifications may also arrive with a statement's response.
         self._pg.notify_handler = self._hear
 
     def _hear(self, note: pq.PGnotify) -> None:
@@ -116,18 +116,15 @@ class PostgreSQLSession:
 
     @property
     def pid(self) -> int:
-        """The id of the server process that serves this connection, as the server said when we connected."""
+        """The backend's process ID, as reported when connecting."""
         return self._pg.backend_pid
 
     def fileno(self) -> int:
-        """Return the socket. It can be read when a notification has come."""
+        """Return the socket, which becomes readable when a notification arrives."""
         return self._pg.socket
 
     def ask(self, *statements: str) -> list[list[Row]]:
-        """Do these statements in one transaction, and return the rows of each. An error undoes them all.
-
-        They are one message of the simple protocol.
-        """
+        """Run the statements as one transaction in a single simple-protocol message, and return the rows of each."""
         try:
             self._pg.send_query((self._before + "; ".join(statements)).encode())
             results = _wait(generators.execute(self._pg), self._pg.socket, time.monotonic() + self._timeout)
@@ -138,12 +135,12 @@ class PostgreSQLSession:
                 error = psycopg.errors.error_from_result(result)
                 raise _unavailable(error, self._settings) from error
         return [
-            [[one.get_value(row, column) for column in range(one.nfields)] for row in range(one.ntuples)]
-            for one in results[2:]
+            [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
+            for result in results[2:]
         ]
 
     def heard(self) -> set[str]:
-        """Return the channels that were notified since the last call; does not wait."""
+        """Return the channels notified since the last call, without blocking."""
         try:
             self._pg.consume_input()
             while note := self._pg.notifies():
@@ -154,47 +151,43 @@ class PostgreSQLSession:
         return found
 
     def close(self) -> None:
-        """End the session. A statement that is under way may still be done."""
+        """Close the session. A statement in flight may still commit."""
         self._pg.finish()
 
 
 class PatientConnection(psycopg.Connection[Any]):
-    """psycopg's own connection, for SQLAlchemy and others who want cursors. Its answers have a limit, too.
+    """A psycopg connection with a response timeout, for callers that need cursors, such as SQLAlchemy.
 
-    It prepares nothing, and writes values into the SQL. So several statements can be one message.
+    It binds parameters on the client and prepares nothing, so one message can hold several statements.
     """
 
     patience = 10.0
-    """Seconds for each answer."""
+    """Response timeout in seconds."""
 
     @classmethod
     def open(cls, url: str, seconds: float, given: Iterable[str], **more: str) -> "PatientConnection":
-        """Connect in so many seconds, two at least. `given` are the names of the settings in the URL, `more` others."""
+        """Connect within `seconds` (2 at least). `given` names the URL's settings, and `more` adds to them."""
         options = {"connect_timeout": max(2, round(seconds)), **more_settings(given), **more}
         cursors = psycopg.ClientCursor[Any]
         return cls.connect(url, autocommit=True, prepare_threshold=None, cursor_factory=cursors, **options)
 
     def wait(self, gen: Generator[Any, Any, Any], *_: Any, **__: Any) -> Any:
-        """Return the answer to a message; raise TimeoutError if it does not come in time."""
+        """Return the response to a message. Raises TimeoutError."""
         try:
             return _wait(gen, self.pgconn.socket, time.monotonic() + self.patience)
         except TimeoutError:
-            raise TimeoutError(f"it has not answered for {self.patience:.3g} s") from None
+            raise TimeoutError(f"no response within {self.patience:.3g} s") from None
 
 
 def _wait(steps: Generator[Any, Any, Any], fileno: int, until: float) -> Any:
-    """Run a generator of psycopg to its end, and return its result.
-
-    Raises:
-        TimeoutError: it did not end by `until`.
-    """
+    """Drive a psycopg generator and return its result. Raises TimeoutError at the deadline."""
     try:
         step = next(steps)
         while True:
-            # While it connects it says which socket to wait for, since that may change.
+            # While connecting, the socket may change, so psycopg yields it with each step.
             fileno, wanted = step if isinstance(step, tuple) else (fileno, step)
             with new_selector() as selector:
-                selector.register(fileno, wanted)  # psycopg's numbers for reading and writing are those of `selectors`
+                selector.register(fileno, wanted)  # psycopg's wait flags equal the `selectors` events
                 found = selector.select(max(0.0, until - time.monotonic()))
             if not found:
                 raise TimeoutError("timed out")
@@ -209,11 +202,11 @@ def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
     state = getattr(exc, "sqlstate", None)
     lasts = state.startswith((*_PERMANENT, *_NOT_POSTGRESQL)) if state else any(each in text for each in _TEXTS)
     if state == "42501":
-        text += " (it takes SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE on its schema to create it)"
-    elif state and state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # which a table of other types lacks
-        text += " (it takes PostgreSQL itself: CockroachDB and others that speak its protocol lack what leases need)"
+        text += " (grant SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE on its schema to create it)"
+    elif state and state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # that means wrong column types
+        text += " (use PostgreSQL itself: CockroachDB and other compatible databases lack features that leases need)"
     elif "unsupported startup parameter" in text:
         text += f" ({POOLER_OPTIONS_HINT})"
     elif state == "57014":
-        text += " (it is busy, or somebody has locked politics_cells: let that transaction end)"
+        text += " (the server is overloaded, or another transaction has locked politics_cells)"
     return StoreUnavailable(f"PostgreSQL at {place(settings)} cannot be used: {text}", permanent=lasts)

@@ -1,4 +1,7 @@
-"""One register that several memcacheds keep. A minority of them may fail."""
+"""A register replicated across several memcached servers, tolerating the loss of a minority.
+
+Read `cells.py` (the data), then `rules.py` (the protocol), `parallel.py` (the I/O) and `register.py`.
+"""
 
 from election.stores.quorum.register import QuorumRegister, connect
 

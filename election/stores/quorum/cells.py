@@ -1,7 +1,7 @@
-"""The cells of a quorum: what each server keeps for a name, what it is asked, and what it answers. Pure.
+"""Data types of the quorum protocol: each server's cell, and the requests and responses. No I/O.
 
-A cell begins with its format, `q1`. A larger number means that a newer version of this library has written the cell.
-Then we never write over it. So use another number only if programs of today would misread the cell.
+A cell starts with its format number, `q1`. Cells with a higher number come from a newer release and are never
+overwritten, so increase the number only if current releases would misread the new format.
 """
 
 import enum
@@ -11,29 +11,29 @@ from typing import Any, NamedTuple
 
 
 class Ballot(NamedTuple):
-    """The number of a proposal. The name of the proposer makes it unique."""
+    """A proposal number, made unique by the proposer's name."""
 
     round: int
     proposer: str
 
 
 NEVER = Ballot(0, "0")
-"""The lowest ballot. A cell has accepted it if it has not accepted anything yet."""
+"""The lowest ballot: the `accepted` ballot of a cell that has accepted nothing."""
 
 
 class Acceptor(NamedTuple):
-    """What one server's cell holds.
+    """The Paxos acceptor state in one server's cell.
 
     Args:
-        configuration: names the list of servers. Two lists can have majorities without a common server, so a cell of
+        configuration: A hash of the server list. Majorities of two different lists may be disjoint, so a cell from
             another list is never used.
-        lineage: names the life of the register, from one creation to the next.
-        incarnation: a random name for the time in which this server has forgotten nothing. It is made with the cell,
-            and anew when the cell changes its lineage.
-        promised: the highest ballot that the server has promised. A promise changes nothing else in the cell.
-        accepted: the ballot that the server has accepted last.
-        seen: the incarnations of all servers, as the proposer of the accepted value knew them; "" if it knew none.
-        value: the accepted value.
+        lineage: Identifies the register from one creation to the next.
+        incarnation: A random ID for a period in which this server has lost nothing. It is assigned when the cell is
+            created or changes lineage.
+        promised: The highest ballot promised. A promise changes no other field.
+        accepted: The last ballot accepted.
+        seen: Every server's incarnation as known to the proposer of the accepted value, or "" where unknown.
+        value: The accepted value.
     """
 
     configuration: str
@@ -45,11 +45,11 @@ class Acceptor(NamedTuple):
     value: bytes
 
     def after(self, promised: Ballot, accepted: Ballot, seen: tuple[str, ...], value: bytes) -> "Acceptor":
-        """Return what the cell holds after it has accepted this value."""
+        """Return the state after accepting this value."""
         return Acceptor(self.configuration, self.lineage, self.incarnation, promised, accepted, seen, value)
 
     def encode(self) -> bytes:
-        """Return the bytes for the server's cell."""
+        """Serialize the cell."""
         promised, accepted = self.promised, self.accepted
         head = (
             f"q1 {self.configuration} {self.lineage} {self.incarnation} {promised.round}.{promised.proposer} "
@@ -64,11 +64,11 @@ _CELL = re.compile(
 )
 _NEWER_CELL = re.compile(rb"q([2-9]|[1-9][0-9]{1,8}) ")
 NEWER = ""
-"""The configuration of a cell that only a newer version of this library can read."""
+"""The `configuration` reported for a cell in a newer format."""
 
 
 def decode(data: bytes) -> Acceptor | None:
-    """Return what the cell holds; None if we did not write it."""
+    """Parse a cell. Return None if this library did not write it."""
     found = _CELL.match(data)
     if found is None:
         return Acceptor(NEWER, "", "", NEVER, NEVER, (), data) if _NEWER_CELL.match(data) else None
@@ -78,32 +78,30 @@ def decode(data: bytes) -> Acceptor | None:
 
 
 class Sight(NamedTuple):
-    """The cell of one server. `version` is None if there is no cell, `cell` is None if we did not write it."""
+    """One server's cell as observed. `version` is None if it is missing, and `cell` is None if missing or foreign."""
 
     version: Any | None
     cell: Acceptor | None
 
 
 class Write(NamedTuple):
-    """Write `cell` if the server's cell has the version `expected` (None: if there is no cell)."""
+    """Write `cell` if the server's cell has version `expected` (None: if it does not exist)."""
 
     cell: Acceptor
     expected: Any | None
 
 
 @dataclass(frozen=True, slots=True)
-class Read:  # no tuple: an empty one would count as false, as None does
+class Read:  # not a NamedTuple: an empty tuple is falsy, like None
     """Read the cell."""
 
 
 Request = Read | Write | None
 Answer = Sight | Any | None
-"""The answer to a `Read` is a `Sight`. The answer to a `Write` is the new version, or `REFUSED`.
+"""A `Sight` for a `Read`, the new version or `REFUSED` for a `Write`, or `SILENT` if there was no request or response.
 
-If somebody has written after us, the new version is one that no cell has. We have written all the same, and others may
-have read it. So this is not `REFUSED`, which says that nothing was written and never will be.
-
-It is `SILENT` if the server did not answer, or was not asked.
+A write that was immediately overwritten returns a version that matches no cell. It is not `REFUSED`, which guarantees
+that nothing was or will be written, because other clients may have read it.
 """
 
 
@@ -116,24 +114,24 @@ REFUSED, SILENT = _Mark.REFUSED, _Mark.SILENT
 
 
 class NoChoice(NamedTuple):
-    """A majority has answered, and there is no consistent set: the register is empty."""
+    """A majority responded but there is no consistent set, so the register is empty."""
 
 
 class TooFew(NamedTuple):
-    """Fewer than a majority have answered."""
+    """Fewer than a majority responded."""
 
 
 class Moved(NamedTuple):
-    """A cell belongs to another list of servers, or to a newer version of this library."""
+    """A cell belongs to a different server list, or to a newer release."""
 
     server: int
     newer: bool = False
 
 
 FIRST, LATER = "f", "l"
-"""The first letter in the name of a lineage: `FIRST` if it began where a majority of servers had no cell."""
+"""Lineage name prefixes. `FIRST` marks a lineage created where a majority of servers had no cell."""
 
 
 def is_first(lineage: str) -> bool:
-    """Return whether this lineage began where a majority of servers had no cell, so that it replaced nothing."""
+    """Return whether the lineage was created where a majority of servers had no cell, and so replaced nothing."""
     return lineage.startswith(FIRST)

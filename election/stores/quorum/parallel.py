@@ -1,4 +1,4 @@
-"""Asks several memcacheds at once, and waits until enough of them have answered."""
+"""Sends requests to several memcached servers concurrently, and waits until enough have responded."""
 
 import errno
 import functools
@@ -23,21 +23,20 @@ from election.stores.quorum.cells import REFUSED, SILENT, Answer, Read, Sight, W
 from election.stores.quorum.rules import Round
 
 PATIENCE = 0.005
-"""Seconds for which a patient round waits for the other servers, at least, after enough of them have answered."""
+"""The minimum time a round waits for stragglers once it has enough responses."""
 LATE = 0.001
-"""Seconds for which a write waits for late answers to the write before it.
+"""How long a write waits for late responses to the previous write.
 
-Without the answer of a server, the version of its cell is unknown, and the write cannot include that server.
+A server can only be included in a write if its last response, and so its cell's version, is known.
 """
 connections = itertools.count(1)
-"""The numbers of connections. None is used twice."""
 UNDER_WAY = (errno.EINPROGRESS, errno.EWOULDBLOCK, errno.EINTR)
 
 T = TypeVar("T")
 
 
 class Operation(Generic[T]):
-    """The steps for one name (`rules`), with their present round, and their outcome at the end."""
+    """A running generator from `rules` for one cell: its current round and, once it finishes, its outcome."""
 
     __slots__ = ("answers", "name", "outcome", "round", "steps")
     outcome: T
@@ -46,10 +45,10 @@ class Operation(Generic[T]):
     def __init__(self, name: str, steps: Generator[Round, Sequence[Answer], T]) -> None:
         self.name, self.steps = name, steps
         self.answers: list[Answer] = []
-        """The answers to the present round, empty before the first. Late answers are still written into this list."""
+        """Responses to the current round, empty before the first. Late responses are still written to this list."""
 
     def step(self) -> bool:
-        """Go on to the next round. Return whether there is one."""
+        """Advance to the next round. Return False if the operation has finished."""
         try:
             self.round = self.steps.send(self.answers) if self.answers else next(self.steps)
         except StopIteration as stop:
@@ -60,7 +59,7 @@ class Operation(Generic[T]):
 
 
 class Owed(NamedTuple):
-    """An answer that is missing: to which operation, into which list, how it is read, and when we give up."""
+    """An outstanding response: its operation, the list to store it in, its parser and its deadline."""
 
     operation: Operation[Any]
     answers: list[Answer]
@@ -69,28 +68,27 @@ class Owed(NamedTuple):
 
 
 class Link:
-    """One server: a socket that never blocks, and the operations that wait for its answers, in this order.
+    """A non-blocking connection to one server, with a FIFO queue of pending responses.
 
-    The first question on each connection is whether a memcached itself answers. Until it has said so, `connected` is
-    false, and it is asked nothing else.
+    Each connection starts with `stats`, to verify that the peer is memcached and not a proxy. Until then `connected`
+    is False and nothing else is sent.
 
-    If the server has a name, a thread of its own looks it up, since that may take long. It does so before each attempt
-    to connect, so another host can take the place of the server.
+    Host names are resolved in a background thread, since DNS can be slow. They are resolved again before each
+    connection attempt, so a server can be replaced by another host.
     """
 
     def __init__(self, number: int, host: str, port: int, timeout: float) -> None:
         self.place, self.address, self.timeout = number, f"{host}:{port}", timeout
         self.prefix = prefix_of(self.address)
         self.number = 0
-        """The number of the connection. Versions of an earlier connection can no longer be compared."""
+        """Identifies the connection. Versions from earlier connections are invalid."""
         self.socket: socket.socket | None = None
         self.connected = False
         self.trouble = ""
-        """Why it did not answer; empty once it has answered again."""
+        """The last error, cleared by the next response."""
         self.refused = False
-        """Whether it cannot be used as it is, so that waiting does not help."""
+        """Whether that error is permanent."""
         self.owed: deque[Owed] = deque()
-        """The answers that are missing, in their order."""
         self._greeted = False
         self._host, self._port = host, port
         self._unsent = self._received = b""
@@ -103,7 +101,7 @@ class Link:
 
     @property
     def idle(self) -> bool:
-        """Whether it is connected and owes no answer."""
+        """Whether the link is connected and has no pending responses."""
         return self.connected and not self.owed
 
     @property
@@ -112,11 +110,11 @@ class Link:
 
     @property
     def waits_to_send(self) -> bool:
-        """Whether to wait until the socket takes more."""
+        """Whether to poll the socket for writability."""
         return bool(self._unsent) if self.connected else not self._greeted
 
     def begin_use(self) -> None:
-        """Close the connection if it may have ended while nobody used it. If it owes answers, it is in use."""
+        """Close the connection if it may have died while idle. A link with pending responses is not idle."""
         # Late responses to an earlier round may be queued in front of the server's EOF.
         while self.connected and self.owed and self._has_news():
             self.receive()
@@ -127,7 +125,7 @@ class Link:
         return self.socket is not None and is_readable(self.socket)
 
     def begin(self, now: float, urgent: bool) -> None:
-        """Look up the name and begin to connect, if it is time to, or `urgent`. Wait only for the first look-up."""
+        """Start connecting, unless backing off and not `urgent`. Blocks on DNS only if there was no recent failure."""
         if self.socket is not None or (now < self._again and not urgent):
             return
         if not self._is_name:
@@ -137,7 +135,7 @@ class Link:
                 lookup = threading.Thread(target=self._look_up, name="election-look-up", daemon=True)
                 try:
                     lookup.start()
-                except RuntimeError as exc:  # this process has too many, or the interpreter is about to exit
+                except RuntimeError as exc:  # out of threads, or the interpreter is exiting
                     self.fail(exc)
                     return
                 self._lookup = lookup
@@ -151,17 +149,17 @@ class Link:
         try:
             infos = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
             self._found = [(info[0], info[4]) for info in infos]  # type: ignore[misc]
-        except (OSError, UnicodeError) as exc:  # UnicodeError: what cannot be a host's name
-            self.trouble = getattr(exc, "strerror", None) or str(exc)  # what was found before may still be right
+        except (OSError, UnicodeError) as exc:  # UnicodeError: an invalid host name
+            self.trouble = getattr(exc, "strerror", None) or str(exc)  # keep the old addresses, which may still work
 
     def _connect(self) -> None:
-        """Connect to the next of the addresses."""
+        """Start connecting to the next untried address."""
         error = 0
         while self._others:
             family, address = self._others.pop(0)
             try:
                 made = socket.socket(family, socket.SOCK_STREAM)
-            except OSError as exc:  # this process has too many
+            except OSError as exc:  # out of file descriptors
                 return self.fail(exc)
             try:
                 made.setblocking(False)
@@ -177,17 +175,17 @@ class Link:
         return self.fail(OSError(error, os.strerror(error)) if error else OSError(self.trouble or "it has no address"))
 
     def fail(self, exc: Exception) -> None:
-        """Close the connection, and try again later. The missing answers will never come."""
+        """Close the connection, abandon its pending responses and schedule a retry."""
         self.close()
         self.refused = isinstance(exc, StoreRefused)
         self.trouble = getattr(exc, "strerror", None) or str(exc) or type(exc).__name__
         self._failures += 1
-        # The first time try again at once: a server that was restarted is back already.
+        # Retry immediately after the first failure: a restarted server is probably back already.
         wait = backoff(self._failures, random.random(), first=0.05, longest=5.0) if self._failures > 1 else 0.0
         self._again = time.monotonic() + wait
 
     def expire(self, now: float) -> None:
-        """Close the connection if an answer has been missing for too long, and has not just arrived."""
+        """Fail the link if a response is still overdue after reading everything that has arrived."""
         while self.owed and self.owed[0].until <= now and self.receive():
             pass
         if self.owed and self.owed[0].until <= now:
@@ -202,14 +200,14 @@ class Link:
             made.close()
 
     def send(self, operations: Sequence[Operation[Any]], until: float) -> bool:
-        """Send what these operations ask this server, in one write. Return whether it owes us an answer to that."""
+        """Pipeline the operations' requests for this server. Return whether a response to them is pending."""
         sent = []
         for operation in operations:
             request = operation.round.requests[self.place]
             if request is None:
                 continue
             question = self._question(operation.name, request) if self.socket is not None else None
-            if question is None:  # nothing is sent, so a write will never land
+            if question is None:  # never sent, so a write definitely has no effect
                 operation.answers[self.place] = REFUSED if isinstance(request, Write) else SILENT
             else:
                 sent.append(question[0])
@@ -221,7 +219,7 @@ class Link:
         return bool(sent) and bool(self.owed)
 
     def _question(self, name: str, request: Read | Write) -> tuple[bytes, Callable[..., Any]] | None:
-        """Return the command for a request, and what reads its answer; None if a write cannot succeed."""
+        """Return a request's command and response parser, or None for a write that cannot succeed."""
         key, number = commands.key(name, self.prefix), self.number
         if isinstance(request, Read):
             return commands.gets(key), functools.partial(_sight, key=key, number=number)
@@ -232,7 +230,7 @@ class Link:
         return command, functools.partial(_written, key=key, data=data, number=number)
 
     def flush(self) -> None:
-        """Send as much as the socket takes. On a new connection this is only the question who is there."""
+        """Send as much as the socket accepts. A new connection sends only the `stats` handshake."""
         if self.socket is None:
             return
         try:
@@ -252,7 +250,7 @@ class Link:
                 self._next()
 
     def _next(self) -> None:
-        """Connect to the next address of the same host, and ask there. Nothing has been sent yet."""
+        """Move the unsent requests to the host's next address."""
         owed, unsent = list(self.owed), self._unsent
         self.close()
         self._connect()
@@ -261,15 +259,15 @@ class Link:
             self._unsent = unsent
 
     def receive(self) -> list[Operation[Any]]:
-        """Read what has arrived. Return the operations that have got an answer."""
+        """Read available data, and return the operations that received a response."""
         if self.socket is None:
             return []
         told: list[Operation[Any]] = []
         try:
-            more = self.socket.recv(1 << 16)  # with more bytes, malloc may need a system call each time
+            more = self.socket.recv(1 << 16)  # a larger buffer may cost malloc a system call on every read
             if not more:
-                asked = "" if self.connected else " when it was asked for `stats`, as some proxies do"
-                raise ConnectionError(f"it closed the connection{asked}")
+                detail = "" if self.connected else " at `stats`, as some proxies do"
+                raise ConnectionError(f"it closed the connection{detail}")
             received, begin = self._received + more, 0
             if not self.connected and (begin := end_of_greeting(received)):
                 self.connected = True
@@ -280,7 +278,7 @@ class Link:
                 told.append(operation)
             self._received = received[begin:]
             if len(self._received) > (LONGEST if self.owed or not self.connected else 0):
-                raise ValueError("it says more than it was asked")
+                raise ValueError("it sent more data than requested")
             if told:
                 self._failures, self.trouble, self.refused = 0, "", False
         except BlockingIOError:
@@ -291,29 +289,29 @@ class Link:
 
 
 def end_of_greeting(received: bytes) -> int:
-    """Return the end of the answer to `stats`, which begins a connection; 0 if it is not complete.
+    """Return the end offset of the `stats` handshake response, or 0 if it is incomplete.
 
-    A proxy may keep our connection while the server behind it restarts. That one counts its CAS ids from 1 again, so a
-    late write could bring back a cell that was forgotten. This finds a proxy only if it answers `stats` itself.
+    A proxy may keep our connection open while its server restarts and reuses CAS IDs, which would let a delayed write
+    resurrect a lost cell. Only proxies that respond to `stats` themselves can be detected.
 
     Raises:
-        StoreRefused: the answer is not that of a memcached itself.
+        StoreRefused: The peer is not a plain memcached.
     """
     if received.startswith(b"CLIENT_ERROR unauthenticated"):
-        raise StoreRefused("it wants a password, and a quorum cannot log in: start it without one")
+        raise StoreRefused("it requires a password, which quorums do not support. Start it without one")
     if received.startswith((b"SERVER_ERROR ", b"ERROR Too many open connections")):
-        raise ValueError(f"it says {received[:60].rstrip()!r}")
+        raise ValueError(f"it returned {received[:60].rstrip()!r}")
     if not b"STAT ".startswith(received[:5]):
-        raise StoreRefused(f"no memcached would answer {received[:60]!r}")
+        raise StoreRefused(f"{received[:60]!r} is not a memcached response")
     if not received.endswith(b"\r\nEND\r\n"):
         return 0
     if re.search(rb"^STAT (proxy_|version \D)", received, re.M) or b"\nSTAT curr_items " not in received:
-        raise StoreRefused("it is a proxy: name the memcached itself")
+        raise StoreRefused("it is a proxy. Connect to memcached directly")
     return len(received)
 
 
 def _sight(received: bytes, begin: int, key: bytes, number: int) -> tuple[Answer, int] | None:
-    """Return the answer to a `Read`, and where it ends; None if it is not complete."""
+    """Parse the response to a `Read` into (response, end offset). Return None if it is incomplete."""
     found = commands.items_in(received, begin)
     if found is None:
         return None
@@ -323,9 +321,9 @@ def _sight(received: bytes, begin: int, key: bytes, number: int) -> tuple[Answer
 
 
 def _written(received: bytes, begin: int, key: bytes, data: bytes, number: int) -> tuple[Answer, int] | None:
-    """Return the answer to a `Write`, and where it ends; None if it is not complete.
+    """Parse the response to a `Write` into (response, end offset). Return None if it is incomplete.
 
-    If somebody has written after us, the version is one that no cell has (`NO_CAS`). It would have been old anyway.
+    If the write was already overwritten, its version is `NO_CAS`, which fails a swap just as a stale version would.
     """
     found = commands.swapped_in(received, begin, key, data)
     if found is None:
@@ -335,7 +333,7 @@ def _written(received: bytes, begin: int, key: bytes, data: bytes, number: int) 
 
 
 class Links:
-    """The servers of one quorum. Any thread may call `ask`. One round of questions is under way at a time."""
+    """The connections of one quorum. Thread-safe, with one round in flight at a time."""
 
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
         self.each = [Link(number, *address, timeout) for number, address in enumerate(addresses)]
@@ -347,7 +345,7 @@ class Links:
             self._close_all()
 
     def drain(self) -> None:
-        """Read answers that came after the end of their round, and wait `LATE` seconds for others."""
+        """Read responses that arrived after their round ended, waiting `LATE` for any others."""
         with self._lock:
             try:
                 for seconds in (0.0, LATE):
@@ -361,15 +359,15 @@ class Links:
                 raise
 
     def ask(self, operations: Sequence[Operation[Any]], limit: float | None = None) -> None:
-        """Send what the rounds of all operations ask, and wait until each has enough answers.
+        """Send the current round of every operation, with one write per server, and wait for enough responses.
 
-        All that goes to one server is one write. A round ends after `limit` seconds at the latest (None: the timeout).
+        The wait ends after `limit` seconds, which defaults to the timeout.
         """
         with self._lock:
             try:
                 self._ask(operations, self.timeout if limit is None else limit)
             except BaseException:
-                # Also after Ctrl-C: nobody knows what was sent and what was read.
+                # Includes Ctrl-C: it is unknown what was sent and received.
                 self._close_all()
                 raise
 
@@ -391,7 +389,7 @@ class Links:
             if link.send(operations, begun + self.timeout) or (urgent and link.connecting):
                 waiting.append(link)
         missing = {each for each in operations if REFUSED not in each.answers or not each.round.enough(each.answers)}
-        # Without a majority of connections nothing can be known. Then wait for them, although nothing was sent.
+        # Nothing can succeed without a majority of connections, so wait for them even if nothing was sent.
         connects = urgent and not missing
         end = latest if missing or connects else begun
         while (now := time.monotonic()) < end and waiting and not (connects and self._has_majority()):
@@ -413,7 +411,7 @@ class Links:
         return 2 * [link.connected for link in self.each].count(True) > len(self.each)
 
     def _poll(self, seconds: float) -> list[tuple[Link, int]]:
-        """Wait for so many seconds until something happens to a socket. Return each link with its event."""
+        """Wait up to `seconds` for socket events, and return (link, event) pairs."""
         poll = select.poll()
         polled: dict[int, Link] = {}
         for link in self.each:
@@ -425,15 +423,15 @@ class Links:
 
 
 def end_of_round(begun: float, answered: float, latest: float) -> float:
-    """Return the end of a patient round in which enough have answered: the others get as much time again."""
+    """Return the deadline for stragglers: as long again as the round has taken so far."""
     return min(answered + max(answered - begun, PATIENCE), latest)
 
 
 def prefix_of(address: str) -> bytes:
-    """Return the beginning of all keys on a server, which has a hash of its address.
+    """Return the key prefix for a server, which contains a hash of its address.
 
-    So a server that the list has under two names never counts one cell twice. The place in the list does not matter, so
-    we find a cell of another list, and know that it is one.
+    A server listed under two names thus holds two cells, and one cell never counts twice. The prefix does not depend on
+    the rest of the list, so cells written with a different list are found and detected.
     """
     return b"politics/%b:" % hashlib.sha256(address.encode()).hexdigest()[:8].encode()
 

@@ -1,7 +1,4 @@
-"""One register that several memcacheds keep. A minority of them may die, restart or forget, and nobody notices.
-
-`rules` decides what the servers are asked, `parallel` asks them.
-"""
+"""The quorum register. It runs the protocol in `rules` over the connections in `parallel`."""
 
 import hashlib
 import random
@@ -26,22 +23,21 @@ from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 
 SIZES = (3, 5, 7, 9)
 IDENTITY_KEY = "\0identity"
-"""The name of the cell with the identity of the register. No lease can have this name."""
+"""The cell that holds the register's identity. This is not a valid lease name."""
 LISTS = [f"\0names {number}" for number in range(64)]
-"""The names of the cells that list the names of all others: each has those with a certain hash, one in a line."""
+"""The cells that index all lease names, partitioned by hash."""
 LOOKS = 7
-"""How often we look at one unfinished write before we finish it for its author."""
+"""How many times a reader sees the same unfinished write before completing it for its proposer."""
 REPAIR_LIMIT = 0.05
-"""Seconds by which a repair may delay a write, for each of its two rounds."""
+"""How long each of a repair's two rounds may delay a write."""
 REPAIR_AGAIN = 1.0
-"""Seconds between two attempts to repair a cell, if the first one has failed."""
 
 T = TypeVar("T")
 Steps = Generator[Round, Sequence[Answer], T]
 
 
 class _Process:
-    """What a forked child must not share with its parent: the sockets, and the name of the proposer."""
+    """State that a forked child must not share with its parent, above all the sockets and the proposer name."""
 
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
         self.forked = fork_detector()
@@ -50,18 +46,17 @@ class _Process:
         configuration = hashlib.sha256(listed.encode()).hexdigest()[:16]
         self.setup = Setup(len(addresses), configuration, secrets.token_hex(8), lambda: secrets.token_hex(8))
         self.tried: dict[str, float] = {}
-        """The names whose repair has failed, and when."""
+        """The time of the last failed repair, by cell name."""
         self.named = 0.0
-        """When the cell with the identity was last looked at."""
         self.nameless = False
-        """Whether a server may lack the cell with the identity."""
+        """Whether a server may be missing the identity cell."""
         self.listed = Listed()
 
 
 class QuorumRegister(BatchRegister):
-    """Cells that are each kept in several memcacheds, of which a majority has to answer.
+    """Replicates each cell across several memcached servers, a majority of which must respond.
 
-    A version names one proposal that a majority has accepted (`rules.Version`).
+    A version identifies one proposal that a majority has accepted (see `rules.Version`).
     """
 
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
@@ -71,7 +66,7 @@ class QuorumRegister(BatchRegister):
 
     @property
     def configuration(self) -> str:
-        """The name for this list of servers in the cells."""
+        """The hash of the server list, as stored in each cell."""
         return self._process.setup.configuration
 
     def _here(self) -> _Process:
@@ -80,7 +75,7 @@ class QuorumRegister(BatchRegister):
         return self._process
 
     def identity(self) -> str:
-        """Return a random name that the servers keep in a cell, as long as a majority remembers it."""
+        """Return a random ID that lasts as long as a majority of servers keeps it."""
         cell = self.read(IDENTITY_KEY)
         while cell is None:
             self.swap(IDENTITY_KEY, secrets.token_hex(16).encode(), None)
@@ -88,19 +83,19 @@ class QuorumRegister(BatchRegister):
         return store_identity("quorum", cell.data)
 
     def read(self, name: str) -> Cell | None:
-        """Return the cell that a majority agrees on, or None if a majority has none, or has forgotten it."""
+        """Return the cell that a majority agrees on, or None if a majority has lost it or never had it."""
         return self.read_batch([name])[0]
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Ask each server for all of them in one write."""
+        """Read the cells, with one pipelined write per server."""
         return [Cell(*found) if found else None for found in self._look(names)]
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
-        """Ask each server for all of them in one write."""
+        """Read the versions, with one pipelined write per server."""
         return [found[1] if found else None for found in self._look(names)]
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | StoreUnavailable | None]) -> None:
-        """Write all cells side by side, and then repair servers that lack some of them."""
+        """Run the swaps concurrently, then repair servers that missed them."""
         here = self._here()
         here.links.drain()
         done = _run(here.links, [(each.name, self._swap(here.setup, each)) for each in swaps])
@@ -118,10 +113,9 @@ class QuorumRegister(BatchRegister):
     def _create_again(
         self, here: _Process, swaps: Sequence[Swap], written: list[Version | StoreUnavailable | None]
     ) -> None:
-        """Try again to create cells that several processes have tried to create at once, so that none succeeded.
+        """Retry creations that all failed because concurrent creators split the servers between them.
 
-        Each of them got too few of the servers. A refused write has changed nothing and never will, so this repeats no
-        write.
+        A refused write is guaranteed to have no effect, so this never applies a write twice.
         """
         refused = [place for place, each in enumerate(swaps) if each.expected is None and written[place] is None]
         for attempt in range(1, LOOKS + 4):
@@ -138,19 +132,19 @@ class QuorumRegister(BatchRegister):
                 written[place] = self._outcome(here, outcome, last)
             refused = [place for place in refused if written[place] is None]
         for place in refused:
-            written[place] = StoreUnavailable(f"{swaps[place].name!r} is being created by others all the time")
+            written[place] = StoreUnavailable(f"Cannot create {swaps[place].name!r}: other clients keep conflicting")
 
     def _outcome(
         self, here: _Process, outcome: Version | Outcome, last: Sequence[Answer]
     ) -> Version | StoreUnavailable | None:
         if isinstance(outcome, Version):
             return outcome
-        # If too few servers have answered, it is unknown whether somebody else was first.
+        # Without a majority of responses, it is unknown whether another client won.
         silent = len(last) - len(_silent(here.links, last)) < here.setup.needed if last else False
         return self._unavailable(here, last) if silent or outcome is Outcome.UNKNOWN else None
 
     def _look(self, names: Sequence[str]) -> list[tuple[bytes, Version] | None]:
-        """Return the value and the version of each name, or None."""
+        """Return (value, version) for each name, or None where the register is empty."""
         here = self._here()
         found: dict[str, tuple[bytes, Version] | None] = {}
         seen = Counter[tuple[str, Ballot]]()
@@ -171,22 +165,22 @@ class QuorumRegister(BatchRegister):
                     contended.append((name, state.ballot, answers))
             if not contended:
                 return [found[name] for name in names]
-            # Somebody is writing, most likely the holder. If we settled the value now, that write would fail.
+            # A write is in progress, probably the holder's. Settling the value now would make that write fail.
             seen.update((name, ballot) for name, ballot, _ in contended)
             stuck = [(name, answers) for name, ballot, answers in contended if seen[name, ballot] >= LOOKS]
             if stuck:
                 _run(here.links, [(name, rules.settle(here.setup, answers)) for name, answers in stuck])
             else:
                 time.sleep(backoff(attempt, random.random(), first=0.004, longest=0.1))
-        raise StoreUnavailable(f"{contended[0][0]!r} is being written by others all the time")
+        raise StoreUnavailable(f"Cannot read {contended[0][0]!r}: other clients keep writing it")
 
     def _repair(
         self, here: _Process, swaps: Sequence[Swap], written: list[Version | StoreUnavailable | None]
     ) -> list[Version | StoreUnavailable | None]:
-        """Copy what was written to servers that answer but have forgotten or missed it.
+        """Copy the written values to reachable servers that lost or missed them.
 
-        This is done directly after the write, when nobody waits for a lease. The versions that are returned are equal
-        to those in `written`.
+        This runs right after the write, when no caller is waiting for a lease. The returned versions compare equal to
+        those in `written`.
         """
         now = time.monotonic()
         due = {
@@ -212,7 +206,7 @@ class QuorumRegister(BatchRegister):
         return written
 
     def _keep_identity(self, here: _Process) -> bool:
-        """Repair the cell with the identity, which no lease renews. Return whether a server may still lack it."""
+        """Repair the identity cell, which no renewal rewrites. Return whether a server may still be missing it."""
         (((state, version), _),) = _run(here.links, [(IDENTITY_KEY, rules.look(here.setup))], REPAIR_LIMIT)
         if version is None or not isinstance(state, Choice):
             return not isinstance(state, NoChoice)
@@ -223,10 +217,10 @@ class QuorumRegister(BatchRegister):
         ((done, _),) = _run(here.links, [(IDENTITY_KEY, rules.swap(here.setup, state.value, version))], REPAIR_LIMIT)
         if isinstance(done, Version):
             _run(here.links, [(IDENTITY_KEY, rules.repair(here.setup, done))], REPAIR_LIMIT)
-        return True  # the next look finds out
+        return True  # the next call verifies the repair
 
     def _list(self, here: _Process, names: Sequence[str]) -> None:
-        """Add these names to the lists, for `names`. This delays a write no more than a repair does."""
+        """Add names to the index that backs `names`, under the same time limit as a repair."""
         lists: dict[str, set[bytes]] = {}
         for name in here.listed.due(name for name in names if name.isprintable()):
             lists.setdefault(_list_of(name), set()).add(name.encode())
@@ -250,26 +244,26 @@ class QuorumRegister(BatchRegister):
         here.listed.try_again((name.decode() for each in missing for name in lists[each]), REPAIR_AGAIN)
 
     def sights(self, name: str) -> list[Answer]:
-        """Return the cell of each server, in the order of `addresses`; `SILENT` if a server does not answer."""
+        """Return each server's cell in the order of `addresses`, or `SILENT` for an unresponsive server."""
         here = self._here()
         ((sights, _),) = _run(here.links, [(name, rules.read_all(here.setup))])
         return sights
 
     def refusals(self) -> list[str]:
-        """Return why each server cannot be used as it is; "" for those that can, or that were not reached lately."""
+        """Return each server's permanent error, or "" if it has none or was not reached recently."""
         return [link.trouble if link.refused else "" for link in self._process.links.each]
 
     def remembers(self, seconds: float) -> bool:
-        """Return False. A cell may have been lost although all servers remember: another one may have replaced it.
+        """Return False: even if no server has lost data, a new lineage may have replaced the cell.
 
-        docs/proof.md has a rule that would sometimes say yes. We do not use it.
+        docs/proof.md gives a rule that could sometimes return True, but it is not implemented.
         """
         return False
 
     def names(self) -> list[str]:
-        """Return the names of the cells that were written lately. memcached cannot list its keys, so we keep lists.
+        """Return the names of recently written cells, from our own index: memcached cannot list its keys.
 
-        They lack what only earlier versions have written, and for up to an hour what a majority has lost.
+        Older releases do not index their cells. If a majority loses the index, it takes up to an hour to refill.
         """
         return lease_names(name for cell in self.read_many(LISTS) if cell for name in unpack_page(cell.data))
 
@@ -280,44 +274,44 @@ class QuorumRegister(BatchRegister):
 
     def _unavailable(self, here: _Process, answers: Sequence[Answer]) -> StoreUnavailable:
         links = here.links.each
-        # A server with a trouble may be connected again. It was not asked if the version was of its old connection.
+        # A link that failed may have reconnected, but was skipped if the version came from its old connection.
         silent = [
             link
             for link, answer in zip(links, answers, strict=False)
             if answer is SILENT or not link.connected or link.trouble
         ]
-        why = "; ".join(f"{link.address} did not: {link.trouble or 'timed out'}" for link in silent)
-        hopeless = self.refusals().count("") < here.setup.needed
-        needed = f"{here.setup.needed} of {len(links)} memcacheds must answer"
-        return StoreUnavailable(f"{needed}; {why or 'too few did'}", permanent=hopeless)
+        reasons = "; ".join(f"{link.address}: {link.trouble or 'timed out'}" for link in silent)
+        permanent = self.refusals().count("") < here.setup.needed
+        summary = f"No quorum: {here.setup.needed} of {len(links)} memcached servers must respond"
+        return StoreUnavailable(f"{summary}. {reasons}" if reasons else summary, permanent=permanent)
 
     def _moved(self, here: _Process, state: Moved) -> StoreUnavailable:
         server = here.links.each[state.server].address
         if state.newer:
-            newer = "a newer version of politics has written this lease there, so upgrade this one"
-            return StoreUnavailable(f"{server} cannot be used: {newer}", permanent=True)
+            reason = "a newer version of politics wrote this lease. Upgrade this process"
+            return StoreUnavailable(f"{server} cannot be used: {reason}", permanent=True)
         ours = ", ".join(link.address for link in here.links.each)
         return StoreUnavailable(
-            f"{server} keeps this lease for another list of memcacheds than {ours}. "
+            f"{server} holds this lease for a different server list than {ours}. "
             "To replace a server, keep the list and put another host behind the same address. "
-            "To change the list, stop every worker, wait for a lease, restart the memcacheds, "
+            "To change the list, stop every worker, wait one lease period, restart the servers, "
             "and start the workers with the new list",
             permanent=True,
         )
 
 
 def _list_of(name: str) -> str:
-    """Return the name of the list that has this name."""
+    """Return the index cell for `name`."""
     return LISTS[hashlib.sha256(name.encode()).digest()[0] % len(LISTS)]
 
 
 def _silent(links: Links, answers: Sequence[Answer]) -> list[Link]:
-    """Return the servers that did not answer, or are not connected."""
+    """Return the links that are disconnected or did not respond."""
     return [link for link, answer in zip(links.each, answers, strict=True) if answer is SILENT or not link.connected]
 
 
 def _is_behind(links: Links, version: Version) -> bool:
-    """Return whether a server lacks this version for certain, and can be asked now."""
+    """Return whether an idle server is known to be missing this version."""
     for link in links.each:
         answer = version.answers[link.place]
         missing = answer is REFUSED or (answer is SILENT and version.requests[link.place] is None)
@@ -329,7 +323,7 @@ def _is_behind(links: Links, version: Version) -> bool:
 def _run(
     links: Links, jobs: Sequence[tuple[str, Steps[T]]], limit: float | None = None
 ) -> list[tuple[T, Sequence[Answer]]]:
-    """Run all generators side by side. Return the outcome of each, and the answers to its last round."""
+    """Run the generators concurrently. Return each one's outcome and the responses to its last round."""
     operations = [Operation(name, steps) for name, steps in jobs]
     running = [each for each in operations if each.step()]
     while running:
@@ -339,25 +333,23 @@ def _run(
 
 
 def connect(parts: SplitResult, options: dict[str, str]) -> Register:
-    """Return the register for `//host[:port],host[:port],host[:port]…`. The option `timeout` limits each answer.
+    """Return the register for `//host[:port],host[:port],host[:port]…`.
 
     Raises:
-        ValueError: an address, their number or the timeout makes no sense. The message says what is possible.
+        ValueError: An address, the number of servers or the `timeout` option is invalid.
     """
     if not hasattr(select, "poll"):
-        raise ValueError("a quorum needs Linux or macOS: on Windows name one memcached")
+        raise ValueError("quorums require Linux or macOS. On Windows, use a single memcached")
     timeout = timeout_of(options)
     if "@" in parts.netloc:
-        raise ValueError("a quorum cannot log in: start its memcacheds without a password")
+        raise ValueError("quorums do not support authentication. Start the servers without a password")
     addresses = [
         ("127.0.0.1" if host.lower() == "localhost" else host.lower(), port)
         for host, port in addresses_of(parts.netloc)
     ]
     for place, (host, port) in enumerate(addresses):
         if (host, port) in addresses[:place]:
-            raise ValueError(f"{host}:{port} is named twice, and would count twice")
+            raise ValueError(f"{host}:{port} is listed twice")
     if len(addresses) not in SIZES:
-        raise ValueError(
-            f"a quorum has 3, 5, 7 or 9 memcacheds, of which a minority may fail, and not {len(addresses)}"
-        )
+        raise ValueError(f"a quorum needs 3, 5, 7 or 9 memcached servers, not {len(addresses)}")
     return QuorumRegister(addresses, timeout)

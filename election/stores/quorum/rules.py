@@ -1,8 +1,8 @@
-"""The rules by which several servers keep one register, of which a minority may forget or fall silent. Pure.
+"""The quorum protocol: CASPaxos over servers of which a minority may lose data or stop responding. No I/O.
 
-Each server keeps one cell for a name. `look`, `swap`, `create`, `settle` and `repair` are generators. They yield a
-`Round` of requests to all servers, are sent the answers, and return the outcome. So they need neither sockets nor
-clocks. docs/proof.md defines the words, and proves that the rules are right.
+Each server holds one cell per name. `look`, `swap`, `create`, `settle` and `repair` are generators that yield a `Round`
+of requests, receive the responses and return the outcome, so they need no sockets or clocks. docs/proof.md defines the
+terms and proves the protocol correct.
 """
 
 import enum
@@ -32,11 +32,11 @@ from election.stores.quorum.cells import (
 
 
 class Round(NamedTuple):
-    """Requests that are sent together, one for each server. None means that a server is asked nothing.
+    """Requests that are sent together, one per server. None skips a server.
 
-    The round may end as soon as `enough(answers)` is true. Servers that have not answered by then count as silent.
-    Their requests may still land, and late answers are still written into the same list. If the round is `patient`, it
-    is worth waiting a moment for the other servers.
+    The round may end as soon as `enough(answers)` is true, and missing responses then count as `SILENT`. Those requests
+    may still take effect, and their late responses are written to the same list. If `patient` is set, the round waits
+    briefly for them.
     """
 
     requests: tuple[Request, ...]
@@ -46,10 +46,9 @@ class Round(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """A value of the register, as a look has found it.
+    """A value read from the register.
 
-    `cells` is the consistent set: the number of each server in it, and its cell. The value is `settled` if a majority
-    has accepted this very ballot.
+    `cells` is the consistent set, keyed by server index. `settled` means that a majority accepted this exact ballot.
     """
 
     lineage: str
@@ -63,12 +62,12 @@ State = Choice | NoChoice | TooFew | Moved
 
 
 def majority(servers: int) -> int:
-    """Return how many of these servers are a majority."""
+    """Return the size of a majority of `servers`."""
     return servers // 2 + 1
 
 
 def judge(sights: Sequence[Answer], configuration: str) -> State:
-    """Return the state of the register, from what each server has answered."""
+    """Derive the register's state from each server's response."""
     answered = {number: sight for number, sight in enumerate(sights) if isinstance(sight, Sight)}
     ours = dict[int, Sight]()
     for number, sight in answered.items():
@@ -92,7 +91,7 @@ def judge(sights: Sequence[Answer], configuration: str) -> State:
 
 
 def is_consistent(sights: dict[int, Sight], members: Sequence[int]) -> bool:
-    """Return whether these cells are of one lineage, and each has the present incarnations of all in its `seen`."""
+    """Return whether the cells share a lineage, and each has every member's current incarnation in its `seen`."""
     cells = {number: cell for number in members if (cell := sights[number].cell)}
     return len({cell.lineage for cell in cells.values()}) == 1 and all(
         cell.seen[number] == other.incarnation for cell in cells.values() for number, other in cells.items()
@@ -108,11 +107,11 @@ def _choice(cells: dict[int, Sight], needed: int) -> Choice:
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """Names one accepted proposal. Two versions are equal if they name the same one.
+    """Identifies one accepted proposal. Equality depends only on the lineage and ballot.
 
-    `requests` and `answers` are the round that showed it. Late answers are still written into `answers`. So the next
-    write knows the cell of the slowest server too, without having waited for it. `promised` has the ballot that this
-    round has promised to its own proposer, if there is one. It is used once: one ballot stands for one value only.
+    `requests` and `answers` are the round that observed it. Late responses are still written to `answers`, so the next
+    write can include the slowest server without having waited for it. `promised` holds the ballot, if any, that the
+    round reserved for its proposer. It can be taken only once, because a ballot must never carry two values.
     """
 
     lineage: str
@@ -122,7 +121,7 @@ class Version:
     promised: list[Ballot] = field(compare=False, default_factory=list)
 
     def sights(self) -> list[Answer]:
-        """Return what is known of the cell of each server: what was read, or what was written."""
+        """Return each server's cell as last read or written."""
         return [_sight(*pair) for pair in zip(self.requests, self.answers, strict=True)]
 
 
@@ -134,7 +133,7 @@ def _sight(request: Request, answer: Answer) -> Answer:
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What is the same in all rounds of one register. `fresh` returns a random word, and never the same one again."""
+    """Parameters shared by all rounds of a register. `fresh` returns a random token that never repeats."""
 
     servers: int
     configuration: str
@@ -143,7 +142,7 @@ class Setup:
 
     @property
     def needed(self) -> int:
-        """The number of servers that are a majority."""
+        """The size of a majority."""
         return majority(self.servers)
 
 
@@ -160,7 +159,7 @@ Proposal = Generator[Round, Sequence[Answer], Version | Outcome]
 
 
 def look(setup: Setup) -> Generator[Round, Sequence[Answer], tuple[State, Version | None]]:
-    """Return the state of the register, and its version if that is settled."""
+    """Return the register's state, and its version if the value is settled."""
 
     def enough(answers: Sequence[Answer]) -> bool:
         state = judge(answers, setup.configuration)
@@ -175,21 +174,19 @@ def look(setup: Setup) -> Generator[Round, Sequence[Answer], tuple[State, Versio
 
 
 def read_all(setup: Setup) -> Generator[Round, Sequence[Answer], list[Answer]]:
-    """Return the cells of all servers. This waits for each of them."""
+    """Return every server's cell, waiting for all responses."""
     return list((yield Round((Read(),) * setup.servers, lambda answers: SILENT not in answers)))
 
 
 def swap(setup: Setup, value: bytes, expected: Version) -> Proposal:
-    """Write `value` over exactly the version `expected`, and return the new version.
+    """Write `value` if the register is at version `expected`, and return the new version.
 
-    This takes one round if the same proposer has written `expected`, since that round has promised it the next ballot.
-    Otherwise it takes two.
-
-    What `expected` knows of the cells may be old, since promises change the cells and not the version. So if the write
-    is refused, look once again, and try again if the register still has that version.
+    This takes one round if the same proposer wrote `expected`, since that write reserved the next ballot, and otherwise
+    two. Promises change the cells but not the register's version, so the cell versions in `expected` may be stale.
+    After a refusal, read again and retry once if the register is still at `expected`.
     """
     if ballot := _take_promise(expected):
-        # The accepts must tell of the same incarnations as the round that made the promise, whatever was read since.
+        # Accepts must carry the same incarnations as the round that made the promise, whatever was read since.
         prepared = _written(expected.requests, expected.answers)
         seen = next(sight.cell.seen for sight in prepared.values() if sight.cell)
         outcome = yield from _accept(setup, ballot, value, prepared, seen)
@@ -203,7 +200,7 @@ def swap(setup: Setup, value: bytes, expected: Version) -> Proposal:
 
 
 def _propose_over(setup: Setup, value: bytes, version: Version) -> Proposal:
-    """Propose `value` over the cells as this version knows them."""
+    """Propose `value` over the cells as `version` last saw them."""
     sights = version.sights()
     state = judge(sights, setup.configuration)
     if not _shows(state, version):
@@ -217,7 +214,7 @@ def _shows(state: State, version: Version) -> TypeGuard[Choice]:
 
 
 def _take_promise(version: Version) -> Ballot | None:
-    """Return the ballot that is promised to the author of this version; None if there is none, or it was taken."""
+    """Take the ballot reserved for this version's proposer. Return None if there is none left."""
     try:
         return version.promised.pop()  # two threads may use one version at the same time
     except IndexError:
@@ -225,7 +222,7 @@ def _take_promise(version: Version) -> Ballot | None:
 
 
 def settle(setup: Setup, sights: Sequence[Answer]) -> Proposal:
-    """Propose again the value that a look has found unsettled. Then it is known what was chosen."""
+    """Re-propose an unsettled value, so that it is known to be chosen."""
     sights = list(sights)  # a late answer must not change what is proposed
     state = judge(sights, setup.configuration)
     if not isinstance(state, Choice):
@@ -234,7 +231,7 @@ def settle(setup: Setup, sights: Sequence[Answer]) -> Proposal:
 
 
 def _propose(setup: Setup, value: bytes, sights: Sequence[Answer], state: Choice) -> Proposal:
-    """Ask for promises by swaps on exactly the versions that were read. Then accept on those that the promises made."""
+    """Run both Paxos phases: swap promises onto the cell versions that were read, then accept on the results."""
     top = max(max(cell.promised, cell.accepted) for _, cell in state.cells.values() if cell)
     ballot = Ballot(top.round + 1, setup.proposer)
     requests = tuple(
@@ -255,20 +252,19 @@ def _accept(setup: Setup, ballot: Ballot, value: bytes, prepared: dict[int, Sigh
         Write(sight.cell.after(following, ballot, seen, value), sight.version) if sight and sight.cell else None
         for sight in map(prepared.get, range(setup.servers))
     )
-    # If the write fails, wait for every answer. While one is missing, it is unknown whether others will find the value.
+    # Without a majority, wait for every response: until then it is unknown whether others can find the value.
     answers = yield Round(requests, lambda answers: _is_known(requests, answers, setup.needed), patient=False)
     lineage = next(sight.cell.lineage for sight in prepared.values() if sight.cell)
     return _outcome(setup, requests, answers, Version(lineage, ballot, requests, answers, [following]))
 
 
 def create(setup: Setup, value: bytes) -> Proposal:
-    """Write `value` into the register if it is empty. This begins a new lineage, in which no earlier cell counts.
+    """Write `value` if the register is empty, starting a new lineage that ignores all earlier cells.
 
-    1. If a cell that it needs has an accepted value, it holds all of them: it puts a promise into each, by a swap on
-       exactly what was read.
-    2. It takes the cells: it replaces them by new ones, in which nothing is accepted. Each has a new incarnation.
-    3. It accepts on these, and tells each server of the incarnations of all. It could not do so in step 2, before they
-       were there: a very late request could bring back an incarnation that was forgotten since.
+    1. Hold: if any required cell has an accepted value, swap a promise onto the exact version read of each one.
+    2. Take: replace the cells with empty ones, each with a new incarnation.
+    3. Accept the value, giving each server the incarnations of all. Step 2 cannot include them before they are stored,
+       or a long-delayed request could resurrect an incarnation that has since been lost.
     """
     sights = yield from read_all(setup)
     if not isinstance(judge(sights, setup.configuration), NoChoice):
@@ -302,10 +298,10 @@ def create(setup: Setup, value: bytes) -> Proposal:
 
 
 def _find_room(sights: Sequence[Answer], needed: int) -> tuple[dict[int, Sight], bool]:
-    """Return the cells that a new lineage takes, and whether none of them exists yet.
+    """Return the cells for a new lineage to take, and whether none of them exists yet.
 
-    It takes cells with an accepted value only if there is no majority of others. So if two processes create at the same
-    time, neither destroys what the other has just made.
+    Cells with an accepted value are taken only if the others are not a majority, so that concurrent creators do not
+    destroy each other's value.
     """
     answered = {number: sight for number, sight in enumerate(sights) if isinstance(sight, Sight)}
     blank = {number: sight for number, sight in answered.items() if sight.version is None}
@@ -316,10 +312,10 @@ def _find_room(sights: Sequence[Answer], needed: int) -> tuple[dict[int, Sight],
 
 
 def repair(setup: Setup, chosen: Version) -> Generator[Round, Sequence[Answer], Version]:
-    """Copy the chosen value to the servers that have forgotten it or missed it. Return the version with what is known.
+    """Copy the chosen value to servers that lost or missed it. Return an equal version with updated cell versions.
 
-    Look again first: if the register has changed since, repair nothing. A server that forgot the cell gets a new
-    incarnation. It counts again when a majority that knows this has accepted the next value.
+    Nothing is repaired if the register has changed since `chosen`. A server that lost its cell gets a new incarnation,
+    and counts again once a majority has accepted the next value with that incarnation in `seen`.
     """
     sights = yield from read_all(setup)
     state = judge(sights, setup.configuration)
@@ -330,18 +326,18 @@ def repair(setup: Setup, chosen: Version) -> Generator[Round, Sequence[Answer], 
     if any(writes):
         written = yield Round(writes, lambda answers: _is_known(writes, answers, setup.servers))
         sights = [_sight(w, a) if w else sight for w, a, sight in zip(writes, written, sights, strict=True)]
-    # Without the promise: a write in one round must not tell of incarnations that were read after the promise.
+    # Drop the promise: a one-round write must not carry incarnations that were read after the promise was made.
     return Version(chosen.lineage, chosen.ballot, (Read(),) * setup.servers, sights)
 
 
 def _repaired(setup: Setup, state: Choice, known: tuple[str, ...], number: int, sight: Answer) -> Write | None:
-    """Return the write that repairs this server; None if it did not answer, or has this value or a later one."""
+    """Return the write that repairs a server, or None if it did not respond or is up to date."""
     if not isinstance(sight, Sight):
         return None
     cell = sight.cell if sight.cell and sight.cell.lineage == state.lineage else None
     if cell and cell.accepted >= state.ballot:
         return None
-    # A cell of another lineage counts as forgotten.
+    # A cell from another lineage counts as lost.
     incarnation = cell.incarnation if cell else setup.fresh()
     promised = max(cell.promised, state.ballot) if cell else state.ballot
     seen = (*known[:number], incarnation, *known[number + 1 :])
@@ -352,7 +348,7 @@ def _repaired(setup: Setup, state: Choice, known: tuple[str, ...], number: int, 
 
 
 def _seen(sights: Sequence[Answer], state: Choice) -> tuple[str, ...]:
-    """Return the incarnations of all servers. For those that did not answer, return what the newest value tells."""
+    """Return every server's incarnation, taken from the newest value's `seen` for servers that did not respond."""
     top = max((cell for _, cell in state.cells.values() if cell), key=lambda cell: cell.accepted)
     return tuple(
         (sight.cell.incarnation if sight.cell and sight.cell.lineage == state.lineage else "")
@@ -363,7 +359,7 @@ def _seen(sights: Sequence[Answer], state: Choice) -> tuple[str, ...]:
 
 
 def _written(requests: Sequence[Request], answers: Sequence[Answer]) -> dict[int, Sight]:
-    """Return the cells that were written for certain, as they are now."""
+    """Return the cells whose writes were acknowledged, as written."""
     return {
         number: Sight(answer, request.cell)
         for number, (request, answer) in enumerate(zip(requests, list(answers), strict=True))
@@ -372,20 +368,20 @@ def _written(requests: Sequence[Request], answers: Sequence[Answer]) -> dict[int
 
 
 def _tally(requests: Sequence[Request], answers: Sequence[Answer]) -> tuple[int, int]:
-    """Return how many servers that were asked have written, and how many have not answered."""
+    """Return how many writes were acknowledged, and how many are still pending."""
     answers = list(answers)  # a late answer may arrive meanwhile
-    silent = answers.count(SILENT)  # servers that were not asked, too
+    silent = answers.count(SILENT)  # includes servers that were skipped
     return len(answers) - silent - answers.count(REFUSED), silent - requests.count(None)
 
 
 def _is_decided(requests: Sequence[Request], answers: Sequence[Answer], needed: int) -> bool:
-    """Return whether a majority has written, or can no longer."""
+    """Return whether a majority has written, or no longer can."""
     written, silent = _tally(requests, answers)
     return written >= needed or written + silent < needed
 
 
 def _is_known(requests: Sequence[Request], answers: Sequence[Answer], needed: int) -> bool:
-    """Return whether a majority has written, or all have answered."""
+    """Return whether a majority has written, or every response has arrived."""
     written, silent = _tally(requests, answers)
     return written >= needed or not silent
 
@@ -396,5 +392,5 @@ def _outcome(
     written, silent = _tally(requests, answers)
     if written >= setup.needed:
         return version
-    # If a single server has accepted the value, others may find it and settle it.
+    # If even one server accepted the value, other clients may find and settle it.
     return Outcome.UNKNOWN if written or silent else Outcome.REFUSED

@@ -1,6 +1,6 @@
-"""Cells in one Redis server. A Lua script compares and swaps, and publishes a hint.
+"""A register in one Redis server. A Lua script does the compare-and-swap and publishes a change notification.
 
-redis-py also says its name by `CLIENT SETINFO`. It does not mind if its user may not.
+redis-py also sends `CLIENT SETINFO`, and ignores the error if the ACL forbids it.
 """
 
 import hashlib
@@ -29,17 +29,18 @@ from election.stores.redis.server_state import RedisState, UnfitRedis, state_of
 from election.stores.urls import check_local_sockets, pop_files, pop_timeout
 
 PREFIX = b"politics:"
-"""The beginning of each key and each channel. The key that has nothing more keeps the identity of the store."""
+"""Prefix of every key and channel. The bare prefix is the key that holds the store's identity."""
 VERSION_BYTES = 16
-"""Each value begins with its version, which has so many hexadecimal digits."""
+"""Length of the hexadecimal version at the start of each value."""
 IDLE = 1.0
-"""Seconds without a hint after which we ask whether the server is there."""
+"""Time without a notification after which the subscriber pings the server."""
 
-# A connection survives when its server becomes a replica and then a master again, with other data. So each swap also
-# compares the history of the data (`master_replid`). PUBLISH comes first: if this user has no right to it, nothing is
-# written. Subscribers hear of it when the script is over. A missing value counts as an empty one,
-# and to write an empty one removes it. There are no hints of names that begin with a tab: these cells are written all
-# the time (`discovery/board`). If the ACL lacks DEL, a removed key is emptied and expires after a millisecond.
+# - A connection survives its server becoming a replica and then a master with different data, so every swap also
+#   compares the replication ID.
+# - PUBLISH comes first so that nothing is written if the ACL forbids it. Subscribers get it after the script finishes.
+# - Names that start with a tab are not published, because `discovery.board` writes those cells constantly.
+# - A missing value compares as empty, and writing an empty value deletes the key. If the ACL lacks DEL, the key is
+#   emptied and expires after a millisecond.
 SWAP = b"""
 if not redis.call('INFO', 'replication'):find('master_replid:' .. ARGV[1], 1, true) then return -1 end
 if redis.call('GETRANGE', KEYS[1], 0, 15) ~= ARGV[2] then return 0 end
@@ -52,28 +53,28 @@ SHA = hashlib.sha1(SWAP, usedforsecurity=False).hexdigest().encode()
 
 FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 OPTIONS = {"db", "ssl_ca_path", "ssl_cert_reqs", "ssl_check_hostname", "ssl_min_version", "ssl_ciphers"}
-"""The options of a URL that redis-py gets. None of them lets it repeat anything by itself."""
+"""URL options passed to redis-py. None of them enables its automatic retries."""
 
 _ERRORS = (exceptions.RedisError, OSError, ValueError)
 _DENIED = (exceptions.AuthenticationError, exceptions.AuthorizationError, exceptions.NoPermissionError)
 _LASTING = {
-    "not allowed from script": " (so nobody would notice that older data have come back: use a Redis or Valkey that "
-    "allows INFO in scripts, or a store of another kind)",
-    r"unknown( \w+)? command|no permissions|user executing the script|ACL failure in script": " (it takes INFO, "
-    "SCRIPT LOAD, EVALSHA, GET, SET, GETRANGE, SCAN and PUBLISH, with the keys and channels politics:*)",
-    "wrong.version.number|record.layer.failure": " (there is no TLS on this port: write redis://, or name another)",
+    "not allowed from script": " (INFO is needed to detect rollbacks. Use a Redis or Valkey that allows it in scripts, "
+    "or a different store)",
+    r"unknown( \w+)? command|no permissions|user executing the script|ACL failure in script": " (the user needs INFO, "
+    "SCRIPT LOAD, EVALSHA, GET, SET, GETRANGE, SCAN and PUBLISH on the keys and channels politics:*)",
+    "wrong.version.number|record.layer.failure": " (this port does not use TLS. Use redis://, or the TLS port)",
     "DB index|WRONGTYPE": "",
 }
-"""What servers say in errors that last, and what to do."""
+"""Patterns of permanent errors, and the advice to append."""
 
 Version = tuple[str, bytes]
-"""The generation, and the version in the value. That is random, so none is used twice, even if old cells come back."""
+"""(generation, value version). Value versions are random, so they never repeat, even after a rollback."""
 
 T = TypeVar("T")
 
 
 class _Server:
-    """One connection, which one thread uses at a time."""
+    """One connection to the server, guarded by a lock."""
 
     def __init__(self, settings: dict[str, Any], known: "_Server | None" = None) -> None:
         self._settings = settings
@@ -84,10 +85,10 @@ class _Server:
         self.forked = fork_detector()
         self.lock = threading.Lock()
         self.seen: tuple[RedisState, float] = known.seen if known else (RedisState("", b"", None), 0.0)
-        """The state of the server, and when we first saw it in that state."""
+        """The server's state, and when it was first observed."""
 
     def use(self, work: Callable[..., T], *args: Any) -> T:
-        """Connect if necessary, and return `work(*args)`. One thread at a time does this."""
+        """Return `work(*args)` under the lock, connecting if needed."""
         with self.lock:
             try:
                 if self._last_use.is_over(self._has_news):
@@ -99,8 +100,8 @@ class _Server:
                     self.ask([(b"SCRIPT", b"LOAD", SWAP)])
                 return work(*args)
             except BaseException:
-                # Also after Ctrl-C: an answer that is still on its way must not be taken for that of the next command.
-                # And after a refusal: the server may be a replica now.
+                # Includes Ctrl-C, since a response still in flight must not be mistaken for the next one, and error
+                # replies, since the server may have become a replica.
                 self.close()
                 raise
 
@@ -111,17 +112,17 @@ class _Server:
             return True
 
     def close(self) -> None:
-        """Close the connection, if there is one; the next `use` makes another."""
+        """Close the connection. The next `use` reconnects."""
         made, self._connection = self._connection, None
         if made is not None:
             made.disconnect()
 
     def ask(self, commands: Sequence[tuple[bytes, ...]], answers: list[Any] | None = None) -> list[Any]:
-        """Send `commands` together, and return their answers. Each is appended to `answers` when it arrives."""
+        """Pipeline `commands` and return their responses, also appending each to `answers` as it arrives."""
         connection = self._connection
         assert connection is not None
         found: list[Any] = [] if answers is None else answers
-        # The socket limits the time for each answer. This limits the time for all of them.
+        # The socket timeout applies to each response; this deadline bounds the whole pipeline.
         until = time.monotonic() + 2 * self._timeout
         connection.send_packed_command(connection.pack_commands(commands))
         for _ in commands:
@@ -131,7 +132,7 @@ class _Server:
         return found
 
     def remove(self, cells: Sequence[tuple[str, Version]]) -> int:
-        """Return how many of these are gone."""
+        """Delete the unchanged cells and return how many were deleted."""
         state = self.seen[0]
         answers = self.ask(
             [
@@ -145,7 +146,7 @@ class _Server:
         return answers.count(1)
 
     def look(self) -> float:
-        """Return for how many seconds, at least, the server has been in its present state; -inf if it does not say."""
+        """Refresh the server's state. Return the minimum seconds it has been unchanged, or -inf if that is unknown."""
         before = self._clock.now()
         (said,) = self.ask([(b"INFO", b"all")])
         state = state_of(said if isinstance(said, bytes) else b"", self._settings["db"])
@@ -154,7 +155,7 @@ class _Server:
         return before - self.seen[1] if state.losses is not None else -math.inf
 
     def remembers(self) -> float:
-        """Return what `look` returns, or -inf if another generation has just begun."""
+        """Like `look`, but return -inf and disconnect if the generation has changed."""
         generation = self.seen[0].generation
         known = self.look()
         if generation == self.seen[0].generation:
@@ -163,12 +164,12 @@ class _Server:
         return -math.inf
 
     def ranges(self, names: Sequence[str], end: int) -> tuple[str, list[bytes]]:
-        """Return the generation, and the first `end` bytes of each value, which are empty if there is none."""
+        """Return the generation and the first `end` bytes of each value. Missing values are empty."""
         last = b"%d" % (end - 1)
         return self.seen[0].generation, self.ask([(b"GETRANGE", _key(name), b"0", last) for name in names])
 
     def swap(self, swaps: Sequence[Swap], known: list[Version | None]) -> None:
-        """Append to `known` what each swap returns, as far as this is known."""
+        """Pipeline the swaps and append their results to `known`, stopping at the first unknown outcome."""
         state, versions = self.seen[0], [secrets.token_hex(VERSION_BYTES // 2).encode() for _ in swaps]
         scripts = [
             (b"EVALSHA", SHA, b"1", _key(name), state.replid, expected[1] if expected else b"", version + data)
@@ -192,7 +193,7 @@ class _Server:
 
 
 def connection_of(settings: dict[str, Any]) -> Connection:
-    """Return a connection that is not open yet. By itself it repeats no command, and does not connect again."""
+    """Return an unopened connection that neither retries commands nor reconnects."""
     kind: type[Connection] = settings.get("connection_class", Connection)
     return kind(**{name: value for name, value in settings.items() if name != "connection_class"})
 
@@ -202,13 +203,13 @@ def _key(name: str) -> bytes:
 
 
 class RedisRegister(BatchRegister):
-    """Cells in one database of one Redis server, which must not be a replica.
+    """Stores cells in one database of a Redis master.
 
-    Another generation begins when the server starts, and when it becomes a replica or stops being one.
+    The generation changes when the server restarts or changes its replication role.
     """
 
     def __init__(self, settings: dict[str, Any], timeout: float) -> None:
-        # With RESP 3 the server may send a message by which redis-py moves to another server. RESP 2 has none.
+        # RESP3 lets the server redirect redis-py to another server. RESP2 does not.
         limits = {"socket_timeout": timeout, "socket_connect_timeout": timeout, "protocol": 2, "db": 0}
         self._settings: dict[str, Any] = limits | settings
         host, port = settings.get("host", "localhost"), settings.get("port", 6379)
@@ -218,12 +219,12 @@ class RedisRegister(BatchRegister):
         self._listener = HintListener(lambda: _Messages(self._settings))
 
     def _in_child(self) -> None:
-        """Begin anew in a forked child. The socket belongs to our parent, and its lock may be held for ever."""
+        """Replace the connection after a fork: the socket is the parent's, and the lock may never be released."""
         if self._server.forked():
             self._server = _Server(self._settings, self._server)
 
     def _use(self, work: Callable[..., T], *args: Any) -> T:
-        """Return `work(server, *args)`. One thread at a time does this."""
+        """Return `work(server, *args)`, translating errors to `StoreUnavailable`."""
         self._in_child()
         server = self._server
         try:
@@ -231,62 +232,59 @@ class RedisRegister(BatchRegister):
         except UnfitRedis as exc:
             raise StoreUnavailable(f"Redis at {self.address} cannot be used: {exc}", permanent=True) from exc
         except _ERRORS as exc:
-            # Redis repeats what it got, and names the script by its hash.
+            # Strip the echoed arguments and the script hash from the message.
             said = re.split(r",? (?:with args beginning|script: [0-9a-f]{40})", str(exc))[0] or type(exc).__name__
-            advice = next((each for pattern, each in _LASTING.items() if re.search(pattern, said, re.I)), None)
+            advice = next((hint for pattern, hint in _LASTING.items() if re.search(pattern, said, re.I)), None)
             untrusted = isinstance(exc.__context__, ssl.SSLCertVerificationError)
             lasts = untrusted or isinstance(exc, _DENIED) or advice is not None
             if advice is None and not server.seen[0].generation and re.search("reset by peer|closed by server", said):
-                advice = (
-                    " (if it wants TLS, write rediss://. If it has no password, its protected-mode refuses other hosts)"
-                )
-            trouble = "cannot be used" if lasts else "did not answer"
-            why = f"Redis at {self.address} {trouble}: {said}{advice or ''}"
-            raise StoreUnavailable(why, permanent=lasts) from exc
+                advice = " (if it requires TLS, use rediss://. Without a password, protected-mode rejects remote hosts)"
+            problem = "cannot be used" if lasts else "is unavailable"
+            raise StoreUnavailable(f"Redis at {self.address} {problem}: {said}{advice or ''}", permanent=lasts) from exc
 
     def identity(self) -> str:
-        """Return a random name that the database keeps."""
+        """Return a random ID stored in the database."""
         ours = secrets.token_hex(16).encode()
         _, name = self._use(_Server.ask, [(b"SET", PREFIX, ours, b"NX"), (b"GET", PREFIX)])
         return store_identity("redis", name or b"")
 
     def read(self, name: str) -> Cell | None:
-        """Return the value without its version, or None."""
+        """Return the cell, or None if it does not exist."""
         return self.read_batch([name])[0]
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Send all questions at once, and read all answers."""
-        # Data that are too long for a cell need not be read to their end.
+        """Read the cells in one round trip."""
+        # One byte over the limit is enough to detect an oversized cell.
         generation, values = self._use(_Server.ranges, names, VERSION_BYTES + MAX_CELL_BYTES + 1)
         return [Cell(raw[VERSION_BYTES:], (generation, raw[:VERSION_BYTES])) if raw else None for raw in values]
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
-        """Send all questions at once, and read all answers."""
+        """Read the versions in one round trip."""
         generation, values = self._use(_Server.ranges, names, VERSION_BYTES)
         return [(generation, value) if value else None for value in values]
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
-        """Send all scripts at once, and read all answers."""
+        """Pipeline the swaps in one round trip."""
         self._use(_Server.swap, swaps, answers)
 
     def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
-        """Send all scripts at once, and read all answers."""
+        """Pipeline the deletions in one round trip."""
         return self._use(_Server.remove, cells)
 
     def generation(self, version: Version) -> str:
-        """Return the generation, a hash of the run of the server and of the history of its data."""
+        """Return the generation: a hash of the server's run ID, its replication ID and the database number."""
         return version[0]
 
     def watch(self, name: str, news: Callable[[], object]) -> Hints:
-        """Have `news` called when the script publishes a change of the cell."""
+        """Call `news` when a change to the cell is published."""
         return self._listener.watch(name, news)
 
     def remembers(self, seconds: float) -> bool:
-        """Return whether this process has seen the present generation for that long, without any loss."""
+        """Return whether this process has seen the current generation, with no data loss, for over `seconds`."""
         return self._use(_Server.remembers) > seconds
 
     def names(self) -> Iterable[str]:
-        """Return all names, sorted."""
+        """Return all lease names, sorted."""
         found: set[bytes] = set()
         cursor = b"0"
         while True:
@@ -304,14 +302,14 @@ class RedisRegister(BatchRegister):
 
 
 class _Messages(HintStream):
-    """The names of all cells that change, from our channels."""
+    """Streams the names of changed cells from a pub/sub subscription."""
 
     def __init__(self, settings: dict[str, Any]) -> None:
         self._settings = settings
         self._closed = False
 
     def __iter__(self) -> Iterator[list[str] | None]:
-        """Yield None once we have subscribed, and then the name of each cell that changes."""
+        """Yield None once subscribed, then the name of each changed cell."""
         connection = connection_of(self._settings)
         try:
             connection.connect()
@@ -331,7 +329,7 @@ class _Messages(HintStream):
                     connection.send_command(b"PING")
                     asked = True
         except _ERRORS as exc:
-            raise StoreUnavailable(f"no hints: {str(exc) or type(exc).__name__}") from exc
+            raise StoreUnavailable(f"Redis subscription failed: {str(exc) or type(exc).__name__}") from exc
         finally:
             connection.disconnect()
 
@@ -341,34 +339,34 @@ class _Messages(HintStream):
 
 
 def connect(parts: SplitResult, options: dict[str, str]) -> RedisRegister:
-    """Return the register for `redis://`, `rediss://` (TLS) or `redis+unix://`. redis-py reads the rest of the URL.
+    """Return the register for `redis://`, `rediss://` (TLS) or `redis+unix://`.
 
     Raises:
-        ValueError: the address, the database or an option makes no sense; the message names it.
+        ValueError: The address, the database or an option is invalid.
     """
     timeout = pop_timeout(options, 0.5)
     local = parts.scheme == "redis+unix"
     if local and (parts.hostname or not parts.path.strip("/")):
-        raise ValueError("the path of a socket is missing, as in redis+unix:///run/redis.sock?db=1")
+        raise ValueError("expected a socket path, as in redis+unix:///run/redis.sock?db=1")
     if local:
         check_local_sockets()
     else:
         if not parts.hostname or "," in parts.netloc:
-            raise ValueError("one host is wanted, as in redis://10.0.0.5:6379/0")
+            raise ValueError("expected one host, as in redis://localhost:6379/0")
         try:
             _ = parts.port
         except ValueError:
-            # The message of urllib may show a part of a password that is not escaped.
+            # urllib's message may quote part of an unescaped password.
             raise ValueError("the port is not a number up to 65535") from None
         if not re.fullmatch(r"/?[0-9]{0,6}", parts.path):
-            raise ValueError(f"{parts.path.removeprefix('/')!r} is not the number of a database")
+            raise ValueError(f"{parts.path.removeprefix('/')!r} is not a database number")
     known = {name: options.pop(name) for name in OPTIONS & options.keys() if parts.scheme == "rediss" or name == "db"}
     if parts.scheme == "rediss":
         known |= {name: path for name, path in pop_files(options, FILES).items() if path}
-        if checked := known.get("ssl_cert_reqs"):  # Celery wants it written as CERT_REQUIRED
+        if checked := known.get("ssl_cert_reqs"):  # Celery spells it CERT_REQUIRED
             known["ssl_cert_reqs"] = checked.removeprefix("CERT_").lower()
             if known["ssl_cert_reqs"] not in ("none", "optional", "required"):
-                raise ValueError(f"ssl_cert_reqs={checked} is neither none, optional nor required")
+                raise ValueError(f"ssl_cert_reqs={checked} is invalid. Use none, optional or required")
     settings = parse_url(f"{'unix' if local else parts.scheme}://{parts.netloc}{parts.path}?{urlencode(known)}")
     if parts.scheme == "rediss":
         # redis-py before 6.0 skips the host name check by default, and leaves ssl_min_version a string.
@@ -376,7 +374,7 @@ def connect(parts: SplitResult, options: dict[str, str]) -> RedisRegister:
         settings["ssl_check_hostname"] = verifies and settings.get("ssl_check_hostname", True)
         if "ssl_min_version" in settings:
             settings["ssl_min_version"] = int(settings["ssl_min_version"])
-    patient = "ssl_exclude_verify_flags"  # see `election.stores.access.trusting`; redis-py knows it since 7.0
+    patient = "ssl_exclude_verify_flags"  # redis-py 7.0 and later; see `election.stores.access.trusting`
     if parts.scheme == "rediss" and patient in inspect.signature(SSLConnection).parameters:
         settings[patient] = [ssl.VERIFY_X509_STRICT]
     return RedisRegister(settings, timeout)

@@ -1,4 +1,4 @@
-"""What a Redis server says of itself: whether it can keep leases, and whether it may have lost any."""
+"""Interprets Redis's `INFO` output: whether the server can hold leases, and whether it may have lost any."""
 
 import hashlib
 import re
@@ -6,44 +6,42 @@ from typing import NamedTuple
 
 # The counters in `INFO` that grow when cells may have been lost.
 LOSSES = re.compile(rb"^(evicted_keys:\d+|cmdstat_(?:flushall|flushdb|swapdb|debug):calls=\d+)", re.M)
-# Somebody may have set the counters to zero. Before Redis 7 all uses of CONFIG have one counter.
+# The counters may have been reset. Before Redis 7, all CONFIG subcommands share one counter.
 RESET = re.compile(rb"^cmdstat_config(?:\|resetstat)?:calls=[1-9]", re.M)
 FIELD = re.compile(rb"^(\w+):([^\r\n]*)\r?$", re.M)
 
 
 class UnfitRedis(Exception):
-    """The server cannot keep leases. The message says why, and what to do."""
+    """The server cannot safely hold leases."""
 
 
 class RedisState(NamedTuple):
-    """What a server says of itself. This changes when cells may have been lost, or old ones may have come back."""
+    """A fingerprint of the server that changes whenever cells may have been lost or rolled back."""
 
     generation: str
     replid: bytes
     losses: tuple[bytes, ...] | None
-    """The counters of losses; None if we cannot believe them."""
+    """The data-loss counters, or None if they are missing or may have been reset."""
 
 
 def state_of(said: bytes, db: int) -> RedisState:
-    """Return the state of a server from its answer to `INFO all`.
+    """Parse the response to `INFO all`.
 
     Raises:
-        UnfitRedis: the server cannot keep leases.
+        UnfitRedis: The server cannot safely hold leases.
     """
     fields = dict(FIELD.findall(said))
     if b"sentinel_masters" in fields:
-        raise UnfitRedis("it is a Sentinel, which keeps no data: name the master itself")
+        raise UnfitRedis("it is a Sentinel, which holds no data. Connect to the master")
     if fields.get(b"cluster_enabled") == b"1":
-        raise UnfitRedis(
-            "it belongs to a Redis Cluster, which moves keys and fails over by itself: use a single server"
-        )
+        raise UnfitRedis("it is part of a Redis Cluster, which moves keys and fails over. Use a single server")
     if (role := fields.get(b"role")) != b"master":
-        raise UnfitRedis(f"its role is {(role or b'unknown').decode(errors='replace')}, not master: name the master")
+        raise UnfitRedis(f"its role is {(role or b'unknown').decode(errors='replace')}. Connect to the master")
     run, replid = fields.get(b"run_id"), fields.get(b"master_replid")
     if not run or not replid:
         raise UnfitRedis(
-            "it does not say whether older data have come back (run_id, master_replid), as some hosted servers do not: "
-            "use another Redis or Valkey, or a store of another kind"
+            "it does not report run_id and master_replid, which are needed to detect rollbacks. Some hosted servers "
+            "hide them. Use another Redis or Valkey, or a different store"
         )
     counts = b"evicted_keys" in fields and b"# Commandstats" in said and not RESET.search(said)
     generation = hashlib.sha256(b"%b %b %d" % (run, replid, db)).hexdigest()[:32]

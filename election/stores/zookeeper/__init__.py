@@ -1,4 +1,4 @@
-"""Cells in ZooKeeper 3.5 or later."""
+"""The ZooKeeper store (3.5 or later). Start at `register.py`."""
 
 from urllib.parse import SplitResult
 
@@ -14,9 +14,9 @@ def connect(parts: SplitResult, options: dict[str, str]) -> ZooKeeperRegister:
     """Return the register for `//[user:password@]host[:port][,host[:port]…][/prefix]`.
 
     Raises:
-        ValueError: an address or an option makes no sense; the message names it.
+        ValueError: An address or option is invalid.
     """
     settings = settings_of(parts, options, DEFAULT_PORT)
     if not {"", ".", ".."}.isdisjoint(settings.prefix.split("/")):
-        raise ValueError(f"/{settings.prefix} is no path of a node")
+        raise ValueError(f"/{settings.prefix} is not a valid znode path")
     return ZooKeeperRegister(settings)

@@ -1,4 +1,4 @@
-"""One connection to one server of ZooKeeper, through kazoo."""
+"""One connection to one ZooKeeper server, built on kazoo."""
 
 import atexit
 import contextlib
@@ -30,32 +30,30 @@ from election.stores.access import trusting
 from election.stores.ensemble import EnsembleSettings, is_untrusted
 
 SESSION = 10.0
-"""Seconds of silence after which a server ends our session. No lease depends on it."""
+"""Leases do not depend on the session or its timeout."""
 QUIET = logging.Logger("kazoo", logging.CRITICAL + 1)
 CLOSED = (
-    ": it closed the connection. If it has too many from this machine, set a larger maxClientCnxns in its zoo.cfg (60 "
-    "by default)"
+    ": it closed the connection. If this host has too many connections, raise maxClientCnxns in zoo.cfg (default 60)"
 )
-DENIED = "the nodes belong to another user, or the password is another one"
+DENIED = "the nodes belong to another user, or the password is wrong"
 
 
 class _Once(SequentialThreadingHandler):  # type: ignore[misc]
-    """The threads of a client of kazoo's. They open one connection and refuse to open another.
+    """A kazoo handler that opens one connection and never reconnects.
 
-    Otherwise kazoo would go on to another server by itself. It would send its queue to that server before we have
-    checked whether the server has gone back to an earlier state.
+    By default kazoo fails over by itself, and would send queued requests before we check the new server for a rollback.
     """
 
     def __init__(self, settings: EnsembleSettings) -> None:
         super().__init__()
         self.made: socket.socket | None = None
-        self.failure, self.untrusted = ": it is silent, or its name is not known", False
+        self.failure, self.untrusted = ": it is unresponsive, or its name does not resolve", False
         self.tried = threading.Event()
         self._settings = settings
 
     def start(self) -> None:
         super().start()
-        # kazoo would wait for its threads when the process ends, also in a forked child, which has none.
+        # kazoo joins its threads at exit, even in a forked child where they do not exist.
         atexit.unregister(self.stop)
 
     def spawn(self, func: Callable[..., object], *args: Any, **named: Any) -> threading.Thread:
@@ -63,7 +61,7 @@ class _Once(SequentialThreadingHandler):  # type: ignore[misc]
             try:
                 func(*args, **named)
             finally:
-                self.tried.set()  # there is no connection, or it has ended
+                self.tried.set()  # the connection failed or was closed
 
         thread: threading.Thread = super().spawn(run)
         return thread
@@ -94,7 +92,7 @@ class _Once(SequentialThreadingHandler):  # type: ignore[misc]
 
 
 class ZooKeeperConnection:
-    """One connection to one server, with a session of its own. Once it is lost, nothing opens it again."""
+    """A connection to one server, with a dedicated session. It never reconnects."""
 
     def __init__(self, host: str, port: int, settings: EnsembleSettings) -> None:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -102,7 +100,7 @@ class ZooKeeperConnection:
         self._timeout = settings.timeout
         self._handler = _Once(settings)
         login = [("digest", f"{settings.user}:{settings.password}")] if settings.user else None
-        once = {"max_tries": 1, "sleep_func": self._handler.sleep_func}  # 0 would mean without end
+        once = {"max_tries": 1, "sleep_func": self._handler.sleep_func}  # 0 would retry forever
         self.client = KazooClient(
             hosts=self.address,
             timeout=SESSION,
@@ -122,12 +120,12 @@ class ZooKeeperConnection:
         if not self.client.connected:
             failure = CLOSED if ended and self._handler.made else self._handler.failure
             raise StoreUnavailable(
-                f"ZooKeeper at {self.address} cannot be reached{failure}", permanent=self._handler.untrusted
+                f"ZooKeeper at {self.address} is unreachable{failure}", permanent=self._handler.untrusted
             )
 
     @contextlib.contextmanager
     def errors(self) -> Iterator[None]:
-        """Raise `StoreUnavailable` for whatever goes wrong with a request, or in reading its answer."""
+        """Translate errors in a request, or in parsing its response, to `StoreUnavailable`."""
         try:
             yield
         except (KazooException, KazooTimeoutError, OSError, LookupError, ValueError, TypeError, AttributeError) as exc:
@@ -137,35 +135,35 @@ class ZooKeeperConnection:
             raise StoreUnavailable(f"ZooKeeper at {self.address}: {text}", permanent=lasts) from exc
 
     def wait(self, requests: Iterable[Any]) -> Iterator[Any]:
-        """Yield the answers to requests that were sent together. One timeout is for all of them."""
-        until = time.monotonic() + self._timeout
-        for each in requests:
-            yield each.get(timeout=max(0.001, until - time.monotonic()))
+        """Yield the responses to pipelined requests, within one shared timeout."""
+        deadline = time.monotonic() + self._timeout
+        for request in requests:
+            yield request.get(timeout=max(0.001, deadline - time.monotonic()))
 
     def found(self, request: Any) -> Any | None:
-        """Wait for an answer, and return it; None if there is no such node."""
+        """Wait for a response and return it, or None if the node does not exist."""
         try:
             return next(self.wait([request]))
         except NoNodeError:
             return None
 
     def make(self, path: str, data: bytes = b"") -> None:
-        """Create a node if it is not there."""
-        # Ask first: a user who may not create nodes here may still use one that is there.
+        """Create a node unless it exists."""
+        # Check first: a user without the CREATE permission may still use an existing node.
         if self.found(self.client.exists_async(path)) is None:
             with contextlib.suppress(NodeExistsError):
                 next(self.wait([self.client.create_async(path, data)]))
 
     def cut(self) -> None:
-        """End the connection, from any thread."""
+        """Shut down the socket. Thread-safe."""
         if self._handler.made is not None:
             with contextlib.suppress(OSError):
                 self._handler.made.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """End the connection and the threads of kazoo's."""
+        """Close the connection and stop kazoo's threads."""
         self.cut()
-        # The threads mostly end within milliseconds. If they do not, we do not wait for them.
+        # The threads usually exit within milliseconds, but must not block the caller if they hang.
         closer = threading.Thread(target=self._close, name="store closer", daemon=True)
         closer.start()
         closer.join(self._timeout)
@@ -179,16 +177,16 @@ class ZooKeeperConnection:
 
 
 def succeeded(results: Sequence[Any]) -> bool:
-    """Return whether a transaction was done, or was refused because another write came first. Raise other errors."""
-    refused = [each for each in results if isinstance(each, Exception)]
-    for each in refused:
+    """Return True if a transaction committed and False if it lost to another write. Raise any other error."""
+    errors = [result for result in results if isinstance(result, Exception)]
+    for error in errors:
         if not isinstance(
-            each, NoNodeError | NodeExistsError | BadVersionError | RolledBackError | RuntimeInconsistency
+            error, NoNodeError | NodeExistsError | BadVersionError | RolledBackError | RuntimeInconsistency
         ):
-            raise each
-    return not refused
+            raise error
+    return not errors
 
 
 def is_missing(result: object) -> bool:
-    """Return whether an operation of a transaction was refused because there is no such node."""
+    """Return whether an operation in a transaction failed because its node does not exist."""
     return isinstance(result, NoNodeError)

@@ -1,11 +1,11 @@
-"""Cells in ZooKeeper. Each is a persistent node, with one child, whose name stands for the last write.
+"""A register in ZooKeeper. Each cell is a persistent node with one child, whose name identifies the last write.
 
-**No session and no ephemeral node counts for anything.** An ephemeral node lives as long as ZooKeeper believes in its
-session. That may end before the lease does by the clock of its holder, or after.
+**Sessions and ephemeral nodes are not used.** A session may expire before or after the lease does on its holder's
+clock.
 
-**Reads may be a little old**, although each comes after a `sync`. Then a candidate waits longer, or a swap fails. No
-second leader is elected: a swap lands only on the very write that it names. If a candidate finds a takeover of its own
-that was not answered, that takeover has landed, and the lease counts from before it was sent.
+**Reads may be slightly stale**, even though each follows a `sync`. That can delay a candidate or fail a swap, but it
+cannot elect a second leader, because a swap only replaces the exact write it expects. If a candidate reads back its own
+unacknowledged takeover, that takeover did commit, and the lease is timed from before it was sent.
 """
 
 import math
@@ -28,14 +28,13 @@ T = TypeVar("T")
 
 
 class ZooKeeperVersion(NamedTuple):
-    """The generation of the store, and the random name of the write.
+    """The store's generation and the random ID of a write.
 
-    A transaction of ZooKeeper's can compare only the version of a node's data. That number begins at 0 whenever the
-    node is created, and may come again after a restore. So each write gives the node a child with a random name, and
-    deletes the child of the write that it replaces, in one transaction. If that child is gone, another write came
-    first, and the transaction fails. Only a restore can bring a deleted child back.
+    A ZooKeeper transaction can only compare a node's data version, which restarts at 0 when the node is recreated and
+    can repeat after a restore. So each write atomically creates a randomly named child and deletes the previous write's
+    child. If that child is gone, another write came first and the transaction fails. Only a restore can bring it back.
 
-    If somebody else has written the node, `write` is `#` and ZooKeeper's version.
+    For a node written by another tool, `write` is `#` followed by the data version.
     """
 
     generation: str
@@ -43,10 +42,10 @@ class ZooKeeperVersion(NamedTuple):
 
 
 class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
-    """Cells in a ZooKeeper ensemble, under the prefix in `settings`.
+    """Stores cells in a ZooKeeper ensemble, under the prefix in `settings`.
 
-    The generation is the name of the one child of the node `generation`, and every swap checks it. Each new connection
-    first checks whether the servers are behind what this process has seen. If so, it begins another generation.
+    The generation is the name of the only child of the `generation` node, and every swap checks it. A new connection
+    starts a new generation if the servers are behind what this process has already seen.
     """
 
     def __init__(self, settings: EnsembleSettings) -> None:
@@ -61,9 +60,9 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         return ZooKeeperConnection(host, port, self.settings)
 
     def _do(self, work: Callable[[ZooKeeperConnection], T], *, repeat: bool = True) -> T:
-        """Return what `work` returns. With `repeat`, `work` may be done again with another server."""
+        """Return `work(connection)`. With `repeat`, retry on the other servers after a failure."""
         if self._forked():
-            # We are a forked child. The connection and its threads belong to our parent, and the lock may be held.
+            # The connection and its threads belong to the parent, and the inherited lock may never be released.
             self._begin()
         with self._lock:
             if self._connection and not self._connection.client.connected:
@@ -81,7 +80,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                     self._turn += 1
                     if not isinstance(exc, StoreUnavailable) or exc.permanent or not remaining:
                         raise
-        raise AssertionError("there is no endpoint")
+        raise AssertionError("no endpoints")
 
     def _prepare(self, connection: ZooKeeperConnection) -> None:
         connection.open()
@@ -89,7 +88,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             self._look(connection)
 
     def _look(self, connection: ZooKeeperConnection) -> None:
-        """Find the generation. Begin another one if the servers may have gone back to an earlier state."""
+        """Load the generation, starting a new one if the servers may have been rolled back."""
         client = connection.client
         while True:
             list(connection.wait([client.sync_async(self._root)]))
@@ -104,7 +103,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                 break
             name = uuid.uuid4().hex
             change = client.transaction()
-            # If several processes do this at once, one of them succeeds.
+            # The version check lets only one of several concurrent processes succeed.
             change.set_data(self._kept, b"", version=stat.version)
             for each in children:
                 change.delete(f"{self._kept}/{each}")
@@ -113,15 +112,14 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                 break
         if name not in self._seen:
             self._written.clear()
-            self._seen = dict.fromkeys(self._seen, math.inf)  # if one of these comes again, the servers were restored
+            self._seen = dict.fromkeys(self._seen, math.inf)  # seeing one of these again means a restore
         self._seen.setdefault(name, client.last_zxid)
         connection.generation, connection.since = name, SystemClock().now()
 
     def _gone_back(self, connection: ZooKeeperConnection, generation: str) -> bool:
         """Return whether the servers are behind what this process has seen in this generation.
 
-        Each new session raises their count of transactions, so after a while that is no longer behind. So compare the
-        cells, too.
+        Every new session advances the zxid, so a restored ensemble soon catches up. Compare recent cells as well.
         """
         if generation not in self._seen:
             return False
@@ -131,11 +129,11 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         return connection.client.last_zxid < self._seen[generation] or any(older)
 
     def _path(self, name: str) -> str:
-        """Return the path of a cell. The name is one part of it, in which a single dot would have a meaning."""
+        """Return a cell's node path. Dots are escaped because `.` and `..` are not valid path segments."""
         return f"{self._cells}/{quote(name, safe=' ').replace('.', '%2E')}"
 
     def identity(self) -> str:
-        """Return a random name that the ensemble keeps under the prefix."""
+        """Return a random ID stored under the prefix."""
 
         def work(connection: ZooKeeperConnection) -> bytes:
             connection.make(self._identity, uuid.uuid4().hex.encode())
@@ -145,15 +143,15 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         return store_identity("zookeeper", self._do(work))
 
     def read(self, name: str) -> Cell | None:
-        """Return the data of the node, after the server has caught up with its leader."""
+        """Return the cell, or None if it does not exist, after syncing the server with its leader."""
         return self.read_batch([name])[0]
 
     def versions_batch(self, names: Sequence[str]) -> list[ZooKeeperVersion | None]:
-        """Send all questions at once."""
+        """Read the versions in one round trip."""
         return [cell.version if cell else None for cell in self.read_batch(names)]
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Send all questions at once."""
+        """Read the cells in one round trip."""
 
         def cell(connection: ZooKeeperConnection, name: str, asked: Any) -> Cell | None:
             there = connection.found(asked)
@@ -175,7 +173,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         return self._do(work)
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[ZooKeeperVersion | None]) -> None:
-        """Send a transaction for each swap, all at once and none of them twice, and read all answers."""
+        """Pipeline one transaction per swap, without retries."""
 
         def work(connection: ZooKeeperConnection) -> None:
             writes = [uuid.uuid4().hex for _ in swaps]
@@ -190,7 +188,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                 # The first operation of each transaction checks the generation.
                 others = others or is_missing(results[0])
             if others:
-                self._drop()  # somebody has begun another generation, or the version is of an earlier one
+                self._drop()  # another client started a new generation, or the version is from an earlier one
 
         self._do(work, repeat=False)
 
@@ -209,10 +207,10 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         return change.commit_async()
 
     def remove_batch(self, cells: Sequence[tuple[str, ZooKeeperVersion]]) -> int:
-        """Send a transaction for each cell, all at once. What others than us have written stays.
+        """Pipeline one deletion per cell, skipping nodes written by other tools.
 
-        If another process knows one of these cells, its next connection takes the servers for restored, and begins
-        another generation. That costs one lease where nobody leads.
+        To another process that has seen one of these cells, the deletion looks like a rollback. It starts a new
+        generation when it next connects, which costs one lease period without a leader.
         """
 
         def send(connection: ZooKeeperConnection, name: str, version: ZooKeeperVersion) -> Any:
@@ -225,13 +223,13 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         def work(connection: ZooKeeperConnection) -> int:
             ours = [(name, version) for name, version in cells if not version.write.startswith("#")]
             for name, _ in ours:
-                self._written.pop(name, None)  # otherwise it would look as if the servers had gone back
+                self._written.pop(name, None)  # or the deletion would look like a rollback
             return sum(map(succeeded, connection.wait([send(connection, *each) for each in ours])))
 
         return self._do(work, repeat=False)
 
     def remembers(self, seconds: float) -> bool:
-        """Return whether the present connection is that old."""
+        """Return whether the connection is `seconds` old."""
         now = SystemClock().now()
 
         def work(connection: ZooKeeperConnection) -> float:
@@ -241,7 +239,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         return now - self._do(work) >= seconds
 
     def names(self) -> Iterable[str]:
-        """Return all names, sorted."""
+        """Return all lease names, sorted."""
 
         def work(connection: ZooKeeperConnection) -> list[str]:
             _, children = connection.wait(
@@ -252,7 +250,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         return lease_names(unquote(child).encode() for child in self._do(work))
 
     def _stream(self) -> "_Changes":
-        # On the connection that there is, since ZooKeeper allows each address only 60.
+        # Share the main connection: by default ZooKeeper allows only 60 per client address.
         with self._lock:
             if self._connection and not self._connection.client.connected:
                 self._drop()
@@ -260,7 +258,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
 
 class _Changes:
-    """The names of the cells that change. A watch of ZooKeeper's tells of one change, so it is set again each time."""
+    """Streams the names of changed cells. ZooKeeper watches fire once, so each is set again after it fires."""
 
     def __init__(self, connection: ZooKeeperConnection, path: Callable[[str], str]) -> None:
         self._connection, self._path = connection, path
@@ -272,12 +270,12 @@ class _Changes:
         self._told.put(None)
 
     def want(self, name: str) -> None:
-        """Watch this cell too. The thread that listens sets the watch."""
+        """Ask the listener thread to watch this cell."""
         self._wanted.add(name)
         self._told.put((name, False))
 
     def forget(self, name: str) -> None:
-        """Do not set the watch of this cell again."""
+        """Stop renewing the watch on this cell."""
         self._wanted.discard(name)
 
     def __iter__(self) -> Iterator[set[str] | None]:
@@ -301,12 +299,12 @@ class _Changes:
         return lambda _: self._told.put((name, True))
 
     def close(self) -> None:
-        """Tell of no more changes. The connection stays, since it is not ours alone."""
+        """End the stream, leaving the shared connection open."""
         self._connection.client.remove_listener(self._end)
         self._end()
 
 
 def _ancestors(path: str) -> list[str]:
-    """Return the nodes above a path, the topmost first."""
+    """Return the ancestors of a path, from the root down."""
     parts = path.split("/")[1:-1]
     return ["/" + "/".join(parts[:count]) for count in range(1, len(parts) + 1)]
