@@ -20,7 +20,7 @@ from election.runtime.forks import no_fork
 from election.stores.install_hints import install_command
 from election.stores.passwords import describe_url_error as describe_url_error
 from election.stores.passwords import redacted as redacted
-from election.stores.placeholders import warn_of_placeholders, warn_once
+from election.stores.placeholders import warn_about_placeholders, warn_once
 from election.stores.urls import ignored_path, split_url, strip_quotes
 
 if TYPE_CHECKING:  # PyInstaller and similar tools only bundle modules named in an `import` statement
@@ -28,7 +28,7 @@ if TYPE_CHECKING:  # PyInstaller and similar tools only bundle modules named in 
 
 __all__ = ["open_register"]
 
-EXAMPLES = (
+EXAMPLE_URLS = (
     "memcached://host:11211, postgresql://user@host/database, mysql://user@host/database, redis://host/0, "
     "etcd://a,b,c, zookeeper://a,b,c, sqlite:////var/lib/politics.db, memory://"
 )
@@ -54,7 +54,7 @@ ADAPTERS = {
 The module's `connect(parts, options)` takes the result of `urlsplit` and returns a register. It removes the options it
 recognizes from `options`, and raises ValueError for an invalid URL.
 """
-SAME = {
+SCHEME_ALIASES = {
     "valkey": "redis",
     "valkeys": "rediss",
     "postgresql+psycopg": "postgresql",
@@ -65,8 +65,8 @@ SAME = {
     "mariadb+pymysql": "mysql",
 }
 """Valkey's and SQLAlchemy's names for the schemes above."""
-WITHOUT_HOST = {"sqlite", "memory", "redis+unix"}
-WITH_EXTRA = {"postgresql", "mysql", "redis", "etcd", "zookeeper"}
+HOSTLESS_SCHEMES = {"sqlite", "memory", "redis+unix"}
+ADAPTERS_WITH_EXTRA = {"postgresql", "mysql", "redis", "etcd", "zookeeper"}
 """Adapters with optional dependencies, installed by the extra of the same name."""
 
 _urls: dict[int, tuple[str, int | None]] = {}  # by `id`: a custom register may be unhashable
@@ -104,7 +104,7 @@ def open_register(url: str) -> Register:
         parts = _split(url)
         options = dict(parse_qsl(parts.query, strict_parsing=True)) if parts.query else {}
     except (ValueError, TypeError, AttributeError) as exc:
-        raise _bad(url, exc) from None
+        raise _invalid_url(url, exc) from None
     module = ADAPTERS.get(parts.scheme, "")
     try:
         if not module:
@@ -116,16 +116,16 @@ def open_register(url: str) -> Register:
                 raise ValueError(f"for memcached servers, use memcached://{url}")
             raise ValueError(f"unsupported scheme {parts.scheme}://" if parts.scheme else "the scheme is missing")
         if parts.scheme == "redis+unix":
-            warn_of_placeholders(url)
+            warn_about_placeholders(url)
         with no_fork:  # imported lazily, so that only this store's driver has to be installed
             adapter = importlib.import_module(f"election.stores.{module}")
         register: Register = adapter.connect(parts, options)
         if options:
             raise ValueError(f"unknown option {', '.join(options)}")
     except ValueError as exc:
-        raise _bad(url, exc) from None
+        raise _invalid_url(url, exc) from None
     except ImportError as exc:
-        if module not in WITH_EXTRA:
+        if module not in ADAPTERS_WITH_EXTRA:
             raise
         raise BadStoreURL(f"Store {redacted(url)!r} needs a library ({exc}). Run: {install_command(module)}") from exc
     if path := ignored_path(parts):
@@ -133,19 +133,19 @@ def open_register(url: str) -> Register:
             f"ignoring the path {path} in {redacted(url)!r}: all clients of a memcached share the same groups. "
             "To separate environments, use different group names or servers"
         )
-    for number, part in [*enumerate(getattr(register, "servers", ())), (None, register)]:
-        _urls[id(part)] = url, number
+    for index, part in [*enumerate(getattr(register, "servers", ())), (None, register)]:
+        _urls[id(part)] = url, index
         finalize(part, _urls.pop, id(part), None).atexit = False
-        copyreg.pickle(type(part), _to_another_process)
+        copyreg.pickle(type(part), _reduce_to_url)
     return register
 
 
 def _split(url: str) -> SplitResult:
     """Split a store URL. Raises ValueError if it is malformed, TypeError or AttributeError if it is not a string."""
     text = strip_quotes(url)
-    typed, _, rest = text.partition(":")
-    scheme = SAME.get(typed.strip().lower(), typed.strip().lower())
-    if scheme in ADAPTERS and scheme not in WITHOUT_HOST:
+    raw, _, rest = text.partition(":")
+    scheme = SCHEME_ALIASES.get(raw.strip().lower(), raw.strip().lower())
+    if scheme in ADAPTERS and scheme not in HOSTLESS_SCHEMES:
         return split_url(f"{scheme}:{rest}")
     return urlsplit(text)
 
@@ -155,23 +155,25 @@ def store_kind(register: Register) -> str:
     return type(register).__module__.removeprefix(f"{__name__}.").partition(".")[0]
 
 
-def _to_another_process(register: Register) -> tuple[Callable[..., Register], tuple[Any, ...]]:
+def _reduce_to_url(register: Register) -> tuple[Callable[..., Register], tuple[Any, ...]]:
     """Pickle or copy a register as its URL. The copy opens its own connections."""
-    url, number = _urls.get(id(register), ("", None))
+    url, index = _urls.get(id(register), ("", None))
     if not url or url.startswith("memory:"):  # each process would get a separate store, and elect a separate leader
         store = "memory://" if url else repr(register)
         raise TypeError(f"{store} cannot be shared with another process. Use a store URL such as sqlite:///leases.db")
-    return (open_register, (url,)) if number is None else (_open_server, (url, number))
+    return (open_register, (url,)) if index is None else (_open_server, (url, index))
 
 
-def _open_server(url: str, number: int) -> Register:
+def _open_server(url: str, index: int) -> Register:
     store: Any = open_register(url)
-    server: Register = store.servers[number]
+    server: Register = store.servers[index]
     return server
 
 
-def _bad(url: object, exc: Exception) -> BadStoreURL:
-    return BadStoreURL(f"Invalid store URL {redacted(url)!r}: {describe_url_error(url, exc)}. Supported: {EXAMPLES}")
+def _invalid_url(url: object, exc: Exception) -> BadStoreURL:
+    return BadStoreURL(
+        f"Invalid store URL {redacted(url)!r}: {describe_url_error(url, exc)}. Supported: {EXAMPLE_URLS}"
+    )
 
 
 def address_of(register: Register) -> str:

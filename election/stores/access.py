@@ -11,7 +11,7 @@ from pymemcache.exceptions import MemcacheClientError, MemcacheError, MemcacheSe
 
 from election.runtime.forks import no_fork
 
-LONGEST = 1 << 21
+MAX_RESPONSE_BYTES = 1 << 21
 """Twice memcached's default item size limit."""
 LIMIT_RESPONSE = b"ERROR Too many open connections"
 """What a memcached at its connection limit sends before it disconnects: in plain text, before TLS and any login."""
@@ -23,7 +23,7 @@ class StoreRefused(ValueError):
     """The server cannot be used as configured, so retrying will not help: for example, the password is wrong."""
 
 
-def trusting(ca: str | None) -> ssl.SSLContext:
+def tls_context(ca: str | None) -> ssl.SSLContext:
     """Return a TLS context that trusts the CA file `ca`, or the system's CAs if it is empty.
 
     Strict X.509 checks, the default since Python 3.13, are disabled: most CAs created with openssl fail them.
@@ -35,7 +35,7 @@ def trusting(ca: str | None) -> ssl.SSLContext:
 
 
 @dataclass(frozen=True)
-class Files:
+class TLSFiles:
     """Paths of PEM files for TLS. All are optional, and `ca` defaults to the system's CAs."""
 
     ca: str = ""
@@ -45,7 +45,7 @@ class Files:
     def context(self) -> ssl.SSLContext:
         """Return a TLS context that uses these files. Raises `StoreRefused` if one cannot be loaded."""
         try:
-            context = trusting(self.ca)
+            context = tls_context(self.ca)
             if self.cert:
                 context.load_cert_chain(self.cert, self.key or None)
         except OSError as exc:  # ssl.SSLError too
@@ -54,21 +54,21 @@ class Files:
         return context
 
 
-class AnswerSocket:
+class BoundedSocket:
     """A socket wrapper for pymemcache that limits the total time and size of each response.
 
     A socket timeout applies to each `recv`, so a server that trickles bytes could otherwise block a call forever.
     """
 
-    def __init__(self, made: socket.socket, timeout: float) -> None:
-        self._made, self._timeout = made, timeout
-        self._until, self._room = 0.0, 0
-        self.fileno, self.close = made.fileno, made.close
+    def __init__(self, sock: socket.socket, timeout: float) -> None:
+        self._sock, self._timeout = sock, timeout
+        self._deadline, self._remaining_bytes = 0.0, 0
+        self.fileno, self.close = sock.fileno, sock.close
 
     def sendall(self, command: bytes) -> None:
         """Send a command and reset the limits for its response."""
-        self._made.sendall(command)
-        self._until, self._room = time.monotonic() + self._timeout, LONGEST
+        self._sock.sendall(command)
+        self._deadline, self._remaining_bytes = time.monotonic() + self._timeout, MAX_RESPONSE_BYTES
 
     def recv(self, size: int) -> bytes:
         """Return the next chunk of the response.
@@ -77,14 +77,14 @@ class AnswerSocket:
             OSError: The response timed out, or the connection was closed.
             ValueError: The response is too long.
         """
-        if time.monotonic() > self._until:
+        if time.monotonic() > self._deadline:
             raise TimeoutError("timed out")
-        if self._room < 0:
+        if self._remaining_bytes < 0:
             raise ValueError("the response is too long")
-        if not (more := self._made.recv(size)):
+        if not (chunk := self._sock.recv(size)):
             raise ConnectionError("it closed the connection")
-        self._room -= len(more)
-        return more
+        self._remaining_bytes -= len(chunk)
+        return chunk
 
 
 @dataclass(frozen=True)
@@ -99,12 +99,12 @@ class ServerAccess:
 
     path: str = ""
     login: bytes = field(default=b"", repr=False)
-    tls: Files | None = None
+    tls: TLSFiles | None = None
 
     def connect(self, host: str, port: int, timeout: float) -> Client:
         """Return a connected client. `timeout` applies to each step of connecting, and to each later response.
 
-        Discard the client after an error or `close`. pymemcache would reconnect by itself, but it only tries a host's
+        Discard the client after an error or `close`. pymemcache would reconnect, but it only tries a host's
         first address, where memcached may not be listening.
 
         This method must not trigger an import: a child forked during an import can never import that module.
@@ -114,25 +114,25 @@ class ServerAccess:
             StoreRefused: The password is rejected, or the server's certificate is not trusted.
         """
         client = Client(self.path or (host, port))
-        made = self._open(host, port, timeout)
+        sock = self._open(host, port, timeout)
         try:
             if self.tls:
-                made = self.tls.context().wrap_socket(made, server_hostname=host)
-            client.sock = AnswerSocket(made, timeout)
+                sock = self.tls.context().wrap_socket(sock, server_hostname=host)
+            client.sock = BoundedSocket(sock, timeout)
             if self.login:
                 self._log_in(client)
         except ssl.SSLCertVerificationError as exc:
-            made.close()
+            sock.close()
             raise StoreRefused(f"its certificate is not trusted: {exc.verify_message}") from exc
         except ssl.SSLError as exc:
-            made.close()
+            sock.close()
             if exc.reason != "WRONG_VERSION_NUMBER":  # OpenSSL's error for a plain-text response
                 raise
             if not self._serves_plain_text(host, port, timeout):
                 raise ConnectionError(AT_CONNECTION_LIMIT) from exc
             raise StoreRefused("it does not use TLS. Use memcached:// instead of memcacheds://") from exc
         except BaseException:
-            made.close()
+            sock.close()
             raise
         return client
 
@@ -149,17 +149,17 @@ class ServerAccess:
     def _open(self, host: str, port: int, timeout: float) -> socket.socket:
         if not self.path:
             # /etc/hosts may list ::1 first, where memcached does not listen.
-            made = socket.create_connection(("127.0.0.1" if host == "localhost" else host, port), timeout)
-            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            return made
-        made = socket.socket(socket.AF_UNIX)
+            sock = socket.create_connection(("127.0.0.1" if host == "localhost" else host, port), timeout)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            return sock
+        sock = socket.socket(socket.AF_UNIX)
         try:
-            made.settimeout(timeout)
-            made.connect(self.path)
+            sock.settimeout(timeout)
+            sock.connect(self.path)
         except BaseException:
-            made.close()
+            sock.close()
             raise
-        return made
+        return sock
 
     def _log_in(self, client: Client) -> None:
         # A server with authentication treats the first `set` as the login. Any other server stores an expired item.

@@ -69,12 +69,12 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
     if store is None:
         store = default_store()
         if not os.environ.get("POLITICS_STORE"):
-            _warn_of_default(store)
+            _warn_about_default(store)
     return store
 
 
 @functools.cache
-def _warn_of_default(store: str) -> None:
+def _warn_about_default(store: str) -> None:
     """Warn once per process, however many workers it has."""
     log.warning(
         "%s: using %s, which elects a leader for this user on this host only. To coordinate with others, set servers=, "

@@ -11,8 +11,8 @@ from urllib.parse import SplitResult, unquote
 from election.errors import StoreUnavailable
 from election.register import BatchRegister
 from election.runtime.forks import fork_detector
-from election.stores.notifications import HintListener, HintStream, Watching
-from election.stores.urls import address, pop_files, pop_timeout
+from election.stores.notifications import HintListener, HintStream, Watch
+from election.stores.urls import address, pop_timeout, pop_tls_files
 
 
 @dataclass(frozen=True)
@@ -30,18 +30,18 @@ class EnsembleSettings:
     key: str | None = None
 
 
-def settings_of(parts: SplitResult, options: dict[str, str], default_port: int) -> EnsembleSettings:
+def parse_settings(parts: SplitResult, options: dict[str, str], default_port: int) -> EnsembleSettings:
     """Parse `//[user:password@]host[:port][,host[:port]…][/prefix]`, removing recognized options from `options`.
 
     Raises:
         ValueError: An address or option is invalid.
     """
     timeout = pop_timeout(options, 1)
-    who, _, hosts = parts.netloc.rpartition("@")
-    user, _, password = who.partition(":")
+    userinfo, _, hosts = parts.netloc.rpartition("@")
+    user, _, password = userinfo.partition(":")
     endpoints = [address(part, default_port) for part in hosts.split(",")]
     prefix = unquote(parts.path).strip("/") or "politics"
-    files = pop_files(options)
+    files = pop_tls_files(options)
     tls = any(files.values())
     return EnsembleSettings(endpoints, prefix, timeout, unquote(user), unquote(password), tls, **files)
 
@@ -65,18 +65,18 @@ class EnsembleRegister(BatchRegister, Generic[C]):
 
     def __init__(self, settings: EnsembleSettings) -> None:
         self.settings, self.endpoints = settings, settings.endpoints
-        self._turn = 0
-        self._seen: dict[str, float] = {}
+        self._endpoint_index = 0
+        self._highest_seen: dict[str, float] = {}
         self._listener = HintListener(self._stream)
-        self._begin()
+        self._init_process_state()
 
-    def _begin(self) -> None:
+    def _init_process_state(self) -> None:
         self._forked = fork_detector()
         self._lock = threading.Lock()
         self._connection: C | None = None
 
     @abc.abstractmethod
-    def _new(self, host: str, port: int) -> C:
+    def _new_connection(self, host: str, port: int) -> C:
         """Return an unopened connection to this server."""
 
     @abc.abstractmethod
@@ -87,31 +87,31 @@ class EnsembleRegister(BatchRegister, Generic[C]):
     def _stream(self) -> HintStream:
         """Return a stream of change notifications over an open connection."""
 
-    def _next(self) -> C:
+    def _next_connection(self) -> C:
         """Return an unopened connection to the current endpoint."""
-        return self._new(*self.endpoints[self._turn % len(self.endpoints)])
+        return self._new_connection(*self.endpoints[self._endpoint_index % len(self.endpoints)])
 
     def _connect(self) -> C:
         """Return a prepared connection to the first server that responds."""
-        lasts = True
+        permanent = True
         for remaining in reversed(range(len(self.endpoints))):
-            connection = self._next()
+            connection = self._next_connection()
             try:
                 self._prepare(connection)
             except BaseException as exc:
                 connection.close()
-                self._turn += 1
+                self._endpoint_index += 1
                 if not isinstance(exc, StoreUnavailable):
                     raise
-                lasts = lasts and exc.permanent
+                permanent = permanent and exc.permanent
                 if not remaining:  # permanent only if it is permanent on every server
-                    raise StoreUnavailable(str(exc), permanent=lasts) from exc
+                    raise StoreUnavailable(str(exc), permanent=permanent) from exc
             else:  # assigned last, so that Ctrl-C cannot leave a closed connection in `_connection`
                 self._connection = connection
                 return connection
         raise AssertionError("no endpoints")
 
-    def _drop(self) -> None:
+    def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
@@ -120,10 +120,10 @@ class EnsembleRegister(BatchRegister, Generic[C]):
         """Return the generation's random name."""
         return str(version[0])
 
-    def watch(self, name: str, news: Callable[[], object]) -> Watching:
+    def watch(self, name: str, news: Callable[[], object]) -> Watch:
         """Call `news` when the cell changes."""
         if self._forked():
-            self._begin()  # before the listener thread starts, since it uses the lock and the connection too
+            self._init_process_state()  # before starting the listener thread, which shares this state
         return self._listener.watch(name, news)
 
     def close(self) -> None:
@@ -131,4 +131,4 @@ class EnsembleRegister(BatchRegister, Generic[C]):
         self._listener.close()
         if not self._forked():
             with self._lock:
-                self._drop()
+                self._disconnect()

@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
-BRIEF = 0.1
+IDLE_CHECK_SECONDS = 0.1
 """Idle time after which a system call checks whether the peer closed the connection."""
-LONG = 60.0
+MAX_IDLE_SECONDS = 60.0
 """Idle time after which a connection is always replaced. Some firewalls drop one after four minutes."""
 
 
@@ -22,14 +22,14 @@ class LastUse:
     def __init__(self) -> None:
         self._at = time.monotonic()  # the cheapest clock: it is read before every swap
 
-    def is_over(self, has_news: Callable[[], bool]) -> bool:
+    def must_reconnect(self, readable: Callable[[], bool]) -> bool:
         """Record a use, and return whether the connection must be replaced first.
 
-        `has_news` returns whether the socket is readable. No response is pending, so readable means closed.
+        `readable` returns whether the socket is readable. No response is pending, so readable means closed.
         """
         before, self._at = self._at, time.monotonic()
         pause = self._at - before
-        return pause > BRIEF and (pause > LONG or has_news())
+        return pause > IDLE_CHECK_SECONDS and (pause > MAX_IDLE_SECONDS or readable())
 
 
 class _Connection(Protocol):

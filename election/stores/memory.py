@@ -35,7 +35,7 @@ class MemoryRegister(FullRegister):
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
         """Compare and swap under a lock."""
-        self._begin_in_child()
+        self._reset_after_fork()
         with self._lock:
             cell = self._cells.get(name)
             if expected != (cell.version if cell else None):
@@ -49,7 +49,7 @@ class MemoryRegister(FullRegister):
 
     def remove(self, cells: Sequence[tuple[str, int]]) -> int:
         """Compare and remove under a lock."""
-        self._begin_in_child()
+        self._reset_after_fork()
         with self._lock:
             old = [name for name, version in cells if name in self._cells and self._cells[name].version == version]
             for name in old:
@@ -58,10 +58,10 @@ class MemoryRegister(FullRegister):
 
     def watch(self, name: str, news: Callable[[], object]) -> "MemoryHints":
         """Call `news` after each swap, in the swapping thread."""
-        self._begin_in_child()
+        self._reset_after_fork()
         return MemoryHints(self, name, news)
 
-    def _begin_in_child(self) -> None:
+    def _reset_after_fork(self) -> None:
         """After a fork, replace the lock, which may never be released, and drop the parent's watches."""
         if self._forked():
             self._lock, self._watches, self._forked = threading.Lock(), {}, fork_detector()
@@ -91,7 +91,7 @@ class MemoryHints:
     def close(self) -> None:
         """Stop the notifications."""
         register, name = self._register, self._name
-        register._begin_in_child()
+        register._reset_after_fork()
         with register._lock:
             remaining = [hints for hints in register._watches.pop(name, []) if hints is not self]
             if remaining:

@@ -10,9 +10,9 @@ from typing import Protocol
 from election.clock import SystemClock
 from election.errors import StoreUnavailable
 from election.retries import backoff
-from election.runtime.forks import fork_detector
+from election.runtime.forks import ProcessLocal, fork_detector
 
-FIRST, LONGEST = 0.1, 30.0
+FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 30.0
 """Upper bounds of the reconnect delay: after the first failure, and after many."""
 
 log = logging.getLogger(__name__)
@@ -39,6 +39,12 @@ class HintStream(Protocol):
         ...
 
 
+class _ListenerState:
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.run: _ListenerThread | None = None
+
+
 class HintListener:
     """Dispatches a stream's notifications from a thread that runs while there are watches.
 
@@ -48,43 +54,37 @@ class HintListener:
 
     def __init__(self, connect: Callable[[], HintStream]) -> None:
         self._connect = connect
-        self._begin()
+        self._state = ProcessLocal(_ListenerState)
 
-    def _begin(self) -> None:
-        self._forked = fork_detector()
-        self._lock = threading.Lock()
-        self._run: _Run | None = None
-
-    def watch(self, name: str, news: Callable[[], object]) -> "Watching":
+    def watch(self, name: str, news: Callable[[], object]) -> "Watch":
         """Call `news` when the cell may have changed. Starts the thread if needed."""
-        if self._forked():
-            self._begin()
-        with self._lock:
-            if self._run and not self._run.stop.is_set():
-                return Watching(self._run, name, news)
-            self._run = _Run(self._connect)
+        state = self._state.get()
+        with state.lock:
+            if state.run and not state.run.stop.is_set():
+                return Watch(state.run, name, news)
+            state.run = _ListenerThread(self._connect)
             # Register the watch first, so that it is notified when the stream comes up.
-            watching = Watching(self._run, name, news)
+            watch = Watch(state.run, name, news)
             try:
-                threading.Thread(target=self._run.listen, name="store hints", daemon=True).start()
+                threading.Thread(target=state.run.listen, name="store hints", daemon=True).start()
             except RuntimeError as exc:  # out of threads, or the interpreter is exiting; polling still works
                 log.debug("change notifications are unavailable: %s", exc)
-                self._run = None
-            return watching
+                state.run = None
+            return watch
 
     def close(self) -> None:
         """Stop the thread, if this process started it. No watch is live afterwards."""
-        if not self._forked():
-            with self._lock:
-                run, self._run = self._run, None
+        if state := self._state.peek():
+            with state.lock:
+                run, state.run = state.run, None
             if run:
                 run.end()
 
 
-class Watching:
+class Watch:
     """A subscription to one cell, as returned by `Register.watch`."""
 
-    def __init__(self, run: "_Run", name: str, news: Callable[[], object]) -> None:
+    def __init__(self, run: "_ListenerThread", name: str, news: Callable[[], object]) -> None:
         self.name, self.news, self._run, self._closed = name, news, run, False
         run.add(self)
 
@@ -100,29 +100,29 @@ class Watching:
             self._run.remove(self)
 
 
-class _Run:
+class _ListenerThread:
     """The state of one listener thread."""
 
     def __init__(self, connect: Callable[[], HintStream]) -> None:
         self.forked = fork_detector()
         self.stop, self.live = threading.Event(), False
-        self._connect, self._lock, self._watching = connect, threading.Lock(), dict[str, set[Watching]]()
+        self._connect, self._lock, self._watches = connect, threading.Lock(), dict[str, set[Watch]]()
         self._stream: HintStream | None = None
 
-    def add(self, watching: Watching) -> None:
+    def add(self, watch: Watch) -> None:
         with self._lock:
-            same = self._watching.setdefault(watching.name, set())
-            same.add(watching)
-            if self._stream and len(same) == 1:
-                self._stream.want(watching.name)
+            watches = self._watches.setdefault(watch.name, set())
+            watches.add(watch)
+            if self._stream and len(watches) == 1:
+                self._stream.want(watch.name)
 
-    def remove(self, watching: Watching) -> None:
+    def remove(self, watch: Watch) -> None:
         with self._lock:
-            same = self._watching.get(watching.name, set())
-            same.discard(watching)
-            if not same and self._watching.pop(watching.name, None) is not None and self._stream:
-                self._stream.forget(watching.name)
-            last = not self._watching
+            watches = self._watches.get(watch.name, set())
+            watches.discard(watch)
+            if not watches and self._watches.pop(watch.name, None) is not None and self._stream:
+                self._stream.forget(watch.name)
+            last = not self._watches
         if last:
             self.end()
 
@@ -142,27 +142,30 @@ class _Run:
     def _listen(self) -> None:
         clock, failures = SystemClock(), 0
         while not self.stop.is_set():
-            failures, up = failures + 1, False
+            failures, was_live = failures + 1, False
             try:
                 stream = self._connect()
                 with contextlib.closing(stream):
                     with self._lock:
                         self._stream = None if self.stop.is_set() else stream
-                        for name in self._watching:
+                        for name in self._watches:
                             stream.want(name)
                     for names in stream if self._stream else ():
-                        self.live, failures, up = not self.stop.is_set(), 0, True
-                        self._tell(names)
+                        self.live, failures, was_live = not self.stop.is_set(), 0, True
+                        self._notify(names)
             except StoreUnavailable as exc:
                 log.debug("change notifications are unavailable: %s", exc)
             self._stream, self.live = None, False
-            if up:
-                self._tell(None)
-            clock.wait(self.stop, backoff(max(1, failures), random.random(), first=FIRST, longest=LONGEST))
+            if was_live:
+                self._notify(None)
+            clock.wait(
+                self.stop,
+                backoff(max(1, failures), random.random(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS),
+            )
 
-    def _tell(self, names: Collection[str] | None) -> None:
+    def _notify(self, names: Collection[str] | None) -> None:
         with self._lock:
-            changed = self._watching if names is None else names
-            watches = [watch for name in changed for watch in self._watching.get(name, ())]
+            changed = self._watches if names is None else names
+            watches = [watch for name in changed for watch in self._watches.get(name, ())]
         for watch in watches:
             watch.news()

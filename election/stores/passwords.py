@@ -2,8 +2,8 @@
 
 import re
 
-UNESCAPED = "percent-encode special characters in the password: %25 %3A %2F %40 %3F %23 for % : / @ ? #"
-NOT_A_URL = "expected a URL, with any password percent-encoded, as in postgresql://user:password@host/database"
+UNESCAPED_PASSWORD_HINT = "percent-encode special characters in the password: %25 %3A %2F %40 %3F %23 for % : / @ ? #"
+NOT_A_URL_HINT = "expected a URL, with any password percent-encoded, as in postgresql://user:password@host/database"
 
 PASSWORD_KEY = re.compile(
     r"""(?:password|passwd|passphrase|pass|pwd|secret|token|(?<![a-z])auth|(?:account|access|api)_?key)"""
@@ -34,15 +34,15 @@ def describe_url_error(url: object, exc: Exception) -> object:
     text = url if isinstance(url, str) else repr(url)
     for start, end in _password_spans(text):
         if not _SCHEME.match(text):
-            return NOT_A_URL
+            return NOT_A_URL_HINT
         if text[end : end + 1] == "@":
             delimiters = "/?#@:[]"
         elif re.search(r"[?&]\w+=\Z", text[:start]) and "?" in text[:start]:
             delimiters = "#@&"
         else:
-            return NOT_A_URL
+            return NOT_A_URL_HINT
         if re.search(rf"[^!-~]|[{re.escape(delimiters)}]", text[start:end]):
-            return UNESCAPED
+            return UNESCAPED_PASSWORD_HINT
     return exc
 
 

@@ -25,7 +25,7 @@ def warn_once(message: str) -> None:
     log.warning("%s", message)
 
 
-def warn_of_placeholders(url: str) -> None:
+def warn_about_placeholders(url: str) -> None:
     """Warn if a part of a server's URL, other than the password, is empty or looks like a variable.
 
     This is not an error: a database or key prefix with that very name may already hold data.

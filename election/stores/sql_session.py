@@ -29,41 +29,41 @@ class SessionRegister(BatchRegister, Generic[S]):
     """A register with one session, connected to the first usable endpoint."""
 
     def __init__(self) -> None:
-        self._begin()
+        self._init_process_state()
 
-    def _begin(self) -> None:
+    def _init_process_state(self) -> None:
         self._forked = fork_detector()
         self._lock = threading.Lock()
         self._session: S | None = None
         self._last_use = LastUse()
         self._clock = SystemClock()
-        self._seen: tuple[str | None, float] = (None, 0.0)
+        self._generation_seen: tuple[str | None, float] = (None, 0.0)
         self._stale = False
 
     @abc.abstractmethod
-    def _places(self) -> Iterable[Any]:
+    def _endpoints(self) -> Iterable[Any]:
         """Return the arguments for `_connect`, in the order to try them."""
 
     @abc.abstractmethod
-    def _connect(self, place: Any) -> S:
+    def _connect(self, endpoint: Any) -> S:
         """Return a new session."""
 
     @abc.abstractmethod
-    def _check(self, session: S, place: Any) -> None:
+    def _validate(self, session: S, endpoint: Any) -> None:
         """Create the table if it is missing. Raise `StoreUnavailable` if the server is unsuitable."""
 
     @abc.abstractmethod
-    def _look(self) -> str:
-        """Query the current generation, pass it to `_found` and return it. Return "" if there is no table."""
+    def _current_generation(self) -> str:
+        """Query, record and return the current generation, which is "" if there is no table."""
 
     @contextlib.contextmanager
     def _use(self) -> Iterator[S]:
         if self._forked():
-            self._begin()  # leave the parent's connection open
+            self._init_process_state()  # leave the parent's connection open
         with self._lock:
             try:
                 # A new generation may mean a different server or table, so reconnect to validate it.
-                if self._last_use.is_over(self._has_news) or self._stale:
+                if self._last_use.must_reconnect(self._is_readable) or self._stale:
                     self._close()
                 self._session = self._session or self._open()
                 yield self._session
@@ -72,36 +72,36 @@ class SessionRegister(BatchRegister, Generic[S]):
                 self._close()
                 raise
 
-    def _has_news(self) -> bool:
+    def _is_readable(self) -> bool:
         return self._session is not None and is_readable(self._session)
 
     def _open(self) -> S:
-        """Return a new session with the first endpoint that passes `_check`."""
-        troubles = list[StoreUnavailable]()
-        for place in self._places():
+        """Return a new session with the first endpoint that passes `_validate`."""
+        errors = list[StoreUnavailable]()
+        for endpoint in self._endpoints():
             try:
-                session = self._connect(place)
+                session = self._connect(endpoint)
                 try:
-                    self._check(session, place)
+                    self._validate(session, endpoint)
                 except BaseException:
                     session.close()
                     raise
                 return session
             except StoreUnavailable as exc:
-                troubles.append(exc)
-        text = "; ".join(dict.fromkeys(map(str, troubles)))
-        raise StoreUnavailable(text, permanent=all(trouble.permanent for trouble in troubles)) from troubles[-1]
+                errors.append(exc)
+        text = "; ".join(dict.fromkeys(map(str, errors)))
+        raise StoreUnavailable(text, permanent=all(error.permanent for error in errors)) from errors[-1]
 
     def _close(self) -> None:
         session, self._session, self._stale = self._session, None, False
         if session is not None:
             session.close()
 
-    def _found(self, generation: str, version: bytes) -> Version:
+    def _record_generation(self, generation: str, version: bytes) -> Version:
         """Record `generation` as current, and return the full version of a row just read or written in it."""
-        if generation != self._seen[0]:
-            self._stale = self._seen[0] is not None
-            self._seen = generation, self._clock.now()
+        if generation != self._generation_seen[0]:
+            self._stale = self._generation_seen[0] is not None
+            self._generation_seen = generation, self._clock.now()
         return generation, version
 
     def generation(self, version: Version) -> str:
@@ -110,7 +110,7 @@ class SessionRegister(BatchRegister, Generic[S]):
 
     def remembers(self, seconds: float) -> bool:
         """Return whether this process has seen the current generation for longer than `seconds`."""
-        return self._look() != "" and self._clock.now() - self._seen[1] > seconds
+        return self._current_generation() != "" and self._clock.now() - self._generation_seen[1] > seconds
 
     def close(self) -> None:
         """Close the session, if this process opened it."""

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from urllib.parse import SplitResult, urlsplit
 
 from election.durations import parse_duration
-from election.stores.passwords import NOT_A_URL, PASSWORD_KEY
-from election.stores.passwords import UNESCAPED as UNESCAPED
-from election.stores.placeholders import warn_of_placeholders
+from election.stores.passwords import NOT_A_URL_HINT, PASSWORD_KEY
+from election.stores.passwords import UNESCAPED_PASSWORD_HINT as UNESCAPED_PASSWORD_HINT
+from election.stores.placeholders import warn_about_placeholders
 
 log = logging.getLogger("election")
 
@@ -23,16 +23,16 @@ HOSTNAME_MISMATCH_HINT = (
 POOLER_OPTIONS_HINT = "connection poolers reject options= in the URL. For a schema, use ALTER ROLE … SET search_path"
 """Advice for database errors, shared with the job queue."""
 
-SECURE = {"memcacheds", "etcds", "rediss"}
+TLS_SCHEMES = {"memcacheds", "etcds", "rediss"}
 
 _VARIABLE = re.compile(r"\$(?:\{[^}]*\}|\([^)]*\)|\w*)|\{\{.*?\}\}|<[\w -]+>|%[A-Za-z]\w*%(?![\w%])")
 """An unexpanded variable: `$HOST`, `${HOST}`, `$(HOST)`, `{{ host }}`, `<host>` or `%HOST%`."""
 _SCHEME = re.compile(r"(?<![^\s,;])([\w+]+)://([^\s,;/]*)(?:/(?=[\s,;]))?")
 """A host with its own scheme, such as `http://host:port`, including a trailing `/` if another host follows."""
-_KIND = re.compile(r"(?<![^\s,;])(?:memcached|inet|tcp):(?!\d+:)(?=[^\s,;/]+:\d)|^unix:(?=/)")
+_ADDRESS_PREFIX = re.compile(r"(?<![^\s,;])(?:memcached|inet|tcp):(?!\d+:)(?=[^\s,;/]+:\d)|^unix:(?=/)")
 """Prefixes that other libraries put before an address. In `memcached:11211`, `memcached` is the host name."""
 
-_ANY_NODE = re.compile(r"[\w-]+\.\w+\.cfg\.(?!\d+\.)[\w.-]+\.amazonaws\.com")
+_CLUSTER_ENDPOINT = re.compile(r"[\w-]+\.\w+\.cfg\.(?!\d+\.)[\w.-]+\.amazonaws\.com")
 """The configuration endpoint of an ElastiCache cluster. Node endpoints have a number after `cfg`."""
 _SERVERLESS = re.compile(r"[\w.-]+\.serverless\.\w+\.cache\.amazonaws\.com", re.I)
 """A serverless ElastiCache endpoint, which may shard its keys at any time."""
@@ -40,8 +40,10 @@ _SERVERLESS = re.compile(r"[\w.-]+\.serverless\.\w+\.cache\.amazonaws\.com", re.
 
 def strip_quotes(text: str) -> str:
     """Remove surrounding quotes, which `docker run --env-file`, for example, leaves in a value."""
-    whole = text.strip()
-    return whole[1:-1].strip() if len(whole) > 1 and whole[0] == whole[-1] and whole[0] in "\"'" else text
+    stripped = text.strip()
+    return (
+        stripped[1:-1].strip() if len(stripped) > 1 and stripped[0] == stripped[-1] and stripped[0] in "\"'" else text
+    )
 
 
 def split_url(url: str) -> SplitResult:
@@ -57,46 +59,46 @@ def split_url(url: str) -> SplitResult:
         if not re.match(r"(?!\d+:)[^\s,;/]+:\d", rest):
             raise ValueError(f"expected {scheme}://host:port")
         rest = f"//{rest}"
-    found = re.fullmatch(r"//([^/?#]*@)?([^?#]*)(.*)", rest, re.S)
-    assert found
-    netloc, slash, path = _in_one_form(found[2], scheme.strip().lower()).partition("/")
+    match = re.fullmatch(r"//([^/?#]*@)?([^?#]*)(.*)", rest, re.S)
+    assert match
+    netloc, slash, path = _normalize_hosts(match[2], scheme.strip().lower()).partition("/")
     first, comma, more = netloc.partition(",")
     # Parse only the first host: Python 3.14 rejects some lists that contain an IPv6 address.
-    parts = urlsplit(f"{scheme}://{found[1] or ''}{first}{slash}{path}{found[3]}")
-    warn_of_placeholders(url)
+    parts = urlsplit(f"{scheme}://{match[1] or ''}{first}{slash}{path}{match[3]}")
+    warn_about_placeholders(url)
     return parts._replace(netloc=f"{parts.netloc}{comma}{more}")
 
 
-def _in_one_form(typed: str, scheme: str) -> str:
+def _normalize_hosts(raw: str, scheme: str) -> str:
     """Return the hosts, comma-separated and without prefixes, followed by the path."""
 
-    def bare(found: re.Match[str]) -> str:
-        if found[1] == "https" and f"{scheme}s" in SECURE:
+    def strip_scheme(match: re.Match[str]) -> str:
+        if match[1] == "https" and f"{scheme}s" in TLS_SCHEMES:
             raise ValueError(f"for TLS, use {scheme}s://host:port")
-        if found[1] not in ({scheme, "https"} if scheme in SECURE else {scheme, "http", "tcp"}):
-            raise ValueError(f"{found[1]}:// cannot be a server in {scheme}://. Pass it alone, as store= or --store")
-        if "@" in found[2]:
+        if match[1] not in ({scheme, "https"} if scheme in TLS_SCHEMES else {scheme, "http", "tcp"}):
+            raise ValueError(f"{match[1]}:// cannot be a server in {scheme}://. Pass it alone, as store= or --store")
+        if "@" in match[2]:
             raise ValueError("user:password@ must appear only once, before the first host")
-        return found[2]
+        return match[2]
 
     # `host,password=…` or `/app;password=…` would become a host or database name, which errors quote.
-    if PASSWORD_KEY.search(re.sub(r"/[^;&,\s]*", "", typed)):
-        raise ValueError(NOT_A_URL)
-    plain = _KIND.sub("", _SCHEME.sub(bare, typed))
+    if PASSWORD_KEY.search(re.sub(r"/[^;&,\s]*", "", raw)):
+        raise ValueError(NOT_A_URL_HINT)
+    plain = _ADDRESS_PREFIX.sub("", _SCHEME.sub(strip_scheme, raw))
     hosts, slash, path = plain.partition("/")
-    if plain != typed and re.search(r"[\s,;]", path):
+    if plain != raw and re.search(r"[\s,;]", path):
         raise ValueError("the path must appear only once, after the last host")
     if variable := _VARIABLE.search(hosts):
         raise ValueError(f"the variable {variable[0]} was not expanded")
     hosts = re.sub(r"(?<![^\s,;])[\"']|[\"'](?![^\s,;])", "", hosts).strip().rstrip(" \t\r\n,;")
     if re.search(r"\s\d+\b(?![.:-])", hosts):
         raise ValueError(f"{hosts!r} is not host:port")
-    if "memcached" in scheme and (spread := _SERVERLESS.search(hosts)):
-        raise ValueError(f"{spread[0]} may be several servers. Create a node-based cluster and list each node")
-    if whole := _ANY_NODE.search(hosts):
+    if "memcached" in scheme and (serverless := _SERVERLESS.search(hosts)):
+        raise ValueError(f"{serverless[0]} may be several servers. Create a node-based cluster and list each node")
+    if match := _CLUSTER_ENDPOINT.search(hosts):
         log.warning(
             "%s resolves to any node of its cluster. With several nodes, two workers may lead: list each node instead",
-            whole[0],
+            match[0],
         )
     return re.sub(r"\s*[,;]\s*|\s+", ",", hosts) + slash + path
 
@@ -127,13 +129,13 @@ def _is_ipv6(host: str) -> bool:
         return False
 
 
-def check_local_sockets() -> None:
+def check_unix_sockets() -> None:
     """Raise ValueError on Windows, where Python has no Unix sockets."""
     if not hasattr(socket, "AF_UNIX"):
         raise ValueError("Unix sockets are not supported on Windows. Use host:port")
 
 
-def pop_files(options: dict[str, str], names: Iterable[str] = ("ca", "cert", "key")) -> dict[str, str | None]:
+def pop_tls_files(options: dict[str, str], names: Iterable[str] = ("ca", "cert", "key")) -> dict[str, str | None]:
     """Remove and return the TLS file options, with None for missing ones. Raises ValueError for a bad path."""
     files = {name: options.pop(name, None) for name in names}
     for name, path in files.items():

@@ -1,9 +1,10 @@
-"""Every kind of register, behind one shape: `stores` makes clients that share their cells."""
+"""Fixtures and helpers for running the same test against every kind of store."""
 
 import contextlib
 import functools
 import json
 import sqlite3
+import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,8 +12,9 @@ from typing import Any
 
 import pytest
 
-from election import Register, open_register
+from election import Register, StoreUnavailable, open_register
 from election.clock import SystemClock
+from election.register import Cell
 from election.stores import ADAPTERS
 from election.stores.quorum import QuorumRegister
 from election.stores.quorum import register as quorum
@@ -23,11 +25,11 @@ from tests.released.public import SNAPSHOT
 from tests.support.old_sqlite import OldConnection
 from tests.support.servers.memcached import VERSIONS, Memcached, MemcachedStores
 from tests.support.stores import KINDS, Kind, StoreServer
-from tests.support.waiting import SOON
+from tests.support.waiting import SOON, until
 
 
 def kinds(wanted: Callable[[Kind], object]) -> list[Any]:
-    """Return a parameter for each kind of store of which `wanted` is true. One process of tests starts its server."""
+    """Return a parameter for each kind of store that matches `wanted`, grouped so that its server starts only once."""
     return [
         pytest.param(name, marks=pytest.mark.one_process(name) if kind.server else ())
         for name, kind in KINDS.items()
@@ -36,27 +38,27 @@ def kinds(wanted: Callable[[Kind], object]) -> list[Any]:
 
 
 def released_kinds() -> list[Any]:
-    """Return a parameter for each kind of store that several processes can use, the last released version too."""
+    """Return a parameter for each multi-process store that the last release also supports."""
     addresses = json.loads(SNAPSHOT.read_text())["addresses"]
     modules = {ADAPTERS.get(each.removeprefix("store ").partition("://")[0]) for each in addresses}
     return [each for each in kinds(lambda kind: kind.shared) if each.values[0] in modules]
 
 
 def each_store(wanted: Callable[[Kind], object], *more: str) -> pytest.MarkDecorator:
-    """Run a test with each kind of store of which `wanted` is true, and with `more`: see `stores`."""
+    """Parametrize `stores` with each kind that matches `wanted`, and with the pseudo-kinds in `more`."""
     return pytest.mark.parametrize("stores", [*kinds(wanted), *more], indirect=True)
 
 
 memcached_versions = VERSIONS
-"""A few tests run with imitations of these versions of memcached, too."""
+"""The memcached versions that the fake server can emulate."""
 
 with_a_server = each_store(lambda kind: kind.server and not kind.quorum)
-"""Run a test with each store that has one server, which the test may kill, freeze and start again."""
+"""Run a test with each single-server store. The test may kill, freeze and restart the server."""
 
 
 @dataclass
 class Stores:
-    """`client` opens one more client of one store, which has the `url`; `other` opens a client of another one."""
+    """`client` opens a new client of the store at `url`. `other` opens a client of a separate store."""
 
     client: Callable[[], Register]
     other: Callable[[], Register]
@@ -66,19 +68,19 @@ class Stores:
 
     @property
     def batch_size(self) -> int:
-        """More names than one question to the store can have."""
+        """A number of names that exceeds one batch."""
         return 300 if self.server else 1100
 
     def through(self, port: int | None = None, timeout: float = 0.2) -> str:
-        """Return the URL of the same store, with a timeout, through this port of a proxy if there is one."""
+        """Return the store's URL with this timeout, optionally through a proxy's `port`."""
         assert self.server
         there = f"127.0.0.1:{self.server.port}"
         assert there in self.url
-        readable = "&ssl-mode=DISABLED" if self.url.startswith("mysql:") else ""  # for tests that read what is sent
-        return within(timeout, self.url.replace(there, f"127.0.0.1:{port or self.server.port}") + readable)
+        readable = "&ssl-mode=DISABLED" if self.url.startswith("mysql:") else ""  # some tests inspect the traffic
+        return with_timeout(timeout, self.url.replace(there, f"127.0.0.1:{port or self.server.port}") + readable)
 
-    def is_whole(self, name: str) -> bool:
-        """Return whether one of the servers may go: each server of a quorum has the cell, and knows the others."""
+    def is_replicated(self, name: str) -> bool:
+        """Return whether the cell is fully replicated, so that a quorum can lose any one server."""
         if not self.kind.quorum:
             return True
         with contextlib.closing(self.client()) as register:
@@ -88,21 +90,60 @@ class Stores:
             return len(cells) == len(sights) and is_consistent(cells, list(cells))
 
 
-def within(timeout: float, url: str) -> str:
-    """Return the URL with so many seconds for each answer."""
+def with_timeout(timeout: float, url: str) -> str:
     return f"{url}{'&' if '?' in url else '?'}timeout={timeout:g}"
 
 
 @contextlib.contextmanager
 def client(url: str) -> Iterator[Register]:
-    """A register that is closed at the end. It waits as long as a busy machine needs, unless the URL says how long."""
-    with contextlib.closing(open_register(url if "timeout=" in url else within(SOON, url))) as register:
+    """Open a register and close it afterwards. The default timeout is generous, for loaded hosts."""
+    with contextlib.closing(open_register(url if "timeout=" in url else with_timeout(SOON, url))) as register:
         yield register
+
+
+@pytest.fixture
+def opened() -> Iterator[Callable[[str], Register]]:
+    """A function that opens a register, which is closed after the test."""
+    with contextlib.ExitStack() as stack:
+        yield lambda url: stack.enter_context(contextlib.closing(open_register(url)))
+
+
+@pytest.fixture
+def name() -> str:
+    """A cell name that no other test uses."""
+    return f"test {uuid.uuid4().hex}"
+
+
+def read_error(register: Register) -> StoreUnavailable:
+    """Return the error that a read raises."""
+    with pytest.raises(StoreUnavailable) as caught:
+        register.read("x")
+    return caught.value
+
+
+def permanent_error(url: str) -> str:
+    """Assert that a read fails permanently, and return the message."""
+    with client(url) as register:
+        error = read_error(register)
+    assert error.permanent, error
+    return str(error)
+
+
+def try_read(register: Register, name: str = "a") -> Cell | None:
+    """Return the cell, or None if it is missing or the store is unavailable."""
+    with contextlib.suppress(StoreUnavailable):
+        return register.read(name)
+    return None
+
+
+def wait_for_cell(register: Register, name: str = "a") -> Cell:
+    """Return the cell once the store responds with it."""
+    return until(lambda: try_read(register, name), "a response")
 
 
 @pytest.fixture(scope="package")
 def server_of() -> Iterator[Callable[[str], Any]]:
-    """Return the server of a kind of store. All tests of this folder share it: they leave it running."""
+    """A function that returns the shared server for a kind of store. Tests must leave it running."""
     with contextlib.ExitStack() as stack:
 
         @functools.cache
@@ -116,8 +157,8 @@ def server_of() -> Iterator[Callable[[str], Any]]:
 
 @pytest.fixture
 def listed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A quorum lists each name with its first write, and not with a later one if a busy machine answers late."""
-    monkeypatch.setattr(quorum, "REPAIR_LIMIT", SOON)
+    """Give a quorum enough time to index each name on its first write, even on a loaded host."""
+    monkeypatch.setattr(quorum, "REPAIR_TIMEOUT_SECONDS", SOON)
 
 
 @pytest.fixture(params=[*kinds(lambda _: True), "sharded", "faulty"])
@@ -128,10 +169,10 @@ def stores(
     memcached: Memcached,
     server_of: Callable[[str], Any],
 ) -> Iterator[Stores]:
-    """Two separate stores of one kind, and clients of them that are closed after the test.
+    """Two separate stores of one kind, whose clients are closed after the test.
 
-    Beside the kinds in `KINDS` there are "sharded", a store of two memcacheds, "faulty", a fake, and the versions of
-    memcached of which there is an imitation.
+    Besides `KINDS`, the parameter can be "sharded" (two memcached servers), "faulty" (a fake), or an emulated memcached
+    version.
     """
     kind = KINDS["memcached"] if request.param in VERSIONS else KINDS.get(request.param, Kind())
     monkeypatch.setattr(sqlite3, "connect", functools.partial(sqlite3.connect, factory=OldConnection))
@@ -148,9 +189,9 @@ def stores(
             yield Stores(*(opener(FaultyStore(SystemClock(), hints=True).link) for _ in range(2)))
         elif request.param == "sharded":
             both = f"{memcached.url},{server_of('memcached').address}"
-            yield made(within(SOON, both), within(SOON, memcached.url))
+            yield made(with_timeout(SOON, both), with_timeout(SOON, memcached.url))
         elif kind.server:
             server: StoreServer = server_of(request.param)
-            yield made(within(SOON, server.url), within(SOON, server.other_url), server)
+            yield made(with_timeout(SOON, server.url), with_timeout(SOON, server.other_url), server)
         else:
             yield made(*(kind.url.format(folder=tmp_path, name=name) for name in ("one", "other")))

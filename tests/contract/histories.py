@@ -1,4 +1,4 @@
-"""Clients of a register that read and swap a few cells, and write down what they saw."""
+"""Records the calls of concurrent clients that read and swap a few cells."""
 
 import contextlib
 import dataclasses
@@ -11,19 +11,19 @@ from dataclasses import dataclass
 from typing import Any
 
 from election import Register, StoreUnavailable, open_register
-from tests.contract.linearizability import NEVER, Operation, Read, Span, Swap, flaw
+from tests.contract.linearizability import NEVER, Operation, Read, Span, Swap, find_violation
 from tests.support.waiting import until
 
-PAUSE = 0.1
-"""Seconds that a client rests after the store did not answer, so that an outage is not all that is recorded."""
+ERROR_PAUSE_SECONDS = 0.1
+"""A client's pause after an error, so that an outage does not flood the history."""
 
-PACE = 0.002
-"""Seconds between two calls of a client that goes on until it is told to stop, so that its history stays short."""
+CALL_INTERVAL_SECONDS = 0.002
+"""The pause between the calls of an open-ended client, which keeps its history short."""
 
 
 @dataclass
-class Known:
-    """What a client knows of a cell: its version and data, and since when."""
+class Observation:
+    """A cell's version and data as a client saw them, and when that call started."""
 
     version: Any
     data: bytes | None
@@ -31,29 +31,29 @@ class Known:
 
 
 class Recorder:
-    """Runs clients, one thread each, and judges what they saw. Two clients may share one register.
+    """Runs one thread per client and checks the recorded history. Threads may share a register.
 
-    With a store that is `weak`, a swap may be refused because another one is under way, whatever becomes of that.
+    A `weak` store may reject a swap because of a concurrent swap, even if that one fails too.
     """
 
     def __init__(self, names: Sequence[str], weak: bool = False) -> None:
         self.names, self.weak = names, weak
-        self.trouble: list[BaseException] = []
+        self.error: list[BaseException] = []
         self._seen: list[tuple[str, Register, Operation, float]] = []
         self._failures: list[tuple[Register, Span]] = []
         self._losses: list[Span] = []
         self._faults: list[Span] = []
         self._over = threading.Event()
-        self._mark = uuid.uuid4().hex  # so that its data is found among all that is sent
+        self._mark = uuid.uuid4().hex  # makes the data unique in a proxy's traffic
 
     def run(self, registers: Sequence[Register], seed: int = 0, calls: int = 60) -> None:
-        """Let each of the registers be used by a thread for so many calls."""
+        """Make `calls` calls on each register, concurrently."""
         with self.running(registers, seed, calls):
             pass
 
     @contextlib.contextmanager
     def running(self, registers: Sequence[Register], seed: int = 0, calls: int | None = None) -> Iterator[None]:
-        """The same, meanwhile; without `calls` until this context is left. What is there then is read once more."""
+        """Run the clients in the background, for `calls` calls or until the block exits. Then read every cell."""
         threads = [
             threading.Thread(
                 target=self._client, args=(f"{number}", register, random.Random(seed * 100 + number), calls)
@@ -69,50 +69,49 @@ class Recorder:
                 self._over.set()
             for thread in threads:
                 thread.join()
-        assert not self.trouble, self.trouble
+        assert not self.error, self.error
         for name in self.names:
-            until(lambda: self._read("end", registers[0], name), "the store to answer at the end")  # noqa: B023
+            until(lambda: self._read("end", registers[0], name), "the final read")  # noqa: B023
 
     @contextlib.contextmanager
     def clients(self, url: str, own: int, shared: int, seed: int = 0) -> Iterator[None]:
-        """Let so many threads with a register of their own, and so many that share one, go on meanwhile."""
+        """Run `own` threads with a dedicated register, and `shared` threads that share one, during the block."""
         with contextlib.ExitStack() as stack:
             made = [stack.enter_context(contextlib.closing(open_register(url))) for _ in range(own + 1)]
             with self.running(made[:own] + made[own:] * shared, seed):
                 yield
 
     def more(self, calls: int = 20) -> None:
-        """Wait until so many more calls were answered, or cannot be any more."""
+        """Wait for `calls` more responses, or for a client to crash."""
         end = self.answered + calls
-        until(lambda: self.answered >= end or self.trouble, f"{calls} more calls")
+        until(lambda: self.answered >= end or self.error, f"{calls} more calls")
 
-    def troubled(self) -> None:
-        """Wait until one more call was not answered."""
+    def wait_for_failure(self) -> None:
+        """Wait for one more call to fail."""
         before = len(self._failures)
-        until(lambda: len(self._failures) > before or self.trouble, "a call that is not answered")
+        until(lambda: len(self._failures) > before or self.error, "a failed call")
 
     def until_unknown(self, swaps: int) -> None:
-        """Wait until it is not known of so many swaps whether they landed."""
-        until(lambda: self.unknown >= swaps or self.trouble, f"{swaps} swaps that are not answered")
+        """Wait until `swaps` swaps have an unknown outcome."""
+        until(lambda: self.unknown >= swaps or self.error, f"{swaps} swaps with an unknown outcome")
 
     @property
     def written(self) -> list[bytes]:
-        """What was sent to the store, each with data of its own."""
+        """The unique data of every attempted swap."""
         return [each.data for _, _, each, _ in self._seen if isinstance(each, Swap)]
 
     @property
     def answered(self) -> int:
-        """How many calls the store has answered."""
         return len(self._seen) - self.unknown
 
     @property
     def unknown(self) -> int:
-        """Of how many swaps nobody knows whether they landed."""
+        """The number of swaps with an unknown outcome."""
         return sum(isinstance(each, Swap) and each.won is None for _, _, each, _ in tuple(self._seen))
 
     @contextlib.contextmanager
     def fault(self, *, loses: bool = False) -> Iterator[None]:
-        """What is done meanwhile may make versions void, and may lose cells."""
+        """Mark a period in which versions may be invalidated and, if `loses`, cells may be lost."""
         since = time.monotonic()
         yield
         span = (since, time.monotonic())
@@ -121,7 +120,7 @@ class Recorder:
             self._losses.append(span)
 
     def histories(self) -> dict[str, list[Operation]]:
-        """What was done with each cell."""
+        """Return the operations on each cell."""
         found: dict[str, list[Operation]] = {name: [] for name in self.names}
         for name, register, each, since in self._seen:
             if isinstance(each, Swap) and each.won is False and each.expected is not None:
@@ -137,34 +136,34 @@ class Recorder:
             found[name].append(each)
         return found
 
-    def flaws(self) -> list[str]:
-        """Why what was seen cannot be, for each cell for which it cannot."""
-        found = [flaw(history, self._losses) for history in self.histories().values()]
+    def violations(self) -> list[str]:
+        """Return an explanation for each cell whose history is not linearizable."""
+        found = [find_violation(history, self._losses) for history in self.histories().values()]
         return [each for each in found if each]
 
     def _client(self, who: str, register: Register, rng: random.Random, calls: int | None) -> None:
         try:
-            known: dict[str, list[Known]] = {name: [] for name in self.names}
+            known: dict[str, list[Observation]] = {name: [] for name in self.names}
             number = 0
             while number != calls and not self._over.is_set():
                 number += 1
                 if calls is None:
-                    self._over.wait(PACE)
+                    self._over.wait(CALL_INTERVAL_SECONDS)
                 name = rng.choice(self.names)
                 mine = known[name]
                 if not mine or rng.random() < 0.35:
                     seen = self._read(who, register, name)
                     mine += [seen] if seen else []
                 else:
-                    # Now and then with a version that is no longer there.
+                    # Occasionally use a stale version.
                     expected = mine[-1] if rng.random() < 0.9 else rng.choice(mine)
                     mine += self._swap(who, register, name, f"<{who}.{number}.{self._mark}>".encode(), expected)
                     if mine[-1] is expected:
-                        known[name] = []  # refused, or unknown: read before the next
-        except BaseException as exc:  # noqa: BLE001 - the test has to end, and to tell
-            self.trouble.append(exc)
+                        known[name] = []  # rejected or unknown, so read again first
+        except BaseException as exc:  # noqa: BLE001 - reported by `running`
+            self.error.append(exc)
 
-    def _read(self, who: str, register: Register, name: str) -> Known | None:
+    def _read(self, who: str, register: Register, name: str) -> Observation | None:
         begun = time.monotonic()
         try:
             cell = register.read(name)
@@ -173,9 +172,9 @@ class Recorder:
             return None
         data = cell.data if cell else None
         self._note(name, register, Read(who, begun, time.monotonic(), data))
-        return Known(cell.version if cell else None, data, begun)
+        return Observation(cell.version if cell else None, data, begun)
 
-    def _swap(self, who: str, register: Register, name: str, data: bytes, known: Known) -> list[Known]:
+    def _swap(self, who: str, register: Register, name: str, data: bytes, known: Observation) -> list[Observation]:
         begun = time.monotonic()
         try:
             version = register.swap(name, data, known.version)
@@ -185,11 +184,11 @@ class Recorder:
             return []
         won = version is not None
         self._note(name, register, Swap(who, begun, time.monotonic(), known.data, data, won), known.since)
-        return [Known(version, data, begun)] if won else []
+        return [Observation(version, data, begun)] if won else []
 
     def _note(self, name: str, register: Register, operation: Operation, since: float = 0.0) -> None:
         self._seen.append((name, register, operation, since))
 
     def _failed(self, register: Register, begun: float) -> None:
         self._failures.append((register, (begun, time.monotonic())))
-        self._over.wait(PAUSE)
+        self._over.wait(ERROR_PAUSE_SECONDS)

@@ -1,8 +1,8 @@
-"""Whether what several clients saw of one cell can be explained by one order of their calls. Pure.
+"""A linearizability checker for the history of one cell.
 
-The search is that of Wing and Gong (1993) with Lowe's memory of what was tried (2017), made narrow for a cell of which
-every write has data of its own: a read, or a swap that was rightly refused, changes nothing, so it is put into the
-order as soon as it fits. Only writes are tried one after another, and of these only those that expect what is there.
+This is Wing and Gong's search (1993) with Lowe's memoization (2017), specialized for writes with unique data. Reads and
+correctly rejected swaps change nothing, so they are ordered as soon as they fit. The search branches only on writes
+that expect the current value.
 """
 
 import math
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 NEVER = math.inf
-"""When an operation returned of which nobody knows whether it has happened."""
+"""The return time of an operation with an unknown outcome."""
 
 
 @dataclass(frozen=True)
@@ -26,10 +26,10 @@ class Read:
 
 @dataclass(frozen=True)
 class Swap:
-    """A swap that wrote `data`, which no other swap writes, over `expected` (None: it created the cell).
+    """A swap of unique `data` over `expected` (None: creates the cell).
 
-    `won` is None after `StoreUnavailable`: it may have happened at any time after it was invoked, or never. `excused`:
-    if it was refused, that may be since its version could no longer be compared, whatever the cell held.
+    `won` is None after `StoreUnavailable`: the swap may take effect any time after its invocation, or never. `excused`
+    means that a rejection may be due to an invalidated version rather than to the cell's value.
     """
 
     who: str
@@ -46,19 +46,19 @@ Span = tuple[float, float]
 _Node = tuple[int, int, bytes | None, float]
 
 
-def flaw(history: Iterable[Operation], losses: Sequence[Span] = (), first: bytes | None = None) -> str:
-    """Return why no order explains this history; "" if one does.
+def find_violation(history: Iterable[Operation], losses: Sequence[Span] = (), first: bytes | None = None) -> str:
+    """Return why the history is not linearizable, or "" if it is.
 
     Args:
-        history: what was done with one cell, in any order.
-        losses: from when to when the cell may have been lost, each any number of times.
-        first: what it held at the beginning.
+        history: The operations on one cell, in any order.
+        losses: Periods in which the cell may have been lost, any number of times.
+        first: The initial value.
     """
     return _Search(history, losses).run(first)
 
 
 class _Search:
-    """`certain` operations have an answer, sorted by when they were invoked; `writes`: by what they expect."""
+    """`certain` indexes the operations with known outcomes by invocation time, and `writes` by expected value."""
 
     def __init__(self, history: Iterable[Operation], losses: Sequence[Span]) -> None:
         known = [each for each in history if not (isinstance(each, Swap) and each.excused and each.won is False)]
@@ -77,10 +77,10 @@ class _Search:
                 data.add(each.data)
 
     def run(self, first: bytes | None) -> str:
-        """Try the orders depth first.
+        """Search depth first.
 
-        A node: how many of `certain` are done without a gap, what is done, what the cell holds, and the latest moment
-        at which anything that is done was invoked.
+        A node is (length of the completed prefix of `certain`, bitmask of completed operations, the cell's value, the
+        latest invocation time of a completed operation).
         """
         begin = (0, 0, first, -NEVER)
         stack, tried, furthest = [begin], {begin}, begin
@@ -97,7 +97,7 @@ class _Search:
         return self._why(furthest)
 
     def _window(self, place: int, done: int) -> tuple[list[int], float]:
-        """Return the certain operations that may be next, and the moment before which what is next was invoked."""
+        """Return the certain operations that may come next, and the latest time the next one can have been invoked."""
         window, end = list[int](), NEVER
         for number in map(self.certain.__getitem__, range(place, len(self.certain))):
             if self.all[number].invoked > end:
@@ -108,7 +108,7 @@ class _Search:
         return [number for number in window if self.all[number].invoked <= end], end
 
     def _observe(self, node: _Node) -> _Node:
-        """Take all that fits and changes nothing: whatever comes later, it might as well have come first."""
+        """Greedily complete the operations that fit and change nothing, which never rules out a valid order."""
         place, done, state, latest = node
         while True:
             while place < len(self.certain) and done >> self.certain[place] & 1:
@@ -122,12 +122,12 @@ class _Search:
                 return place, done, state, latest
 
     def _fits(self, number: int, state: bytes | None) -> bool:
-        """Return whether this is a read of that state, or a swap that it refuses."""
+        """Return whether the operation is a read of `state`, or a swap that `state` rejects."""
         each = self.all[number]
         return each.found == state if isinstance(each, Read) else each.won is False and each.expected != state
 
     def _closes(self, number: int, latest: float) -> bool:
-        """Return whether a loss may come before this, and no longer after it: then it is no step for nothing."""
+        """Return whether completing this operation would rule out a loss that is still possible."""
         return any(latest <= end < self.all[number].invoked for _, end in self.losses)
 
     def _steps(self, node: _Node) -> Iterable[_Node]:
@@ -150,6 +150,4 @@ class _Search:
         window = "".join(f"\n    {self.all[number]}" for number in self._window(place, done)[0])
         before = [self.all[number] for number in range(len(self.all)) if done >> number & 1]
         last = "".join(f"\n    {each}" for each in before[-8:])
-        return (
-            f"after these, and {len(before[:-8])} before them,{last}\nit held {state!r}, and none can follow:{window}"
-        )
+        return f"After {len(before)} operations, ending with{last}\nthe value is {state!r}. None can follow:{window}"

@@ -1,4 +1,4 @@
-"""A line of cron on the machines that do not run the job, with each store."""
+"""`politics lock` under cron, with each store."""
 
 import os
 import subprocess
@@ -13,8 +13,8 @@ from tests.support.waiting import DEADLINE
 
 
 @each_store(lambda kind: kind.shared)
-def test_a_machine_that_skips_a_job_has_nothing_to_mail(stores: Stores) -> None:
-    """Without a terminal, a home, and the variables of a shell: cron mails all that is printed."""
+def test_skipped_cron_job_prints_nothing(stores: Stores) -> None:
+    """cron emails any output, and provides no terminal, home directory or shell variables."""
     with Lock("report", store=stores.client(), ttl=3.0) as term:
         term.proclaim({LAST_SUCCESS_KEY: wall_ms()})
     line = f"{Path(sys.executable).parent}/politics lock report --once-per 1d --quiet --store '{stores.url}' -- true"

@@ -1,7 +1,6 @@
-"""What only etcd does: members that come and go, snapshots that bring an old state back, and users."""
+"""etcd-specific behaviour: member failures, snapshot restores and authentication. See also `test_ensembles.py`."""
 
 import contextlib
-import json
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -9,18 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from election import BadStoreURL, Register, StoreUnavailable, open_register
+from election import StoreUnavailable
 from election.register import Swap
 from election.stores.ensemble import EnsembleSettings
 from election.stores.etcd import EtcdRegister
 from election.stores.etcd.connection import EtcdConnection
-from election.stores.etcd.generation import Generation, MemberState, restored
-from election.stores.etcd.operations import all_below
-from tests.contract.conftest import client
-from tests.contract.test_faults import answered
-from tests.support.processes import free_port, python
+from election.stores.etcd.generation import Generation, MemberState, was_restored
+from election.stores.etcd.operations import prefix_range
+from tests.contract.conftest import client, try_read
+from tests.contract.test_faults import retry_until_available
 from tests.support.servers.etcd import Etcd, cluster
-from tests.support.servers.proxy import Proxy, certificate
+from tests.support.servers.proxy import Proxy
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.one_process("etcd")
@@ -28,118 +26,39 @@ pytestmark = pytest.mark.one_process("etcd")
 
 @pytest.fixture
 def etcd(server_of: Callable[[str], Etcd]) -> Etcd:
-    """An etcd that is never idle: the tests of all stores use it, too."""
+    """The etcd shared with the other contract tests."""
     return server_of("etcd")
 
 
 @pytest.fixture
 def own_etcd() -> Iterator[Etcd]:
-    """An etcd for this test alone."""
     with Etcd() as server:
         yield server
 
 
-def puts(server: Etcd, key: str) -> int:
-    """How often a key was written."""
-    found = json.loads(server.control("get", key, "-w", "json"))
-    return int(found["kvs"][0]["version"])
-
-
-def test_a_swap_whose_answer_is_lost_is_sent_once(etcd: Etcd) -> None:
-    """A connection that breaks after a swap was forwarded is an unknown outcome: no other member gets the swap."""
-    with (
-        Proxy(etcd.port) as one,
-        Proxy(etcd.port) as two,
-        client(f"etcd://127.0.0.1:{one.port},127.0.0.1:{two.port}/once") as register,
-    ):
-        version = register.swap("a", b"1", None)
-        one.loss = 1.0  # the other one would answer that the swap lost
-        with pytest.raises(StoreUnavailable):
-            register.swap("a", b"2", version)
-        one.loss = 0.0
-        cell = register.read("a")
-        assert cell is not None
-        assert cell.data == b"2"
-        assert puts(etcd, "once/cells/a") == 2
-
-
-def test_a_connection_that_was_closed_meanwhile_costs_nothing(etcd: Etcd) -> None:
-    """Where the server has closed the connection before a swap was sent, the swap goes out on a new one, once."""
-    with Proxy(etcd.port) as proxy, client(f"etcd://127.0.0.1:{proxy.port}/cut") as register:
-        version = register.swap("a", b"1", None)
-        proxy.cut()
-        assert register.swap("a", b"2", version) is not None
-        assert puts(etcd, "cut/cells/a") == 2
-
-
-def test_a_silent_member_is_asked_once(etcd: Etcd) -> None:
-    """Where there is no other, nobody waits for it twice."""
+def test_only_member_is_not_retried_after_a_timeout(etcd: Etcd) -> None:
     with Proxy(etcd.port) as proxy, client(f"etcd://127.0.0.1:{proxy.port}/silent?timeout=0.5") as register:
-        answered(lambda: register.read("a"))
+        retry_until_available(lambda: register.read("a"))
         before = len(proxy.connections)
         with proxy.holding(proxy.answers), pytest.raises(StoreUnavailable):
             register.read("a")
         assert len(proxy.connections) == before
 
 
-def test_a_restart_keeps_the_cells_and_the_versions(etcd: Etcd) -> None:
-    """A version from before a restart still counts, and the generation is the same."""
+def test_restart_keeps_versions_and_generation(etcd: Etcd) -> None:
     with client(f"{etcd.url}/restart") as register:
         version = register.swap("a", b"1", None)
         etcd.restart()
-        until(lambda: answers(register))
+        until(lambda: try_read(register))
         new = register.swap("a", b"2", version)
         assert new is not None
         assert register.generation(new) == register.generation(version)
 
 
-def answers(register: Register) -> bool:
-    """Whether the store answers."""
-    with contextlib.suppress(StoreUnavailable):
-        return register.read("a") is not None
-    return False
-
-
-def test_a_frozen_member_is_left_for_another(etcd: Etcd) -> None:
-    """A read that one address does not answer goes to the next; a swap is unknown, and the next one goes there."""
-    with (
-        Proxy(etcd.port) as one,
-        Proxy(etcd.port) as two,
-        client(f"etcd://127.0.0.1:{one.port},127.0.0.1:{two.port}/frozen?timeout=2") as register,
-    ):
-        version = register.swap("a", b"1", None)
-        one.requests.clear()
-        assert register.version("a") == version
-        two.requests.clear()
-        one.requests.set()
-        with pytest.raises(StoreUnavailable):
-            register.swap("a", b"2", version)
-        assert register.version("a") is not None
-
-
-def test_silence_is_unavailable(etcd: Etcd) -> None:
-    """A frozen server is no answer within the time limit, for reads and for swaps, and mends by itself."""
-    with client(f"{etcd.url}/silence?timeout=10") as patient, client(f"{etcd.url}/silence?timeout=0.3") as register:
-        version = patient.swap("a", b"1", None)
-        until(lambda: answers(register))
-        etcd.freeze()
-        calls: list[Callable[[], object]] = [lambda: register.read("a"), lambda: register.swap("a", b"2", version)]
-        for call in calls:
-            with pytest.raises(StoreUnavailable) as caught:
-                call()
-            assert not caught.value.permanent
-        etcd.thaw()
-        assert until(lambda: answers(register))
-
-
 @pytest.mark.parametrize("survivor", [True, False])
-def test_a_restored_snapshot_is_another_generation(own_etcd: Etcd, tmp_path: Path, survivor: bool) -> None:
-    """A snapshot that is restored, even twice, under the same name begins another generation for old and new clients.
-
-    No old version opens a cell then, not even one that the snapshot holds.
-    """
+def test_every_snapshot_restore_starts_a_new_generation(own_etcd: Etcd, tmp_path: Path, survivor: bool) -> None:
     with client(own_etcd.url) as old:
-        # On a busy machine a new server elects itself several times. A store that is used has been written more often.
+        # Detection needs more revisions than the log entries added by repeated Raft elections on a loaded host.
         for number in range(50):
             old.swap(f"other {number}", b"", None)
         version = old.swap("a", b"saved", None)
@@ -164,8 +83,7 @@ def test_a_restored_snapshot_is_another_generation(own_etcd: Etcd, tmp_path: Pat
                     assert not register.remembers(100)
 
 
-def test_swaps_of_another_generation_are_refused_together(own_etcd: Etcd, tmp_path: Path) -> None:
-    """Among many swaps those with an old version are refused, and the others happen."""
+def test_batch_rejects_only_swaps_from_an_old_generation(own_etcd: Etcd, tmp_path: Path) -> None:
     with client(own_etcd.url) as register:
         old = register.swap_many([Swap(name, b"", None) for name in "abc"])
         own_etcd.save(tmp_path / "snapshot")
@@ -176,8 +94,7 @@ def test_swaps_of_another_generation_are_refused_together(own_etcd: Etcd, tmp_pa
         assert [answer is None for answer in register.swap_many(swaps)] == [True, False, True, False]
 
 
-def test_a_generation_that_another_begins_counts_at_once(etcd: Etcd) -> None:
-    """Whoever begins another generation begins it for all who are connected already."""
+def test_new_generation_applies_to_connected_clients(etcd: Etcd) -> None:
     with client(f"{etcd.url}/begin") as register:
         version = register.swap("a", b"", None)
         assert register.remembers(0)
@@ -188,40 +105,38 @@ def test_a_generation_that_another_begins_counts_at_once(etcd: Etcd) -> None:
         assert register.read("a") is not None
 
 
-KEPT = Generation("a" * 32, "1", 5)
+STORED = Generation("a" * 32, "1", 5)
 
 
 @pytest.mark.parametrize(
     ("kept", "first", "second", "seen", "expected"),
     [
         (None, MemberState("1", 100, 110), MemberState("1", 100, 110), 0, True),
-        (KEPT, MemberState("1", 100, 110), MemberState("1", 100, 110), 0, False),
-        (KEPT, MemberState("1", 100, 105), MemberState("1", 100, 105), 100, False),
-        (KEPT, MemberState("1", 100, 104), MemberState("1", 100, 104), 0, False),  # an entry that is not counted yet
-        (KEPT, MemberState("1", 100, 5), MemberState("1", 100, 5), 0, True),
-        (KEPT, MemberState("1", 100, 110), MemberState("1", 100, 110), 101, True),
-        (KEPT, MemberState("2", 100, 110), MemberState("2", 100, 110), 0, True),
-        (KEPT, MemberState("1", 100, None), MemberState("1", 100, None), 0, False),
+        (STORED, MemberState("1", 100, 110), MemberState("1", 100, 110), 0, False),
+        (STORED, MemberState("1", 100, 105), MemberState("1", 100, 105), 100, False),
+        (STORED, MemberState("1", 100, 104), MemberState("1", 100, 104), 0, False),  # an entry that is not counted yet
+        (STORED, MemberState("1", 100, 5), MemberState("1", 100, 5), 0, True),
+        (STORED, MemberState("1", 100, 110), MemberState("1", 100, 110), 101, True),
+        (STORED, MemberState("2", 100, 110), MemberState("2", 100, 110), 0, True),
+        (STORED, MemberState("1", 100, None), MemberState("1", 100, None), 0, False),
     ],
 )
-def test_restored(
+def test_restore_is_detected_by_cluster_id_revision_or_log_length(
     kept: Generation | None, first: MemberState, second: MemberState, seen: float, expected: bool
 ) -> None:
-    """A cluster has gone back if it is another one, if its revision has, or if its log is too short for it."""
-    assert restored(kept, first, second, seen) is expected
+    assert was_restored(kept, first, second, seen) is expected
 
 
-def test_a_cluster_outlives_a_member() -> None:
-    """With three members, the death of any one costs an answer at most; without a majority nothing is answered."""
+def test_cluster_tolerates_losing_one_member_but_not_two() -> None:
     with cluster(3) as members:
         addresses = ",".join(member.address for member in members)
         with client(f"etcd://{addresses}?timeout=2") as register:
-            answered(lambda: register.swap("a", b"1", None))
-            version = answered(lambda: register.version("a"))
+            retry_until_available(lambda: register.swap("a", b"1", None))
+            version = retry_until_available(lambda: register.version("a"))
             assert version is not None
             for member in members:
                 member.stop()
-                assert answered(lambda: register.version("a")) == version
+                assert retry_until_available(lambda: register.version("a")) == version
                 member.start()
             members[0].stop()
             members[1].stop()
@@ -229,8 +144,7 @@ def test_a_cluster_outlives_a_member() -> None:
                 register.read("a")
 
 
-def test_users(own_etcd: Etcd) -> None:
-    """A user that may read and write below the prefix is enough; a wrong password will not mend, and is not shown."""
+def test_prefix_permission_suffices_and_bad_credentials_fail_permanently(own_etcd: Etcd) -> None:
     for command in (
         "user add root:secret", "user grant-role root root", "user add app:hidden%word", "role add app",
         "role grant-permission app readwrite politics/ politics0", "user grant-role app app", "auth enable",
@@ -254,8 +168,7 @@ def test_users(own_etcd: Etcd) -> None:
         assert "hidden" not in str(caught.value) + repr(register.__dict__)
 
 
-def test_a_token_that_has_expired_is_renewed(own_etcd: Etcd) -> None:
-    """A server that no longer knows our token, as after a restart, is signed in to again."""
+def test_expired_token_is_renewed(own_etcd: Etcd) -> None:
     for command in ("user add root:secret", "user grant-role root root", "auth enable"):
         own_etcd.control(*command.split())
     with client(f"etcd://root:secret@{own_etcd.address}") as register:
@@ -266,50 +179,47 @@ def test_a_token_that_has_expired_is_renewed(own_etcd: Etcd) -> None:
         assert register.swap("a", b"2", version) is not None
 
 
-def test_watch(etcd: Etcd) -> None:
-    """News come for the cell that changed, and for all when the stream was lost and is back; closed ones hear none."""
+def test_watch_notifies_the_changed_cell_and_survives_a_restart(etcd: Etcd) -> None:
     with client(f"{etcd.url}/watch") as one, client(f"{etcd.url}/watch") as two:
-        heard: dict[str, threading.Event] = {name: threading.Event() for name in "abc"}
-        hints = {name: one.watch(name, event.set) for name, event in heard.items()}
+        notified: dict[str, threading.Event] = {name: threading.Event() for name in "abc"}
+        hints = {name: one.watch(name, event.set) for name, event in notified.items()}
         assert all(each is not None for each in hints.values())
         until(lambda: all(each and each.live for each in hints.values()))
-        assert heard["a"].wait(10)  # who watches as the stream comes up is told
-        heard["a"].clear()
+        assert notified["a"].wait(10)  # existing watches are notified when the stream comes up
+        notified["a"].clear()
         version = two.swap("a", b"1", None)
-        assert heard["a"].wait(10)
-        heard["a"].clear()
-        heard["b"].clear()
+        assert notified["a"].wait(10)
+        notified["a"].clear()
+        notified["b"].clear()
         version = two.swap("a", b"1", version)
-        assert heard["a"].wait(10)
-        assert not heard["b"].is_set()
+        assert notified["a"].wait(10)
+        assert not notified["b"].is_set()
         hints["c"].close()  # type: ignore[union-attr]
-        heard["a"].clear()
+        notified["a"].clear()
         etcd.stop()
         until(lambda: not hints["a"].live)  # type: ignore[union-attr]
         etcd.start()
         until(lambda: hints["a"].live)  # type: ignore[union-attr]
-        for event in heard.values():
+        for event in notified.values():
             event.clear()
-        assert until(lambda: answers(two))
+        assert until(lambda: try_read(two))
         assert two.swap("a", b"2", version) is not None
-        assert heard["a"].wait(10)
-        assert not heard["c"].is_set()
+        assert notified["a"].wait(10)
+        assert not notified["c"].is_set()
         for each in hints.values():
             each.close()  # type: ignore[union-attr]
             each.close()  # type: ignore[union-attr]
         until(lambda: not any(thread.name == "store hints" for thread in threading.enumerate()))
 
 
-def test_a_stream_that_is_closed_before_it_has_begun(etcd: Etcd) -> None:
-    """It does not connect any more: nobody would close it."""
+def test_closed_connection_does_not_open_a_stream(etcd: Etcd) -> None:
     connection = EtcdConnection("127.0.0.1", etcd.port, EnsembleSettings())
     connection.close()
     with pytest.raises(StoreUnavailable, match="the connection was closed"):
-        next(connection.stream("/watch", {"create_request": all_below("x")}))
+        next(connection.stream("/watch", {"create_request": prefix_range("x")}))
 
 
-def test_a_full_database_says_so() -> None:
-    """A server that has reached its quota refuses a new store in it, with its reason; an old one is still read."""
+def test_full_database_rejects_a_new_store_but_serves_reads() -> None:
     with Etcd("--quota-backend-bytes", "200000") as server, client(server.url) as one, client(server.other_url) as two:
         version = one.swap("a", b"", None)
         with contextlib.suppress(AssertionError):
@@ -321,8 +231,7 @@ def test_a_full_database_says_so() -> None:
         assert one.version("a") == version
 
 
-def test_what_is_no_etcd_is_unavailable() -> None:
-    """A server that answers something else is no store, and no reason to fail otherwise."""
+def test_non_etcd_server_is_unavailable() -> None:
     for answer in (
         b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]",
         b"HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n",
@@ -346,68 +255,14 @@ def test_what_is_no_etcd_is_unavailable() -> None:
             thread.join()
 
 
-def test_tls(etcd: Etcd, tmp_path: Path) -> None:
-    """The server's certificate is checked, and ours is shown; a server that is not believed is no store."""
-    ours, context = certificate(tmp_path)
-    with Proxy(etcd.port, context) as proxy:
-        url = f"etcds://127.0.0.1:{proxy.port}/tls?cert={ours}&key={tmp_path}/key.pem"
-        with client(f"{url}&ca={ours}") as register:
-            assert register.swap("a", b"1", None) is not None
-            hints = register.watch("a", lambda: None)
-            assert hints is not None
-            until(lambda: hints.live)
-        for wrong, lasts in ((url, True), (f"etcds://127.0.0.1:{proxy.port}/tls?ca={ours}", False)):
-            with client(wrong) as register, pytest.raises(StoreUnavailable) as caught:
-                register.read("a")
-            assert caught.value.permanent == lasts
-        another = f"//127.0.0.1:{free_port()},"
-        with client(url.replace("//", another)) as register, pytest.raises(StoreUnavailable) as caught:
-            register.read("a")
-        assert not caught.value.permanent  # the other member may come
+def test_tls_to_a_plain_member_suggests_the_plain_scheme(etcd: Etcd) -> None:
     plain = etcd.url.replace("etcd:", "etcds:")
-    with client(plain) as register, pytest.raises(StoreUnavailable, match="if it speaks no TLS, write etcd://"):
+    with client(plain) as register, pytest.raises(StoreUnavailable, match="use etcd://"):
         register.read("a")
 
 
-def test_a_member_without_its_gateway() -> None:
-    """As etcd 3.4 is with a configuration file. The message says what to set there."""
+def test_disabled_gateway_is_a_permanent_error_that_names_the_setting() -> None:
     with Etcd("--enable-grpc-gateway=false") as server, client(server.url) as register:
         with pytest.raises(StoreUnavailable, match="enable-grpc-gateway: true") as caught:
             register.read("a")
         assert caught.value.permanent
-
-
-def test_leaving_by_fork_or_at_the_end(etcd: Etcd) -> None:
-    """A process that ends with its register open ends at once, as does a child of it that used it too."""
-    code = """
-import os, sys, warnings
-warnings.simplefilter("ignore")  # of eventlet, and from Python 3.12 on of each fork beside threads
-from election import open_register
-register = open_register(sys.argv[1])
-register.swap("a", b"", None)
-register.watch("a", lambda: None)
-pid = os.fork()
-register.read("a")
-if pid:
-    sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
-"""
-    with python(code, f"{etcd.url}/leaving?timeout=10") as process:
-        assert process.result() == (0, "")
-
-
-@pytest.mark.parametrize(
-    "url",
-    [
-        "etcd://",
-        "etcd://host:0",
-        "etcd://a,,b",
-        "etcd://h?timeout=0",
-        "etcd://h?ca=/x",
-        "etcds://h?ca=/x",
-        "etcd://h?prefix=x",
-    ],
-)
-def test_a_url_that_makes_no_sense(url: str) -> None:
-    """Hosts, ports, time limits, files and options that cannot be are named before anything is connected."""
-    with pytest.raises(BadStoreURL):
-        open_register(url)

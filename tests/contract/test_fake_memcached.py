@@ -1,6 +1,6 @@
-"""The imitation of memcached answers as the memcached that is installed, byte by byte.
+"""The fake memcached must respond byte for byte like the installed one.
 
-To compare another version, put its program first in `$PATH`.
+To compare with another version, put its binary first in `$PATH`.
 """
 
 import re
@@ -54,12 +54,12 @@ EXCHANGES = {
         "ms m 2 T100\nxy\nget m\nmd m\nget m\nmd m\n",
     ],
 }
-"""What is sent on a connection, line by line. `{cas}` stands for the last CAS id that was answered."""
+"""The requests to send on one connection. `{cas}` is replaced by the last CAS ID received."""
 LOGINS = ["get a\n", "set a 0 0 9\nuser past\n", "set a 0 0 4\nuser\n", "set a 0 0 9\nuser pass\n", "get a\n"]
 
 
 def installed(*options: str) -> tuple[Memcached, Memcached]:
-    """Return the memcached that is installed, and its imitation."""
+    """Return the installed memcached and a fake of the same version."""
     with Memcached() as server:
         version = server.ask("version").removeprefix("VERSION ")
     return Memcached(*options), Memcached(*options, version=version)
@@ -67,77 +67,72 @@ def installed(*options: str) -> tuple[Memcached, Memcached]:
 
 @pytest.fixture(scope="module")
 def both() -> Iterator[tuple[Memcached, Memcached]]:
-    """The real one and the imitation."""
-    real, imitated = installed()
-    with real, imitated:
-        yield real, imitated
+    real, fake = installed()
+    with real, fake:
+        yield real, fake
 
 
-def answers(server: Memcached, texts: list[str]) -> bytes:
-    """Return what the server says to all this, up to its version, for which is asked after each text."""
-    said = b""
+def responses(server: Memcached, requests: list[str]) -> bytes:
+    """Send each request followed by `version` as a delimiter, and return all responses."""
+    received = b""
     with socket.create_connection((server.host, server.port), timeout=SOON) as connection:
-        for text in texts:
-            versions = re.findall(rb"^VALUE \S+ \d+ \d+ (\d+)\r$", said, re.M) or [b"0"]
+        for text in requests:
+            versions = re.findall(rb"^VALUE \S+ \d+ \d+ (\d+)\r$", received, re.M) or [b"0"]
             asked = text.replace("{cas}", versions[-1].decode()).replace("\n", "\r\n").encode("latin-1")
             connection.sendall(asked + b"version\r\n")
-            before = len(said)
-            while not re.search(rb"^VERSION .*\r\n", said[before:], re.M):
+            before = len(received)
+            while not re.search(rb"^VERSION .*\r\n", received[before:], re.M):
                 more = connection.recv(1 << 20)
-                assert more, said
-                said += more
-    return said
+                assert more, received
+                received += more
+    return received
 
 
 @pytest.mark.parametrize("exchange", EXCHANGES)
-def test_it_answers_as_the_real_one(both: tuple[Memcached, Memcached], exchange: str) -> None:
-    """Also the CAS ids are the same, since both have been told the same since they were started."""
-    real, imitated = (answers(server, EXCHANGES[exchange]) for server in both)
-    assert imitated == real
+def test_responses_match_the_real_server(both: tuple[Memcached, Memcached], exchange: str) -> None:
+    """CAS IDs match too, because both servers have received the same requests."""
+    real, fake = (responses(server, EXCHANGES[exchange]) for server in both)
+    assert fake == real
 
 
-def test_its_counters_are_those_of_the_real_one() -> None:
-    """It has those that tell of losses, and each has the same value."""
-    real, imitated = installed()
-    with real, imitated:
+def test_data_loss_counters_match_the_real_server() -> None:
+    real, fake = installed()
+    with real, fake:
         for exchange in ("create", "large"):
-            assert answers(imitated, EXCHANGES[exchange]) == answers(real, EXCHANGES[exchange])
-        found, wanted = imitated.stats(), real.stats()
+            assert responses(fake, EXCHANGES[exchange]) == responses(real, EXCHANGES[exchange])
+        found, wanted = fake.stats(), real.stats()
         same = found.keys() - {"pid", "uptime", "time"}
         assert {name: found[name] for name in same} == {name: wanted[name] for name in same}
         assert {name for name in wanted if re.search("evict|cmd_flush|store_|busy_deletes", name)} <= found.keys()
-        assert [each.ask("flush_all") and each.stats()["cmd_flush"] for each in (real, imitated)] == ["1", "1"]
+        assert [each.ask("flush_all") and each.stats()["cmd_flush"] for each in (real, fake)] == ["1", "1"]
 
 
-def test_without_cas() -> None:
-    """Each version is 0. The settings say so."""
-    real, imitated = installed("-C")
-    with real, imitated:
+def test_disabled_cas_matches_the_real_server() -> None:
+    real, fake = installed("-C")
+    with real, fake:
         for exchange in ("create", "compare"):
-            assert answers(imitated, EXCHANGES[exchange]) == answers(real, EXCHANGES[exchange])
-        for server in (real, imitated):
+            assert responses(fake, EXCHANGES[exchange]) == responses(real, EXCHANGES[exchange])
+        for server in (real, fake):
             assert server.stats("settings")["cas_enabled"] == "no"
 
 
-def test_a_login() -> None:
-    """Nothing else is answered before."""
+def test_authentication_matches_the_real_server() -> None:
     with tempfile.TemporaryDirectory() as name:
         users = Path(name, "users")
         users.write_text("user:pass\n")
-        for each in (users.parent, users):  # the server is not root any more
+        for each in (users.parent, users):  # the server drops root privileges
             each.chmod(0o755)
-        said = []
+        received = []
         for server in installed("-Y", str(users)):
             with server, socket.create_connection((server.host, server.port), timeout=SOON) as connection:
                 lines = connection.makefile("rb")
                 for text in LOGINS:
                     connection.sendall(text.replace("\n", "\r\n").encode())
-                    said.append(lines.readline())
-    assert said[: len(LOGINS)] == said[len(LOGINS) :]
+                    received.append(lines.readline())
+    assert received[: len(LOGINS)] == received[len(LOGINS) :]
 
 
-def test_an_idle_connection_is_closed() -> None:
-    """Without a word."""
+def test_idle_connection_is_closed_silently() -> None:
     for server in installed("-o", "idle_timeout=1"):
         with server, socket.create_connection((server.host, server.port), timeout=SOON) as connection:
             assert connection.recv(1) == b""

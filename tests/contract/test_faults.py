@@ -1,4 +1,4 @@
-"""What every store has to stand: lost answers, Ctrl-C, closing, crowds of threads, event loops, the longest cells."""
+"""Faults that every store must tolerate: lost responses, dead connections, Ctrl-C and heavy concurrency."""
 
 import asyncio
 import contextlib
@@ -26,23 +26,13 @@ from tests.support.servers.proxy import Proxy
 from tests.support.stores import KINDS
 from tests.support.waiting import DEADLINE, SOON, until
 
-CROWD = 200
+MANY_THREADS = 200
 T = TypeVar("T")
 
 
-@pytest.fixture
-def name() -> str:
-    """A name that no other test uses."""
-    return f"fault {uuid.uuid4().hex}"
-
-
-def all_at_once(works: list[Callable[[], object]]) -> None:
-    """Call each in a thread of its own, and wait until all of them have returned.
-
-    Raises:
-        AssertionError: one has raised, or has not returned.
-    """
-    trouble: list[BaseException] = []
+def run_concurrently(works: list[Callable[[], object]]) -> None:
+    """Call the functions concurrently, and assert that all of them return without an error."""
+    error: list[BaseException] = []
     gate = threading.Barrier(len(works))
 
     def call(work: Callable[[], object]) -> None:
@@ -50,19 +40,19 @@ def all_at_once(works: list[Callable[[], object]]) -> None:
             gate.wait(DEADLINE)
             work()
         except BaseException as exc:  # noqa: BLE001 - it is reported below
-            trouble.append(exc)
+            error.append(exc)
 
     threads = [threading.Thread(target=call, args=(work,), daemon=True) for work in works]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join(DEADLINE)
-    assert not trouble, trouble
-    assert not any(thread.is_alive() for thread in threads), "some have starved"
+    assert not error, error
+    assert not any(thread.is_alive() for thread in threads), "some threads starved"
 
 
-def answered(call: Callable[[], T]) -> T:
-    """What the store answers, as soon as it does so in time."""
+def retry_until_available(call: Callable[[], T]) -> T:
+    """Retry `call` until the store responds, and return the result."""
     found: list[T] = []
 
     def ask() -> bool:
@@ -70,19 +60,18 @@ def answered(call: Callable[[], T]) -> T:
             found.append(call())
         return bool(found)
 
-    until(ask, "an answer")
+    until(ask, "a response")
     return found[0]
 
 
-def landed(register: Register, name: str) -> bytes | None:
-    """What the cell holds, as soon as the store says so."""
-    cell = answered(lambda: register.read(name))
+def read_data(register: Register, name: str) -> bytes | None:
+    """Return the cell's data once the store responds."""
+    cell = retry_until_available(lambda: register.read(name))
     return cell.data if cell else None
 
 
 @with_a_server
-def test_a_swap_whose_answer_is_lost_is_sent_once(stores: Stores, name: str) -> None:
-    """The caller hears `StoreUnavailable`; the swap has landed, and neither we nor a library sent it again."""
+def test_swap_with_a_lost_response_is_not_resent(stores: Stores, name: str) -> None:
     assert stores.server
     other = stores.client()
     with Proxy(stores.server.port) as proxy:
@@ -90,28 +79,27 @@ def test_a_swap_whose_answer_is_lost_is_sent_once(stores: Stores, name: str) -> 
             before: bytes | None = None
             for data in (b"<created by %d>", b"<swapped by %d>", b"<swapped again by %d>"):
                 data %= random.SystemRandom().randrange(10**15)
-                assert landed(register, name) == before
+                assert read_data(register, name) == before
                 cell = register.read(name)
                 proxy.lose_answer_to(data)
                 with pytest.raises(StoreUnavailable):
                     register.swap(name, data, cell.version if cell else None)
-                assert landed(other, name) in (data, before)
-                assert landed(register, name) == landed(other, name)
+                assert read_data(other, name) in (data, before)
+                assert read_data(register, name) == read_data(other, name)
                 assert proxy.sent(data) == 1
-                before = landed(other, name)
+                before = read_data(other, name)
         assert proxy.lost == 3
 
 
 @pytest.fixture
-def seldom(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each use of a connection counts as one after a long time."""
-    monkeypatch.setattr(idle_connection, "BRIEF", -1.0)
+def always_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treat every connection as idle, so that it is checked before each use."""
+    monkeypatch.setattr(idle_connection, "IDLE_CHECK_SECONDS", -1.0)
 
 
 @pytest.mark.usefixtures("seldom")
 @with_a_server
-def test_a_connection_that_was_closed_while_nobody_used_it(stores: Stores, name: str) -> None:
-    """The next call is answered, whichever it is; a swap is sent once, and lands."""
+def test_connection_closed_while_idle_fails_no_call(stores: Stores, name: str) -> None:
     assert stores.server
     with Proxy(stores.server.port) as proxy, client(stores.through(proxy.port, SOON)) as register:
         assert register.swap(name, b"<first>", None) is not None
@@ -131,11 +119,10 @@ def test_a_connection_that_was_closed_while_nobody_used_it(stores: Stores, name:
 
 @pytest.mark.usefixtures("seldom")
 @with_a_server
-def test_a_function_that_is_called_now_and_then(stores: Stores, name: str) -> None:
-    """A lock that is free is got at the first try, though the server closes the connection between the calls."""
+def test_free_lock_is_acquired_first_try_after_an_idle_disconnect(stores: Stores, name: str) -> None:
     assert stores.server
     with Proxy(stores.server.port) as proxy, client(stores.through(proxy.port, SOON)) as register:
-        # Otherwise the first call waits until it is certain that nobody holds the lock.
+        # On a new store, the first acquisition has to wait out a lease.
         with contextlib.suppress(LeadershipLost), exclusive(name, store=stores.client(), ttl=0.5):
             pass
 
@@ -149,20 +136,19 @@ def test_a_function_that_is_called_now_and_then(stores: Stores, name: str) -> No
 
 
 @pytest.mark.usefixtures("seldom")
-@each_store(lambda kind: kind.server and not kind.quorum and kind != KINDS["zookeeper"])  # kazoo is never silent
-def test_a_connection_that_a_firewall_has_forgotten(stores: Stores, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is sent on it is lost, and nobody tells: after a long silence the next call needs no answer from there."""
+@each_store(lambda kind: kind.server and not kind.quorum and kind != KINDS["zookeeper"])  # kazoo sends pings
+def test_connection_dropped_silently_by_a_firewall_is_replaced(stores: Stores, name: str, monkeypatch) -> None:
     assert stores.server
     with Proxy(stores.server.port) as proxy, client(stores.through(proxy.port, SOON)) as register:
         assert register.swap(name, b"first", None) is not None
-        monkeypatch.setattr(idle_connection, "LONG", -1.0)
+        monkeypatch.setattr(idle_connection, "MAX_IDLE_SECONDS", -1.0)
         for _ in range(3):
             proxy.forget()
             assert register.read(name).data == b"first"  # type: ignore[union-attr]
 
 
 def hang_up(proxy: Proxy, register: Register) -> None:
-    """Close the connection from the server's side. kazoo reads it in a thread, which has to notice."""
+    """Close the connection from the server side. For kazoo, wait until its reader thread notices."""
     connection = getattr(register, "_connection", None)
     proxy.hang_up()
     if isinstance(register, ZooKeeperRegister) and connection:
@@ -170,8 +156,7 @@ def hang_up(proxy: Proxy, register: Register) -> None:
 
 
 @with_a_server
-def test_a_store_that_refuses_connections(stores: Stores, name: str) -> None:
-    """Each call raises `StoreUnavailable` while nobody listens, and is answered as soon as somebody does."""
+def test_calls_fail_while_connections_are_refused_and_then_recover(stores: Stores, name: str) -> None:
     assert stores.server
     with Proxy(stores.server.port) as proxy, client(stores.through(proxy.port, SOON)) as register:
         assert register.swap(name, b"first", None) is not None
@@ -181,16 +166,15 @@ def test_a_store_that_refuses_connections(stores: Stores, name: str) -> None:
                 with pytest.raises(StoreUnavailable):
                     call()
             proxy.accept()
-            assert landed(register, name) == b"first"
+            assert read_data(register, name) == b"first"
             if not connected:
                 register.close()
 
 
 @with_a_server
-def test_ctrl_c_while_the_server_is_silent(stores: Stores, name: str) -> None:
-    """The answer to a question that Ctrl-C has ended is not taken for that of the next one."""
+def test_response_to_an_interrupted_call_is_discarded(stores: Stores, name: str) -> None:
     assert stores.server
-    with client(stores.through(timeout=30)) as register, pressing(lambda: 0.02, stores) as press:
+    with client(stores.through(timeout=30)) as register, sending_ctrl_c(lambda: 0.02, stores) as press:
         for each in "ab":
             assert register.swap(name + each, each.encode(), None) is not None
         for each, following in ("ab", "ba"):
@@ -199,16 +183,16 @@ def test_ctrl_c_while_the_server_is_silent(stores: Stores, name: str) -> None:
                 assert press(lambda: register.read(name + each)) is None  # noqa: B023
             finally:
                 stores.server.thaw()
-            assert landed(register, name + following) == following.encode()
+            assert read_data(register, name + following) == following.encode()
 
 
 @contextlib.contextmanager
-def pressing(pause: Callable[[], float], stores: Stores) -> Iterator[Callable[[Callable[[], T]], T | None]]:
-    """Press Ctrl-C again and again, with pauses of so many seconds.
+def sending_ctrl_c(pause: Callable[[], float], stores: Stores) -> Iterator[Callable[[Callable[[], T]], T | None]]:
+    """Send SIGINT repeatedly, `pause()` seconds apart.
 
-    Yields a function that calls another one, which Ctrl-C may end: then it returns None. Only there it has an effect.
+    Yields a function that runs a callable and returns None if it was interrupted. Signals are ignored outside of it.
     """
-    # While kazoo hands a request over, it makes a closed connection of whatever is raised.
+    # While sending a request, kazoo turns any exception into a connection loss.
     ends = (KeyboardInterrupt, StoreUnavailable) if stores.kind == KINDS["zookeeper"] else KeyboardInterrupt
     me, armed, over = threading.get_ident(), False, threading.Event()
 
@@ -229,14 +213,14 @@ def pressing(pause: Callable[[], float], stores: Stores) -> Iterator[Callable[[C
             answer = work()
             armed = False
         except ends:
-            assert not armed, "no Ctrl-C, and yet no answer"
+            assert not armed, "the call failed without a Ctrl-C"
             return None
         return answer
 
     def ignored(unraisable: "sys.UnraisableHookArgs") -> None:
         nonlocal armed
         if unraisable.exc_type is KeyboardInterrupt:
-            armed = True  # it struck in a finalizer, where Python goes on: the next one counts
+            armed = True  # a finalizer swallowed it, so try again
         else:
             hook(unraisable)
 
@@ -244,7 +228,7 @@ def pressing(pause: Callable[[], float], stores: Stores) -> Iterator[Callable[[C
     before = signal.signal(signal.SIGINT, handle)
     thread = threading.Thread(target=strike)
     with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "unclosed", ResourceWarning)  # of a socket that was just being made
+        warnings.filterwarnings("ignore", "unclosed", ResourceWarning)  # interrupted while creating a socket
         thread.start()
         try:
             yield press
@@ -256,41 +240,39 @@ def pressing(pause: Callable[[], float], stores: Stores) -> Iterator[Callable[[C
             gc.collect()
 
 
-def test_ctrl_c_at_any_moment(stores: Stores, name: str) -> None:
-    """Calls that are ended in their middle hold no lock, and leave no answer for the next one."""
+def test_ctrl_c_at_any_point_leaves_the_register_usable(stores: Stores, name: str) -> None:
     register, rng, ended = stores.client(), random.Random(7), 0
     names = [f"{name} {number}" for number in range(5)]
     for each in names:
         assert register.swap(each, each.encode(), None) is not None
-    with pressing(lambda: rng.uniform(0, 0.001), stores) as press:
+    with sending_ctrl_c(lambda: rng.uniform(0, 0.001), stores) as press:
         while ended < 25:
             each = rng.choice(names)
             cell = press(lambda: register.read(each))  # noqa: B023
             assert cell is None or cell.data == each.encode()
             ended += cell is None
     for each in names:
-        assert landed(register, each) == each.encode()
+        assert read_data(register, each) == each.encode()
 
 
-def test_closed_by_another_thread_at_any_time(stores: Stores, name: str) -> None:
-    """A register that is closed again and again while it is used answers, or says that it cannot; nothing is lost."""
+def test_concurrent_close_preserves_linearizability(stores: Stores, name: str) -> None:
     register, recorder = stores.client(), Recorder([name], stores.kind.quorum)
     with recorder.running([register, register, stores.client()]), recorder.fault():
         for _ in range(20):
             recorder.more(2)
             register.close()
-    assert recorder.flaws() == []
+    assert recorder.violations() == []
 
 
-@pytest.mark.parametrize(("question", "due"), [("read", 0.3), ("swap_many", 3.4)])
-def test_who_has_resigned_may_close_the_store(question: str, due: float) -> None:
-    """What the lease renewer is just asking is answered before `resign` returns: it would open the store again."""
+@pytest.mark.parametrize(("blocked_method", "due"), [("read", 0.3), ("swap_many", 3.4)])
+def test_resign_waits_for_a_renewer_request_in_flight(blocked_method: str, due: float) -> None:
+    """Otherwise that request could reopen a store that the caller closes after resigning."""
     world, asked, resigned, late = World(), threading.Event(), threading.Event(), list[bool]()
     link = world.store.link()
     term = world.leader(link=link)
 
     def hold_up(method: str) -> None:
-        if method == question:
+        if method == blocked_method:
             asked.set()
             late.append(resigned.wait(0.1))
 
@@ -305,8 +287,7 @@ def test_who_has_resigned_may_close_the_store(question: str, due: float) -> None
     assert late == [False]
 
 
-def test_a_crowd_on_one_register(stores: Stores, name: str) -> None:
-    """Two hundred threads use one register at once: all of them finish, and each answer belongs to its own question."""
+def test_many_threads_share_one_register(stores: Stores, name: str) -> None:
 
     def use(register: Register, number: int) -> None:
         mine = f"{name} {number}"
@@ -315,11 +296,10 @@ def test_a_crowd_on_one_register(stores: Stores, name: str) -> None:
         assert register.read(mine).data == second  # type: ignore[union-attr]
 
     register = stores.client()
-    all_at_once([functools.partial(use, register, number) for number in range(CROWD)])
+    run_concurrently([functools.partial(use, register, number) for number in range(MANY_THREADS)])
 
 
-def test_two_event_loops(stores: Stores, name: str) -> None:
-    """Two event loops in two threads use one register, and lead in turn: never both."""
+def test_two_event_loops_share_a_register_and_never_both_lead(stores: Stores, name: str) -> None:
     leading = list[str]()
 
     async def use(register: Register, who: str) -> None:
@@ -333,18 +313,17 @@ def test_two_event_loops(stores: Stores, name: str) -> None:
         async with lead(name, store=register, lease_ttl=4.0) as term:
             assert not leading
             leading.append(who)
-            await asyncio.sleep(0.01)  # time for the other one to come in, if anything lets it
+            await asyncio.sleep(0.01)  # give the other loop a chance to enter
             assert term.valid
             assert leading.pop() == who
 
     register = stores.client()
-    all_at_once([functools.partial(asyncio.run, use(register, who)) for who in ("one", "two")])
+    run_concurrently([functools.partial(asyncio.run, use(register, who)) for who in ("one", "two")])
 
 
 @pytest.mark.usefixtures("listed")
 @pytest.mark.parametrize("letter", ["é", "☃", "𝄞", "%", " x"])
-def test_the_largest_cell(stores: Stores, letter: str) -> None:
-    """A name of 80 bytes in any letters, with 1 KB of data, is created, read, swapped and found by its version."""
+def test_longest_name_with_the_largest_value(stores: Stores, letter: str) -> None:
     own = uuid.uuid4().hex[: 8 + (72 % len(letter.encode()))]
     name = own + letter * ((80 - len(own)) // len(letter.encode()))
     name += "y" * (80 - len(name.encode()))
@@ -353,6 +332,6 @@ def test_the_largest_cell(stores: Stores, letter: str) -> None:
     assert version is not None
     assert register.version(name) == version
     assert register.swap(name, bytes(range(255, -1, -1)) * 4, version) is not None
-    assert landed(other, name) == bytes(range(255, -1, -1)) * 4
+    assert read_data(other, name) == bytes(range(255, -1, -1)) * 4
     names = other.names()
     assert names is None or name in list(names)

@@ -1,4 +1,4 @@
-"""The search that judges histories: tested with some that are judged by hand, by brute force, and of broken stores."""
+"""Tests the linearizability checker with known histories, brute force and deliberately broken registers."""
 
 import itertools
 import random
@@ -11,28 +11,27 @@ from election import Register
 from election.register import Cell
 from election.stores.memory import MemoryRegister
 from tests.contract.histories import Recorder
-from tests.contract.linearizability import NEVER, Operation, Read, Span, Swap, flaw
+from tests.contract.linearizability import NEVER, Operation, Read, Span, Swap, find_violation
 
 
 def read(invoked: float, returned: float, found: str | None) -> Read:
-    """A read of this text."""
     return Read("r", invoked, returned, found.encode() if found else None)
 
 
 def swap(
     invoked: float, returned: float, expected: str | None, data: str, won: bool | None = True, **more: Any
 ) -> Swap:
-    """A swap of this text; of one whose fate is unknown nobody knows when it returns."""
+    """Build a swap. One with an unknown outcome (`won=None`) never returns."""
     returned = NEVER if won is None else returned
     return Swap("s", invoked, returned, expected.encode() if expected else None, data.encode(), won, **more)
 
 
 GOOD: dict[str, tuple[list[Operation], list[Span]]] = {
-    "nothing": ([], []),
-    "one after another": ([swap(0, 1, None, "a"), read(2, 3, "a"), swap(4, 5, "a", "b"), read(6, 7, "b")], []),
-    "a read at the same time finds what was": ([swap(0, 1, None, "a"), swap(2, 5, "a", "b"), read(3, 4, "a")], []),
-    "a read at the same time finds what will be": ([swap(0, 1, None, "a"), swap(2, 5, "a", "b"), read(3, 4, "b")], []),
-    "of two at a time one wins": ([swap(0, 3, None, "a"), swap(1, 2, None, "b", False), read(4, 5, "a")], []),
+    "empty": ([], []),
+    "sequential": ([swap(0, 1, None, "a"), read(2, 3, "a"), swap(4, 5, "a", "b"), read(6, 7, "b")], []),
+    "concurrent read sees the old value": ([swap(0, 1, None, "a"), swap(2, 5, "a", "b"), read(3, 4, "a")], []),
+    "concurrent read sees the new value": ([swap(0, 1, None, "a"), swap(2, 5, "a", "b"), read(3, 4, "b")], []),
+    "one concurrent swap wins": ([swap(0, 3, None, "a"), swap(1, 2, None, "b", False), read(4, 5, "a")], []),
     "an unknown write that landed": ([swap(0, 1, None, "a", None), read(2, 3, "a")], []),
     "an unknown write that never landed": ([swap(0, 1, None, "a", None), read(2, 3, None), swap(4, 5, None, "b")], []),
     "an unknown write that lands late": ([swap(0, 1, None, "a", None), read(2, 3, None), read(4, 5, "a")], []),
@@ -40,7 +39,7 @@ GOOD: dict[str, tuple[list[Operation], list[Span]]] = {
         [swap(0, 1, None, "a"), swap(2, 3, "a", "b", None), swap(4, 5, "a", "c", False)],
         [],
     ),
-    "a chain whose answers come in the wrong order": (
+    "responses arrive out of order": (
         [swap(0, 9, None, "a"), swap(0, 8, "b", "c"), swap(0, 7, "a", "b"), read(10, 11, "c")],
         [],
     ),
@@ -50,8 +49,8 @@ GOOD: dict[str, tuple[list[Operation], list[Span]]] = {
     ),
     "a loss": ([swap(0, 1, None, "a"), read(4, 5, None), swap(6, 7, None, "b")], [(2, 3)]),
     "a loss that is not needed": ([swap(0, 1, None, "a"), read(4, 5, "a")], [(2, 3)]),
-    "two losses in one time": ([swap(0, 1, None, "a"), swap(2, 3, None, "b"), read(4, 5, None)], [(0, 4)]),
-    "a loss while a read is under way that fits before it, too": (
+    "two losses in one fault": ([swap(0, 1, None, "a"), swap(2, 3, None, "b"), read(4, 5, None)], [(0, 4)]),
+    "a loss concurrent with a read of the old value": (
         [swap(0, 1, None, "a"), read(2, 6, "a"), swap(5, 8, None, "b"), read(5, 9, "b")],
         [(3, 4)],
     ),
@@ -62,7 +61,7 @@ BAD: dict[str, tuple[list[Operation], list[Span]]] = {
         [],
     ),
     "a stale read": ([swap(0, 1, None, "a"), swap(2, 3, "a", "b"), read(4, 5, "a")], []),
-    "a read that goes back while a write is under way": (
+    "a non-monotonic read during a write": (
         [swap(0, 1, None, "a"), swap(2, 9, "a", "b"), read(3, 4, "b"), read(5, 6, "a")],
         [],
     ),
@@ -71,19 +70,19 @@ BAD: dict[str, tuple[list[Operation], list[Span]]] = {
         [swap(0, 1, None, "a"), swap(2, 3, None, "b", False), read(4, 5, "b")],
         [],
     ),
-    "a swap that landed and was refused as it was sent again": (
+    "a committed swap rejected on resend": (
         [swap(0, 1, None, "a"), swap(2, 3, "a", "b", False), swap(4, 5, "b", "c"), read(6, 7, "c")],
         [],
     ),
     "a double win": ([swap(0, 3, None, "a"), swap(1, 2, None, "b")], []),
     "a refusal without a cause": ([swap(0, 1, None, "a"), swap(2, 3, "a", "b", False)], []),
     "a write that is forgotten": ([swap(0, 1, None, "a"), read(2, 3, None)], []),
-    "a value that is there before it is written": ([read(0, 1, "a"), swap(2, 3, None, "a")], []),
+    "a read from the future": ([read(0, 1, "a"), swap(2, 3, None, "a")], []),
     "an unknown write that lands twice": (
         [swap(0, 1, None, "a", None), read(2, 3, "a"), swap(4, 5, "a", "b"), read(6, 7, "a")],
         [],
     ),
-    "an unknown write over what is gone": (
+    "an unknown write over a replaced value": (
         [swap(0, 1, None, "a"), swap(2, 3, "a", "b", None), swap(4, 5, "a", "c"), read(6, 7, "b")],
         [],
     ),
@@ -100,19 +99,17 @@ BAD: dict[str, tuple[list[Operation], list[Span]]] = {
 
 
 @pytest.mark.parametrize("case", GOOD)
-def test_what_has_an_order_is_linearizable(case: str) -> None:
-    """Histories that one order of their calls explains have no flaw."""
-    assert flaw(*GOOD[case]) == ""
+def test_valid_history_is_accepted(case: str) -> None:
+    assert find_violation(*GOOD[case]) == ""
 
 
 @pytest.mark.parametrize("case", BAD)
-def test_what_has_no_order_is_a_flaw(case: str) -> None:
-    """Histories that no order explains are refused, with the calls at which it ends."""
-    assert "none can follow" in flaw(*BAD[case])
+def test_invalid_history_is_rejected(case: str) -> None:
+    assert "None can follow" in find_violation(*BAD[case])
 
 
 def explained(left: list[Operation], state: bytes | None, at: float, losses: list[Span]) -> bool:
-    """The same judgement by brute force: every order, and every moment at which the cell may be lost."""
+    """Check linearizability by brute force, trying every order and every time of loss."""
     if all(isinstance(each, Swap) and each.won is None for each in left):
         return True
     end = min(each.returned for each in left)
@@ -133,8 +130,7 @@ def explained(left: list[Operation], state: bytes | None, at: float, losses: lis
     )
 
 
-def test_the_search_says_what_brute_force_says() -> None:
-    """Of small histories that are made at random, the search calls the same ones good as trying all orders does."""
+def test_checker_agrees_with_brute_force_on_random_histories() -> None:
     rng, good = random.Random(5), 0
     for _ in range(1500):
         history: list[Operation] = []
@@ -148,13 +144,13 @@ def test_the_search_says_what_brute_force_says() -> None:
                 history.append(swap(*times, known, "abcdef"[number], rng.choice([True, True, False, None])))
         losses = [(begin, begin + 2) for begin in [rng.uniform(0, 8)] if rng.random() < 0.4]
         known_good = explained(history, None, -NEVER, losses)
-        assert (flaw(history, losses) == "") == known_good, f"{history} {losses}"
+        assert (find_violation(history, losses) == "") == known_good, f"{history} {losses}"
         good += known_good
-    assert 100 < good < 1400  # both kinds are there
+    assert 100 < good < 1400  # both valid and invalid histories occurred
 
 
 class Broken(MemoryRegister):
-    """Cells of which one call in five goes wrong."""
+    """A register that misbehaves on one call in five."""
 
     def __init__(self, seed: int) -> None:
         super().__init__()
@@ -162,12 +158,11 @@ class Broken(MemoryRegister):
         self.before: dict[str, Cell | None] = {}
 
     def wrong(self) -> bool:
-        """Whether this is the one."""
         return self.rng.random() < 0.2
 
 
 class StaleReads(Broken):
-    """It answers with what was there before, as a replica does."""
+    """Returns the previous value, like a lagging replica."""
 
     def read(self, name: str) -> Cell | None:
         return self.before.get(name) if self.wrong() else super().read(name)
@@ -181,7 +176,7 @@ class StaleReads(Broken):
 
 
 class WinsTwice(Broken):
-    """It writes although somebody else was first."""
+    """Ignores the expected version."""
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
         cell = super().read(name) if self.wrong() else None
@@ -189,7 +184,7 @@ class WinsTwice(Broken):
 
 
 class ForgetsWrites(Broken):
-    """It confirms a write that it drops."""
+    """Acknowledges a write and drops it."""
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
         cell = super().read(name)
@@ -199,8 +194,6 @@ class ForgetsWrites(Broken):
 
 
 class ForgetsCells(Broken):
-    """It loses a cell now and then."""
-
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
         if self.wrong():
             self._cells.pop(name, None)
@@ -208,7 +201,7 @@ class ForgetsCells(Broken):
 
 
 class SendsTwice(Broken):
-    """It sends a swap again when the answer is lost, and so says that it lost what it won."""
+    """Resends a successful swap, and so reports it as rejected."""
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
         version = super().swap(name, data, expected)
@@ -216,7 +209,7 @@ class SendsTwice(Broken):
 
 
 class Restores(Broken):
-    """It comes back with an old state, as from a backup."""
+    """Rolls back to an old value, as after restoring a backup."""
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
         version = super().swap(name, data, expected)
@@ -229,22 +222,18 @@ class Restores(Broken):
 
 @pytest.mark.parametrize("make", [StaleReads, WinsTwice, ForgetsWrites, ForgetsCells, SendsTwice, Restores])
 @pytest.mark.parametrize("seed", range(5))
-def test_a_broken_register_is_caught_within_a_run(make: Callable[[int], Register], seed: int) -> None:
-    """Each way of being wrong shows in a history as long as those that are recorded of stores.
-
-    One client alone does the same each time. Of several, the others' writes may explain each wrong answer by chance.
-    """
+def test_broken_register_is_caught(make: Callable[[int], Register], seed: int) -> None:
+    """One client keeps the run deterministic. With several, concurrent writes could explain away each fault."""
     recorder = Recorder(["a", "b"])
     recorder.run([make(seed)], seed=seed, calls=240)
-    assert any(recorder.flaws())
+    assert any(recorder.violations())
 
 
-def test_a_register_that_works_is_not_called_broken() -> None:
-    """The same run with nothing going wrong has no flaw."""
+def test_correct_register_passes() -> None:
     register = MemoryRegister()
     for seed in range(5):
         recorder = Recorder(names := [f"{seed} a", f"{seed} b"])
         recorder.run([register] * 4, seed=seed)
-        assert recorder.flaws() == []
+        assert recorder.violations() == []
         assert all(register.read(name) for name in names)
     assert len(list(itertools.chain(*recorder.histories().values()))) > 200

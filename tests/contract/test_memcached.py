@@ -1,4 +1,4 @@
-"""What only memcached does: it forgets, and its versions start again with it."""
+"""memcached-specific behaviour: data loss, reused CAS IDs, sharding and malformed responses."""
 
 import contextlib
 import itertools
@@ -15,42 +15,39 @@ import pytest
 
 from election import StoreUnavailable
 from election.register import Swap
-from election.stores.memcached.connection import LifeVersion
-from election.stores.memcached.register import TRIES, MemcachedRegister
+from election.stores.memcached.connection import EpochVersion
+from election.stores.memcached.register import MIN_BALANCER_PROBES, MemcachedRegister
 from politics.ops.doctor import probe
 from politics.ops.doctor.findings import check_memcached_server
 from tests.contract.conftest import client
-from tests.contract.test_faults import answered, landed
+from tests.contract.test_faults import read_data, retry_until_available
 from tests.support.processes import python
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import DEADLINE, until
 
 
-def test_a_restart_makes_versions_void(own_memcached: Memcached) -> None:
-    """A version from before a restart changes nothing after it, though CAS ids are given out again from 1."""
+def test_restart_invalidates_versions_although_cas_ids_repeat(own_memcached: Memcached) -> None:
     with client(own_memcached.url) as register, client(own_memcached.url) as another:
         old = register.swap("a", b"old", None)
         own_memcached.restart()
         new = another.swap("a", b"new", None)
         assert new is not None
         assert new.cas == old.cas
-        assert answered(lambda: register.read("a")).data == b"new"
+        assert retry_until_available(lambda: register.read("a")).data == b"new"
         assert register.swap("a", b"late", old) is None
         assert register.swap("a", b"newer", new) is not None
 
 
-def test_a_program_that_has_used_a_lock_ends_without_a_warning(memcached: Memcached) -> None:
-    """All locks of a process share a connection, which nobody closes."""
+def test_lock_leaves_no_resource_warning_at_exit(memcached: Memcached) -> None:
     program = f"from election import Lock\nwith Lock('warned', store={memcached.url!r}, ttl=5): pass"
     ended = subprocess.run([sys.executable, "-W", "error", "-c", program], capture_output=True, timeout=DEADLINE)
     assert (ended.returncode, ended.stderr) == (0, b"")
 
 
-def test_a_server_whose_clock_ticks_late_is_no_older_than_it_is(own_memcached: Memcached) -> None:
-    """It counts whole seconds when its clock ticks, so a late tick may count one more than have passed."""
+def test_late_clock_tick_does_not_overstate_uptime(own_memcached: Memcached) -> None:
     own_memcached.stop()
-    # It starts just before a whole second, and is paused until just after the next but one: two begin within one.
+    # Start just before a whole second and pause past the next one, so the counter gains 2 in little over a second.
     until(lambda: 0.85 < time.monotonic() % 1 < 0.95, "the end of a second")
     begun = time.monotonic()
     own_memcached.start()
@@ -62,8 +59,7 @@ def test_a_server_whose_clock_ticks_late_is_no_older_than_it_is(own_memcached: M
         assert time.monotonic() - begun > 1.5
 
 
-def test_a_restart_makes_a_new_identity(own_memcached: Memcached) -> None:
-    """A server that restarted, and so lost its cells, is another store."""
+def test_restart_changes_the_identity(own_memcached: Memcached) -> None:
     with client(own_memcached.url) as register:
         before = register.identity()
         own_memcached.restart()
@@ -71,15 +67,13 @@ def test_a_restart_makes_a_new_identity(own_memcached: Memcached) -> None:
         assert register.identity() != before
 
 
-def test_a_young_server_remembers_nothing(own_memcached: Memcached) -> None:
-    """A server that has just been started cannot vouch for the time before."""
+def test_new_server_remembers_nothing(own_memcached: Memcached) -> None:
     with client(own_memcached.url) as register:
         assert not register.remembers(DEADLINE)
         assert register.remembers(-3)
 
 
-def test_a_flush_is_not_forgotten(own_memcached: Memcached) -> None:
-    """A server that was ever flushed remembers nothing."""
+def test_flushed_server_remembers_nothing(own_memcached: Memcached) -> None:
     with client(own_memcached.url) as register:
         assert register.swap("a", b"", None) is not None
         assert own_memcached.ask("flush_all") == "OK"
@@ -87,28 +81,26 @@ def test_a_flush_is_not_forgotten(own_memcached: Memcached) -> None:
         assert not register.remembers(-3)
 
 
-def test_an_eviction_is_not_forgotten(own_memcached: Memcached) -> None:
-    """A server that ever evicted anything remembers nothing."""
+def test_server_with_evictions_remembers_nothing(own_memcached: Memcached) -> None:
     with client(own_memcached.url) as register:
         own_memcached.fill()
         assert not register.remembers(-3)
 
 
-def test_a_write_that_finds_no_memory_is_not_forgotten() -> None:
-    """With -M nothing is evicted, but a write that finds no memory may delete an item: then nothing is remembered."""
+def test_server_that_ran_out_of_memory_remembers_nothing() -> None:
+    """-M disables eviction, but a write that cannot allocate memory may still delete the item."""
     with Memcached("-M", "-m", "2", "-I", "512k") as server, client(server.url) as register:
         version = register.swap("a", b"x" * 300, None)
         for size in (1000, 300):
             server.fill("store_no_memory", size)
-        with pytest.raises(StoreUnavailable, match="give it more, with -m"):
+        with pytest.raises(StoreUnavailable, match="larger -m"):
             register.swap("a", b"y" * 300, version)
-        with client(server.url) as other, pytest.raises(StoreUnavailable, match="give it more, with -m"):
+        with client(server.url) as other, pytest.raises(StoreUnavailable, match="larger -m"):
             other.keep("a", b"y" * 300, 9)
         assert not register.remembers(-3)
 
 
-def test_a_server_that_is_gone() -> None:
-    """Every call to a server that is not there raises StoreUnavailable and names the address."""
+def test_errors_name_the_unreachable_server() -> None:
     with Memcached() as server:
         pass
     with client(server.url) as register:
@@ -126,22 +118,21 @@ def test_a_server_that_is_gone() -> None:
     server.stop()
 
 
-def test_a_server_that_is_silent(own_memcached: Memcached) -> None:
-    """A frozen server costs one timeout, and its late answer is not taken for that of a later call."""
+def test_late_response_from_a_frozen_server_is_discarded(own_memcached: Memcached) -> None:
     with client(own_memcached.url) as other, client(f"{own_memcached.url}?timeout=0.1") as register:
         assert other.swap("a", b"one", None) is not None
-        version = answered(lambda: register.version("a"))
+        version = retry_until_available(lambda: register.version("a"))
         own_memcached.freeze()
         with pytest.raises(StoreUnavailable):
             register.swap("a", b"two", version)
         own_memcached.thaw()
-        assert landed(register, "a") in (b"one", b"two")
-        until(lambda: landed(register, "a") == b"two")
-        assert answered(lambda: register.swap("a", b"three", version)) is None
+        assert read_data(register, "a") in (b"one", b"two")
+        until(lambda: read_data(register, "a") == b"two")
+        assert retry_until_available(lambda: register.swap("a", b"three", version)) is None
 
 
-def test_what_others_have_written_is_read_as_it_is(own_memcached: Memcached) -> None:
-    """An item of any size is returned, so that it can be refused by its name instead of taken for a silent store."""
+def test_foreign_item_of_any_size_is_returned(own_memcached: Memcached) -> None:
+    """The caller can then report a bad record instead of an outage."""
     with client(own_memcached.url) as register, socket.create_connection(("127.0.0.1", own_memcached.port)) as other:
         for size in (0, 1, 65_536, 1_000_000):
             data = b"\r\nEN\r\n"[:size].ljust(size, b"x")
@@ -153,8 +144,7 @@ def test_what_others_have_written_is_read_as_it_is(own_memcached: Memcached) -> 
             assert register.version("a") == cell.version
 
 
-def test_an_answer_without_an_end() -> None:
-    """An answer that comes in small pieces for ever takes no more time than two time-outs."""
+def test_endless_response_fails_promptly() -> None:
 
     def serve() -> None:
         connection, _ = listener.accept()
@@ -174,13 +164,13 @@ def test_an_answer_without_an_end() -> None:
 
 
 @contextlib.contextmanager
-def cutting(server: Memcached, answers: int, more: bytes = b"") -> Iterator[str]:
-    """The URL of a link to `server` that passes on so many answers, and `more`, and is cut then, once.
+def truncating_proxy(server: Memcached, answers: int, more: bytes = b"") -> Iterator[str]:
+    """Yield the URL of a proxy that forwards `answers` responses, sends `more` and disconnects, once.
 
-    A client first opens `TRIES` connections to check the server, and starts the next one by reading its identity.
+    A client opens `MIN_BALANCER_PROBES` connections first, and starts the next one by reading the server's identity.
     """
     with client(server.url) as first:
-        first.identity()  # so that nobody has to give it one
+        first.identity()  # create the identity key in advance
 
     def passed(lines: Iterable[bytes], left: int) -> Iterator[bytes]:
         for line in lines:
@@ -190,7 +180,7 @@ def cutting(server: Memcached, answers: int, more: bytes = b"") -> Iterator[str]
                 return
 
     def serve() -> None:
-        for left in itertools.chain([1 << 30] * TRIES, [answers + 1], itertools.repeat(1 << 30)):
+        for left in itertools.chain([1 << 30] * MIN_BALANCER_PROBES, [answers + 1], itertools.repeat(1 << 30)):
             try:
                 near, _ = listener.accept()
             except OSError:
@@ -198,13 +188,13 @@ def cutting(server: Memcached, answers: int, more: bytes = b"") -> Iterator[str]
             with near, socket.create_connection((server.host, server.port)) as far, far.makefile("rb") as lines:
                 thread = threading.Thread(target=copy, args=(near, far))
                 thread.start()
-                with contextlib.suppress(OSError):  # the client may have left before
+                with contextlib.suppress(OSError):  # the client may have disconnected
                     for line in passed(lines, left):
                         near.sendall(line)
                     near.sendall(more)
                     near.shutdown(socket.SHUT_RDWR)
                 thread.join()
-                lines.read()  # so that the server carries out all that it was sent
+                lines.read()  # let the server process everything it received
 
     def copy(near: socket.socket, far: socket.socket) -> None:
         with contextlib.suppress(OSError):
@@ -221,39 +211,35 @@ def cutting(server: Memcached, answers: int, more: bytes = b"") -> Iterator[str]
 
 
 @pytest.mark.parametrize("more", [b"", b"STOR", b"STORED\r\nVALUE p", b"SERVER_ERROR out of memory\r\n"])
-def test_an_answer_that_is_lost_among_many(own_memcached: Memcached, more: bytes) -> None:
-    """The answers before it count; of the swaps from there on nothing is known."""
+def test_batch_cut_midway_keeps_the_earlier_results(own_memcached: Memcached, more: bytes) -> None:
     swaps = [Swap(f"cell {number}", b"x", None) for number in range(9)]
-    with cutting(own_memcached, 4, more) as url, client(url) as register, client(own_memcached.url) as other:
+    with truncating_proxy(own_memcached, 4, more) as url, client(url) as register, client(own_memcached.url) as other:
         answers = register.swap_many(swaps)
         assert [isinstance(answer, tuple) for answer in answers] == [True] * 4 + [False] * 5
         assert all(isinstance(answer, StoreUnavailable) for answer in answers[4:])
-        until(lambda: other.read("cell 8"), "the write of which nothing is known")
-        # The connection is another one now, but the server is not.
+        until(lambda: other.read("cell 8"), "the unacknowledged write")
+        # Versions survive a reconnect to the same server.
         again = [Swap(f"cell {n}", b"y", a) for n, a in enumerate(answers) if isinstance(a, tuple)]
-        assert [type(answer) for answer in register.swap_many(again)] == [LifeVersion] * 4
+        assert [type(answer) for answer in register.swap_many(again)] == [EpochVersion] * 4
 
 
-def test_more_answers_than_swaps(own_memcached: Memcached) -> None:
-    """If the answers cannot be told apart, none is believed."""
-    with cutting(own_memcached, 3, b"STORED\r\n") as url, client(url) as register:
+def test_extra_swap_response_is_not_misattributed(own_memcached: Memcached) -> None:
+    with truncating_proxy(own_memcached, 3, b"STORED\r\n") as url, client(url) as register:
         answers = register.swap_many([Swap(f"cell {number}", b"x", None) for number in range(3)])
-        assert [type(answer) for answer in answers] in ([StoreUnavailable] * 3, [LifeVersion] * 3)
-        with contextlib.suppress(StoreUnavailable):  # the last answer has come after all that was asked for
+        assert [type(answer) for answer in answers] in ([StoreUnavailable] * 3, [EpochVersion] * 3)
+        with contextlib.suppress(StoreUnavailable):  # the extra response may arrive late
             assert register.read("nothing") is None
         assert register.read("nothing") is None
 
 
-def test_more_answers_than_versions(own_memcached: Memcached) -> None:
-    """If the answers cannot be told apart, none is believed."""
-    with cutting(own_memcached, 1, b"END\r\n") as url, client(url) as register:
-        for _ in range(2):  # the answer that is too many may come after all that was asked for
+def test_extra_read_response_is_not_misattributed(own_memcached: Memcached) -> None:
+    with truncating_proxy(own_memcached, 1, b"END\r\n") as url, client(url) as register:
+        for _ in range(2):  # the extra response may arrive late
             with contextlib.suppress(StoreUnavailable):
                 assert register.versions(["one", "two"]) == [None, None]
 
 
-def test_many_swaps_at_two_servers_of_which_one_is_gone() -> None:
-    """What a server does not answer says nothing of what the other one keeps."""
+def test_unreachable_shard_fails_only_its_own_swaps() -> None:
     with Memcached() as one, Memcached() as two, client(f"memcached://{one.address},{two.address}") as register:
         names = [str(number) for number in range(50)]
         here = [register.shard(name) is register.shard(names[0]) for name in names]
@@ -265,7 +251,7 @@ def test_many_swaps_at_two_servers_of_which_one_is_gone() -> None:
         assert None not in answers
 
 
-GREEN = """
+GREEN_THREADS_SCRIPT = """
 import socket, warnings
 warnings.simplefilter("ignore")
 {patch}
@@ -281,15 +267,13 @@ with socket.create_server(("127.0.0.1", 0)) as silent:
 @pytest.mark.parametrize(
     "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
 )
-def test_a_silent_server_in_a_program_of_green_threads(patch: str) -> None:
-    """It costs one timeout there as well, although no socket blocks."""
-    with python(GREEN.format(patch=patch)) as process:
-        process.line("did not answer: timed out")
+def test_timeout_works_under_green_threads(patch: str) -> None:
+    with python(GREEN_THREADS_SCRIPT.format(patch=patch)) as process:
+        process.line("timed out")
 
 
 @pytest.mark.parametrize("method", ["read", "swap", "remembers", "identity"])
-def test_ctrl_c(own_memcached: Memcached, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An exception in the middle of a call leaves no answer behind for the next one."""
+def test_ctrl_c_leaves_no_stale_response(own_memcached: Memcached, method: str, monkeypatch) -> None:
     arguments = {"read": ("a",), "swap": ("a", b"two", None), "remembers": (1,), "identity": ()}
     with client(own_memcached.url) as register:
         register.swap("a", b"one", None)
@@ -307,8 +291,7 @@ def test_ctrl_c(own_memcached: Memcached, method: str, monkeypatch: pytest.Monke
         assert register.read("b") is None
 
 
-def test_names_are_listed(own_memcached: Memcached) -> None:
-    """By others, too, as long as they have a cell, and again after the list was lost or has become too long."""
+def test_index_lists_existing_cells_and_refills_after_loss(own_memcached: Memcached) -> None:
     with client(own_memcached.url) as one, client(own_memcached.url) as other:
         assert other.names() == []
         assert None not in one.swap_many([Swap(name, b"", None) for name in ("a", "Zürich ☃", "b/1")])
@@ -321,15 +304,14 @@ def test_names_are_listed(own_memcached: Memcached) -> None:
         assert one.names() == ["a"]
 
 
-def test_many_begin_a_list_at_once(own_memcached: Memcached) -> None:
-    """None of their names is lost."""
+def test_concurrent_index_creation_loses_no_name(own_memcached: Memcached) -> None:
     start = threading.Barrier(16)
 
     def add(name: str) -> None:
         with client(own_memcached.url) as register:
             start.wait(DEADLINE)
             version = register.swap(name, b"", None)
-            for _ in range(3):  # with five attempts in each swap, and fifteen others that succeed once
+            for _ in range(3):  # five attempts per swap, to outlast 15 competitors
                 version = register.swap(name, b"", version)
 
     names = [f"group {number:02}" for number in range(16)]
@@ -340,13 +322,12 @@ def test_many_begin_a_list_at_once(own_memcached: Memcached) -> None:
 
 
 def begin_with_ok(answer: bytes) -> bytes:
-    """What 1.6.43 makes of a list of items."""
+    """Prefix an item listing with OK, as memcached 1.6.43 does."""
     return b"OK\r\n" + answer if answer.startswith(b"key=") else answer
 
 
 @pytest.mark.parametrize("alter", [bytes, begin_with_ok])
-def test_versions_that_answer_in_other_words(own_memcached: Memcached, alter: Callable[[bytes], bytes]) -> None:
-    """Swaps are answered, and the doctor finds nothing wrong with the server."""
+def test_swaps_and_doctor_tolerate_response_variants(own_memcached: Memcached, alter: Callable[[bytes], bytes]) -> None:
     with Proxy(own_memcached.port) as proxy, client(f"memcached://127.0.0.1:{proxy.port}?timeout=10") as register:
         proxy.alter = alter
         version = register.swap("a", b"1", None)
@@ -362,7 +343,7 @@ def test_versions_that_answer_in_other_words(own_memcached: Memcached, alter: Ca
         )
 
 
-ANSWERS = [
+MALFORMED_RESPONSES = [
     b"", b"\r\n", b"ERROR\r\n", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"-ERR unknown command\r\n", b"VALUE\r\n",
     b"VALUE x\r\n", b"VALUE politics:a 0 x y\r\n", b"HD\r\n", b"HD c\r\n", b"HD x\r\n", b"STAT\r\n", b"STAT a\r\n",
     b"STAT uptime x\r\nEND\r\n", b"END\r\n", b"VALUE politics:b 0 1 1\r\nx\r\nEND\r\n", b"\xff\xfe\r\n", b"STORED\r\n",
@@ -371,13 +352,8 @@ ANSWERS = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("answer", ANSWERS)
-def test_something_else_answers(answer: bytes) -> None:
-    """Whatever answers in memcached's place, a call ends in StoreUnavailable or in nothing that could be believed.
-
-    An identity that is not of our form is hashed.
-    """
-
+@pytest.mark.parametrize("answer", MALFORMED_RESPONSES)
+def test_malformed_response_is_never_taken_for_data(answer: bytes) -> None:
     def serve() -> None:
         with contextlib.suppress(OSError):
             while True:
@@ -404,8 +380,7 @@ def test_something_else_answers(answer: bytes) -> None:
         thread.join()
 
 
-def test_a_name_stays_with_its_server() -> None:
-    """A name never moves because its server is down, and names are spread over all servers."""
+def test_cells_are_spread_and_do_not_move_when_a_shard_is_down() -> None:
     with Memcached() as one, Memcached() as two, client(f"memcached://{one.address},{two.address}") as register:
         homes = {str(number): register.shard(str(number)) for number in range(200)}
         one.stop()

@@ -1,4 +1,4 @@
-"""memcached behind TLS, a password or a socket of this machine."""
+"""memcached with TLS, passwords, Unix sockets, load balancers and connection limits."""
 
 import contextlib
 import itertools
@@ -18,7 +18,7 @@ from election.stores.access import ServerAccess
 from election.stores.memcached.register import MemcachedRegister
 from politics.ops.doctor import findings, probe
 from tests.contract.conftest import client
-from tests.contract.test_faults import answered, landed
+from tests.contract.test_faults import read_data, retry_until_available
 from tests.contract.test_register import in_fork
 from tests.support.certificates import make_certificates
 from tests.support.processes import running
@@ -30,15 +30,14 @@ from tests.support.waiting import SOON, until
 PASSWORD, QUOTED = "p@ss/w:örd", "p%40ss%2Fw%3A%C3%B6rd"
 
 
-class Guarded(Memcached):
-    """One that does not answer everybody, so that it is ready when it accepts connections. At `path`, if given."""
+class RestrictedMemcached(Memcached):
+    """A memcached with access control or a Unix socket. It counts as ready once it accepts connections."""
 
     def __init__(self, *options: str, path: Path | None = None) -> None:
         super().__init__(*options, *(("-s", str(path)) if path else ()))
         self.path = path
 
     def answers(self) -> bool:
-        """Whether it takes connections."""
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX if self.path else socket.AF_INET) as ours:
             ours.settimeout(SOON)
             ours.connect(str(self.path) if self.path else (self.host, self.port))
@@ -47,31 +46,35 @@ class Guarded(Memcached):
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
-    """A folder that servers may use which are not root any more."""
+def directory() -> Iterator[Path]:
+    """A directory that servers can use after dropping root privileges."""
     with tempfile.TemporaryDirectory() as name:
         Path(name).chmod(0o777)
         yield Path(name)
 
 
 @pytest.fixture
-def guard(folder: Path) -> tuple[str, ...]:
-    """The options for a server that wants a password."""
-    (folder / "users").write_text(f"other:secret\napp:{PASSWORD}\n")
-    (folder / "users").chmod(0o644)
-    return "-Y", str(folder / "users")
+def auth_options(directory: Path) -> tuple[str, ...]:
+    """Server options that require a password."""
+    (directory / "users").write_text(f"other:secret\napp:{PASSWORD}\n")
+    (directory / "users").chmod(0o644)
+    return "-Y", str(directory / "users")
 
 
 @pytest.fixture
-def tls(folder: Path) -> tuple[str, ...]:
-    """The options for a server with a certificate for 127.0.0.1."""
-    make_certificates(folder)
-    folder.chmod(0o777)
-    return "-Z", "-o", f"ssl_chain_cert={folder}/server.pem,ssl_key={folder}/server.key,ssl_ca_cert={folder}/ca.pem"
+def tls(directory: Path) -> tuple[str, ...]:
+    """Server options for TLS, with a certificate for 127.0.0.1."""
+    make_certificates(directory)
+    directory.chmod(0o777)
+    return (
+        "-Z",
+        "-o",
+        f"ssl_chain_cert={directory}/server.pem,ssl_key={directory}/server.key,ssl_ca_cert={directory}/ca.pem",
+    )
 
 
-def refused(url: str) -> str:
-    """Why a server is refused for good."""
+def permanent_error(url: str) -> str:
+    """Assert that a read fails permanently without leaking the password, and return the message."""
     with client(url) as register:
         with pytest.raises(StoreUnavailable) as caught:
             register.read("a")
@@ -81,7 +84,7 @@ def refused(url: str) -> str:
 
 
 def works(url: str) -> bool:
-    """Whether cells are written, compared and read, and the doctor finds nothing wrong."""
+    """Exercise the register and the doctor's probe, and return whether the last write is read back."""
     with client(url) as register:
         assert isinstance(register, MemcachedRegister)
         version = register.swap("a", b"1", None)
@@ -97,25 +100,23 @@ def works(url: str) -> bool:
         return cell is not None and cell.data == b"2"
 
 
-def test_a_password(guard: tuple[str, ...]) -> None:
-    """The right one opens everything; a wrong one, or none, is refused for good, and neither is shown anywhere."""
-    with Guarded(*guard) as server:
+def test_wrong_or_missing_password_is_a_permanent_error(auth_options: tuple[str, ...]) -> None:
+    with RestrictedMemcached(*auth_options) as server:
         assert works(f"memcached://app:{QUOTED}@{server.address}")
         for wrong in (f"nobody:{QUOTED}", f"app:{QUOTED}x", "app:secret"):
-            assert f"memcached at {server.address} cannot be used: it does not accept this user" in refused(
-                f"memcached://{wrong}@{server.address}"
-            )
-        assert "it wants a password" in refused(server.url)
+            message = permanent_error(f"memcached://{wrong}@{server.address}")
+            assert server.address in message
+            assert "rejected" in message
+        assert "requires a password" in permanent_error(server.url)
         with client(f"memcached://app:wrong@{server.address}") as register:
             found = probe.server(register, 0.05, threading.Event())  # type: ignore[arg-type]
-            assert "does not accept" in found.error
+            assert "rejected" in found.error
             assert found.address == server.address
 
 
-def test_one_password_for_several_servers(guard: tuple[str, ...]) -> None:
-    """What comes before a list of servers is sent to each."""
+def test_password_is_sent_to_every_shard(auth_options: tuple[str, ...]) -> None:
     with contextlib.ExitStack() as stack:
-        addresses = {stack.enter_context(Guarded(*guard)).address for _ in range(2)}
+        addresses = {stack.enter_context(RestrictedMemcached(*auth_options)).address for _ in range(2)}
         register = stack.enter_context(client(f"memcached://app:{QUOTED}@{','.join(addresses)}"))
         names = [f"name {number}" for number in range(50)]
         assert {register.shard(name).address for name in names} == addresses  # type: ignore[attr-defined]
@@ -123,14 +124,12 @@ def test_one_password_for_several_servers(guard: tuple[str, ...]) -> None:
             assert register.swap(name, b"", None) is not None
 
 
-def test_a_server_without_passwords_does_not_keep_one(memcached: Memcached) -> None:
-    """A password that nobody asked for is accepted, and nobody can read it there."""
+def test_server_without_authentication_does_not_store_the_password(memcached: Memcached) -> None:
     assert works(memcached.url.replace("//", f"//app:{QUOTED}@"))
     assert memcached.ask("get politics") == "END"
 
 
-def test_an_echo_shows_no_password() -> None:
-    """What answers something else in memcached's place, be it what was sent, puts no password into an error."""
+def test_echo_server_does_not_leak_the_password_into_errors() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
 
         def echo() -> None:
@@ -150,8 +149,7 @@ def test_an_echo_shows_no_password() -> None:
         thread.join()
 
 
-def test_a_server_that_answers_only_at_first(memcached: Memcached, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The doctor, who needs several connections, closes those that were made before one fails."""
+def test_doctor_closes_earlier_connections_when_a_later_one_fails(memcached: Memcached, monkeypatch) -> None:
     connect, made = ServerAccess.connect, list[Any]()
 
     def fail_in_the_end(*where: Any) -> Any:
@@ -166,19 +164,18 @@ def test_a_server_that_answers_only_at_first(memcached: Memcached, monkeypatch: 
     assert [each.sock for each in made] == [None, None]
 
 
-def test_commands_show_no_password(memcached: Memcached) -> None:
-    """Where the store is named in what a command prints, its password is left out, whichever way it was given."""
-    url = memcached.url.replace("//", "//app:geheim@")
-    for name, says in (("--store", "store: 'memcached://app:***@127.0.0.1"), ("--servers", "a store's URL")):
+def test_cli_redacts_the_password(memcached: Memcached) -> None:
+    url = memcached.url.replace("//", "//app:hunter2@")
+    for name, keyword in (("--store", "memcached://app:***@127.0.0.1"), ("--servers", "store URL")):
         given = url if name == "--store" else url.removeprefix("memcached://")
         with running(sys.executable, "-m", "politics", "status", "group", name, given) as command:
             _, printed = command.result()
-        assert says in " ".join(printed.split())
-        assert "geheim" not in printed
+        assert keyword in " ".join(printed.split())
+        assert "hunter2" not in printed
 
 
 class Balancer(Proxy):
-    """Leads each connection to the next server, as a service of Kubernetes does."""
+    """Sends each connection to the next server, like a Kubernetes service."""
 
     def __init__(self, *ports: int) -> None:
         self._turns = itertools.cycle(ports)
@@ -188,22 +185,21 @@ class Balancer(Proxy):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
-def test_several_servers_behind_one_address(host: str) -> None:
-    """They are refused, since each would have a leader. One server is not, whatever is before it."""
+def test_load_balancer_is_rejected_but_a_replaced_server_is_not(host: str) -> None:
     with Memcached() as one, Memcached() as other:
         for turns in ([one.port, other.port], [one.port] * 4 + [other.port] * 8):
             with Balancer(*turns) as service:
-                assert "several memcacheds answer there" in refused(f"memcached://{host}:{service.port}?timeout={SOON}")
+                assert "several memcacheds" in permanent_error(f"memcached://{host}:{service.port}?timeout={SOON}")
         replaced = [one.port] * 3 + [other.port] * 50  # while we connect
         with Balancer(*replaced) as service:
             assert works(f"memcached://127.0.0.1:{service.port}?timeout={SOON}")
 
 
-def test_balancer_on_a_unix_socket_is_rejected(monkeypatch, folder):
-    with Guarded(path=folder / "a") as one, Guarded(path=folder / "b") as other:
+def test_balancer_on_a_unix_socket_is_rejected(monkeypatch, directory):
+    with RestrictedMemcached(path=directory / "a") as one, RestrictedMemcached(path=directory / "b") as other:
         backends, connect = itertools.cycle([one.path, other.path]), socket.socket.connect
         monkeypatch.setattr(socket.socket, "connect", lambda self, _: connect(self, str(next(backends))))
-        assert "several memcacheds" in refused(f"memcached://{folder}/sidecar?timeout={SOON}")
+        assert "several memcacheds" in permanent_error(f"memcached://{directory}/sidecar?timeout={SOON}")
 
 
 def test_proxy_without_stats_is_rejected(own_memcached):
@@ -214,17 +210,17 @@ def test_proxy_without_stats_is_rejected(own_memcached):
             return super().answer(line, more, behind)
 
     with Twemproxy(own_memcached) as proxy:
-        assert "twemproxy" in refused(f"{proxy.url}?timeout={SOON}")
+        assert "twemproxy" in permanent_error(f"{proxy.url}?timeout={SOON}")
 
 
 @pytest.mark.parametrize("kind", ["plain", "password", "tls"])
-def test_connection_limit_is_a_temporary_error(kind, request, folder):
+def test_connection_limit_is_a_temporary_error(kind, request, directory):
     options = () if kind == "plain" else request.getfixturevalue("tls" if kind == "tls" else "guard")
-    with Guarded("-t", "1", "-c", "40", *options) as server, contextlib.ExitStack() as stack:
+    with RestrictedMemcached("-t", "1", "-c", "40", *options) as server, contextlib.ExitStack() as stack:
         url = {
             "plain": f"memcached://{server.address}?",
             "password": f"memcached://app:{QUOTED}@{server.address}?",
-            "tls": f"memcacheds://{server.address}?ca={folder}/ca.pem&",
+            "tls": f"memcacheds://{server.address}?ca={directory}/ca.pem&",
         }[kind]
         register = stack.enter_context(client(f"{url}timeout={SOON}"))
         others = [stack.enter_context(socket.create_connection((server.host, server.port))) for _ in range(45)]
@@ -243,69 +239,69 @@ def test_connection_limit_is_a_temporary_error(kind, request, folder):
         until(reconnects)
 
 
-def test_tls(tls: tuple[str, ...], folder: Path) -> None:
-    """The certificate is checked, the name in it too; what does not fit is refused for good."""
-    with Guarded(*tls) as server:
-        assert works(f"memcacheds://{server.address}?ca={folder}/ca.pem")
-        assert "certificate is not accepted" in refused(f"memcacheds://{server.address}")
+def test_tls_verifies_certificate_and_host_name(tls: tuple[str, ...], directory: Path) -> None:
+    with RestrictedMemcached(*tls) as server:
+        assert works(f"memcacheds://{server.address}?ca={directory}/ca.pem")
+        assert "not trusted" in permanent_error(f"memcacheds://{server.address}")
         with (
             client(server.url) as register,
-            pytest.raises(StoreUnavailable, match="If it wants TLS, write memcacheds://"),
+            pytest.raises(StoreUnavailable, match="memcacheds://"),
         ):
             register.read("a")
-        why = refused(f"memcacheds://localhost:{server.port}?ca={folder}/ca.pem")
-        assert "Hostname mismatch" in why
-        assert "ca=/nowhere" in refused(f"memcacheds://{server.address}?ca=/nowhere")
-        assert "cert=/nowhere" in refused(f"memcacheds://{server.address}?cert=/nowhere&key=/nowhere")
+        keyword = permanent_error(f"memcacheds://localhost:{server.port}?ca={directory}/ca.pem")
+        assert "Hostname mismatch" in keyword
+        assert "ca=/nowhere" in permanent_error(f"memcacheds://{server.address}?ca=/nowhere")
+        assert "cert=/nowhere" in permanent_error(f"memcacheds://{server.address}?cert=/nowhere&key=/nowhere")
 
 
-def test_tls_with_passwords(tls: tuple[str, ...], guard: tuple[str, ...], folder: Path) -> None:
-    """Both together; the password goes out after the certificate was found right, and not before."""
-    with Guarded(*tls, *guard) as server:
-        assert works(f"memcacheds://app:{QUOTED}@{server.address}?ca={folder}/ca.pem")
-        assert "does not accept" in refused(f"memcacheds://app:x@{server.address}?ca={folder}/ca.pem")
-        assert "certificate" in refused(f"memcacheds://app:{QUOTED}@{server.address}")
+def test_tls_combines_with_a_password(tls: tuple[str, ...], auth_options: tuple[str, ...], directory: Path) -> None:
+    with RestrictedMemcached(*tls, *auth_options) as server:
+        assert works(f"memcacheds://app:{QUOTED}@{server.address}?ca={directory}/ca.pem")
+        assert "rejected" in permanent_error(f"memcacheds://app:x@{server.address}?ca={directory}/ca.pem")
+        assert "certificate" in permanent_error(f"memcacheds://app:{QUOTED}@{server.address}")
 
 
-def test_a_certificate_of_ours(tls: tuple[str, ...], folder: Path) -> None:
-    """A server that wants to see a certificate gets ours, and nobody is let in without."""
-    with Guarded(*tls[:-1], tls[-1] + ",ssl_verify_mode=2") as server:
-        url = f"memcacheds://{server.address}?ca={folder}/ca.pem"
-        assert works(f"{url}&cert={folder}/server.pem&key={folder}/server.key")
+def test_client_certificate_is_sent(tls: tuple[str, ...], directory: Path) -> None:
+    with RestrictedMemcached(*tls[:-1], tls[-1] + ",ssl_verify_mode=2") as server:
+        url = f"memcacheds://{server.address}?ca={directory}/ca.pem"
+        assert works(f"{url}&cert={directory}/server.pem&key={directory}/server.key")
         with client(url) as register, pytest.raises(StoreUnavailable):
             register.read("a")
 
 
-def test_a_silent_server_behind_tls(tls: tuple[str, ...], folder: Path) -> None:
-    """Silence is a timeout there as well, before and after the connection is made; later answers are not mistaken."""
-    with Guarded(*tls) as server, client(f"memcacheds://{server.address}?ca={folder}/ca.pem&timeout=0.2") as register:
-        with client(f"memcacheds://{server.address}?ca={folder}/ca.pem&timeout=10") as patient:
-            assert patient.swap("a", b"1", None) is not None
-        version = answered(lambda: register.version("a"))
+def test_frozen_tls_server_times_out(tls: tuple[str, ...], directory: Path) -> None:
+    with (
+        RestrictedMemcached(*tls) as server,
+        client(f"memcacheds://{server.address}?ca={directory}/ca.pem&timeout=0.2") as register,
+    ):
+        with client(f"memcacheds://{server.address}?ca={directory}/ca.pem&timeout=10") as tolerant:
+            assert tolerant.swap("a", b"1", None) is not None
+        version = retry_until_available(lambda: register.version("a"))
         server.freeze()
         for call in (lambda: register.swap("a", b"2", version), lambda: register.read("a")):
             with pytest.raises(StoreUnavailable, match="timed out") as caught:
                 call()
             assert not caught.value.permanent
         server.thaw()
-        assert landed(register, "a") in (b"1", b"2")
+        assert read_data(register, "a") in (b"1", b"2")
 
 
-def test_a_server_without_tls(memcached: Memcached) -> None:
-    """Where TLS is wanted and the server has none, nobody waits for it: the error says what to write."""
-    assert "write memcached://" in refused(f"memcacheds://{memcached.address}")
+def test_tls_to_a_plain_server_is_a_permanent_error(memcached: Memcached) -> None:
+    assert "Use memcached://" in permanent_error(f"memcacheds://{memcached.address}")
 
 
-def test_a_fork_with_tls(tls: tuple[str, ...], folder: Path) -> None:
-    """A child makes a connection of its own, and its end says nothing on that of its parent."""
-    with Guarded(*tls) as server, client(f"memcacheds://{server.address}?ca={folder}/ca.pem") as register:
+def test_forked_child_does_not_disturb_the_tls_session(tls: tuple[str, ...], directory: Path) -> None:
+    with (
+        RestrictedMemcached(*tls) as server,
+        client(f"memcacheds://{server.address}?ca={directory}/ca.pem") as register,
+    ):
         version = register.swap("a", b"1", None)
         assert in_fork(lambda: register.read("a") is not None)
         assert register.swap("a", b"2", version) is not None
 
 
-def test_the_first_connection_imports_nothing(memcached: Memcached) -> None:
-    """A child that is forked meanwhile could never import the same, and would hang."""
+def test_first_connection_imports_nothing(memcached: Memcached) -> None:
+    """A child forked during an import would hang on importing the same module."""
     code = f"""
 import sys
 from election import open_register
@@ -318,20 +314,20 @@ register.close()
     assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == []
 
 
-def test_a_socket_of_this_machine(folder: Path, guard: tuple[str, ...]) -> None:
-    """The path of a socket stands in the place of an address, with a password too."""
-    with Guarded(path=folder / "m.sock"):
-        assert works(f"memcached://{folder}/m.sock")
-    with Guarded(*guard, path=folder / "n.sock"):
-        assert works(f"memcached://app:{QUOTED}@{folder}/n.sock")
-        assert f"memcached at {folder}/n.sock cannot be used" in refused(f"memcached://app:x@{folder}/n.sock")
-    with client(f"memcached://{folder}/gone.sock") as register, pytest.raises(StoreUnavailable) as caught:
+def test_unix_socket_works_with_and_without_a_password(directory: Path, auth_options: tuple[str, ...]) -> None:
+    with RestrictedMemcached(path=directory / "m.sock"):
+        assert works(f"memcached://{directory}/m.sock")
+    with RestrictedMemcached(*auth_options, path=directory / "n.sock"):
+        assert works(f"memcached://app:{QUOTED}@{directory}/n.sock")
+        assert f"memcached at {directory}/n.sock cannot be used" in permanent_error(
+            f"memcached://app:x@{directory}/n.sock"
+        )
+    with client(f"memcached://{directory}/gone.sock") as register, pytest.raises(StoreUnavailable) as caught:
         register.read("a")
     assert not caught.value.permanent
 
 
-def test_a_name_stays_where_it_is() -> None:
-    """Neither TLS nor a password moves a name to another server."""
+def test_sharding_ignores_tls_and_passwords() -> None:
     urls = ("memcached://a,b,c:1", "memcached://u:p@a,b,c:1", "memcacheds://a,b,c:1", "memcacheds://u:q@a,b,c:1")
     registers = [open_register(url) for url in urls]
     for number in range(100):
@@ -339,23 +335,22 @@ def test_a_name_stays_where_it_is() -> None:
 
 
 @pytest.mark.parametrize(
-    ("url", "why"),
+    ("url", "keyword"),
     [
         ("memcached://pass@a", "a user and a password without spaces"),
-        ("memcached://:geheim@a", "a user and a password without spaces"),
-        ("memcached://a%20b:geheim@a", "a user and a password without spaces"),
-        ("memcached://u:geheim%20word@a", "a user and a password without spaces"),
-        ("memcached://u:geheim%0D%0A@a", "a user and a password without spaces"),
-        (f"memcached://u:geheim{'x' * 300}@a", "more than 254 bytes"),
-        ("memcached://u:geheim/nis@a", "%2F"),
+        ("memcached://:hunter2@a", "a user and a password without spaces"),
+        ("memcached://a%20b:hunter2@a", "a user and a password without spaces"),
+        ("memcached://u:hunter2%20word@a", "a user and a password without spaces"),
+        ("memcached://u:hunter2%0D%0A@a", "a user and a password without spaces"),
+        (f"memcached://u:hunter2{'x' * 300}@a", "254 bytes"),
+        ("memcached://u:hunter2/nis@a", "%2F"),
         ("memcached://a?ca=/x", "unknown option ca"),
-        ("memcacheds:///x.sock", "no TLS on a socket"),
+        ("memcacheds:///x.sock", "Unix socket"),
         ("memcacheds://a?key=/x", "cert="),
-        ("memcached://u:geheim@", "not host:port"),
+        ("memcached://u:hunter2@", "not host:port"),
     ],
 )
-def test_bad_urls(url: str, why: str) -> None:
-    """What makes no sense is refused with the reason, and without the password."""
-    with pytest.raises(BadStoreURL, match=why) as caught:
+def test_invalid_url_is_rejected_without_the_password(url: str, keyword: str) -> None:
+    with pytest.raises(BadStoreURL, match=keyword) as caught:
         open_register(url)
-    assert "geheim" not in str(caught.value)
+    assert "hunter2" not in str(caught.value)

@@ -1,4 +1,4 @@
-"""What a restarted memcached makes of earlier versions, behind a proxy that keeps the connections of its clients."""
+"""memcached restarts behind a proxy that keeps client connections open, and other unsafe server setups."""
 
 import threading
 import uuid
@@ -9,67 +9,63 @@ import pytest
 from election import Candidate, LeasePolicy, LeaseTerm, Register, StoreUnavailable, look
 from election.record import Record, State
 from election.register import Swap
-from tests.contract.conftest import client
+from tests.contract.conftest import client, permanent_error
 from tests.support.servers.memcached import VERSIONS, Memcached
 from tests.support.servers.memcached_proxy import MemcachedProxy
 from tests.support.waiting import DEADLINE
 
 
-def held(holder: str, seq: int = 1) -> bytes:
-    """The record of a leader."""
+def held_record(holder: str, seq: int = 1) -> bytes:
     return Record(fence=1, holder=holder, seq=seq, ttl_ms=1000, state=State.HELD, note={"slot": 7}).encode()
 
 
-def unkept(register: Register) -> LeaseTerm:
-    """A term that nobody renews."""
+def unrenewed_term(register: Register) -> LeaseTerm:
+    """Acquire a term that is not renewed in the background."""
     return Candidate(register, "a", LeasePolicy(600), renew_with=lambda _register, _term: None).campaign(DEADLINE)
 
 
-def test_a_version_that_matches_again(own_memcached: Memcached) -> None:
-    """A swap over it may land, but nobody is told that it has succeeded, and nobody believes what it wrote."""
-    with MemcachedProxy(own_memcached) as proxy, client(proxy.url) as kept, client(own_memcached.url) as other:
-        old = kept.swap("a", held("old"), None)
+def test_swap_on_a_reused_cas_id_fails_and_reads_as_vacant(own_memcached: Memcached) -> None:
+    with MemcachedProxy(own_memcached) as proxy, client(proxy.url) as proxied, client(own_memcached.url) as other:
+        old = proxied.swap("a", held_record("old"), None)
         assert old
         own_memcached.restart()
-        new = other.swap("a", held("new"), None)
+        new = other.swap("a", held_record("new"), None)
         assert new
-        assert (new.life, new.cas) == (other.identity(), old.cas)
+        assert (new.epoch, new.cas) == (other.identity(), old.cas)
         with pytest.raises(StoreUnavailable, match="restarted"):
-            kept.swap("a", held("old", 2), old)
-        for register in (kept, other):
+            proxied.swap("a", held_record("old", 2), old)
+        for register in (proxied, other):
             found = look(register, "a")
             assert found
             assert (found.state, found.forgotten, found.note) == (State.VACANT, True, {"slot": 7})
             assert found.key == ("old", 1, 2)
-        assert other.swap("a", held("new", 2), new) is None
-        assert kept.swap("a", held("old", 3), old) is None
+        assert other.swap("a", held_record("new", 2), new) is None
+        assert proxied.swap("a", held_record("old", 3), old) is None
 
 
-def test_a_leader_puts_its_record_back_over_a_stray_one(own_memcached: Memcached) -> None:
-    """It goes on with the same fence, and others wait for it."""
-    with MemcachedProxy(own_memcached) as proxy, client(proxy.url) as kept, client(own_memcached.url) as other:
-        old = kept.swap("a", held("old"), None)
+def test_leader_overwrites_a_stray_write_and_keeps_its_fencing_token(own_memcached: Memcached) -> None:
+    with MemcachedProxy(own_memcached) as proxy, client(proxy.url) as proxied, client(own_memcached.url) as other:
+        old = proxied.swap("a", held_record("old"), None)
         own_memcached.restart()
         opened = Record(fence=1, holder="x", seq=1, ttl_ms=1, state=State.OPEN).encode()
         assert other.swap("a", opened, None)
-        term = unkept(other)
-        # This server has counted on since, so take the id that the old one would have reached.
+        term = unrenewed_term(other)
+        # The server's counter has moved on, so forge a version with the matching CAS ID.
         matching = old._replace(cas=other.version("a").cas)  # type: ignore[union-attr]
         with pytest.raises(StoreUnavailable):
-            kept.swap("a", opened, matching)
-        assert Candidate(kept, "a", LeasePolicy(600)).attempt() is None
+            proxied.swap("a", opened, matching)
+        assert Candidate(proxied, "a", LeasePolicy(600)).attempt() is None
         term.renew()
         assert term.valid
-        found = look(kept, "a")
+        found = look(proxied, "a")
         assert found
         assert (found.state, found.fence) == (State.HELD, term.fence)
 
 
-def test_a_server_that_has_forgotten_its_identity_alone(own_memcached: Memcached) -> None:
-    """It counts as another server: its leases have to be waited out, and their leaders go on."""
+def test_lost_identity_key_blocks_candidates_but_not_the_leader(own_memcached: Memcached) -> None:
     with client(own_memcached.url) as register, client(own_memcached.url) as other:
         assert register.swap("a", Record(1, "x", 1, 1, State.OPEN).encode(), None)
-        term = unkept(register)
+        term = unrenewed_term(register)
         before = register.identity()
         assert own_memcached.ask("delete politics-identity") == "DELETED"
         assert Candidate(other, "a", LeasePolicy(600)).attempt() is None
@@ -79,8 +75,7 @@ def test_a_server_that_has_forgotten_its_identity_alone(own_memcached: Memcached
         assert look(other, "a").state is State.HELD  # type: ignore[union-attr]
 
 
-def test_one_identity_for_all(own_memcached: Memcached) -> None:
-    """Several that find a new server at once give it one name."""
+def test_concurrent_clients_agree_on_a_new_identity(own_memcached: Memcached) -> None:
     start = threading.Barrier(16)
 
     def name() -> str:
@@ -92,33 +87,29 @@ def test_one_identity_for_all(own_memcached: Memcached) -> None:
         assert len({each.result() for each in [pool.submit(name) for _ in range(16)]}) == 1
 
 
-def test_a_proxy_that_says_so(own_memcached: Memcached) -> None:
-    """Its age is not that of the server, so nothing is remembered."""
+def test_proxy_uptime_is_not_trusted(own_memcached: Memcached) -> None:
     with MemcachedProxy(own_memcached, says_so=True) as proxy, client(proxy.url) as register:
         assert register.swap("a", b"", None)
         assert not register.remembers(-3)
 
 
-def test_a_proxy_that_spreads_the_keys(own_memcached: Memcached) -> None:
-    """It is refused, whatever it says, and whatever the servers have counted so far."""
+def test_sharding_proxy_is_rejected(own_memcached: Memcached) -> None:
     with Memcached() as another, MemcachedProxy(own_memcached, another) as proxy:
         for _ in range(3):
-            assert "a proxy for several servers" in refused(proxy.url)
+            assert "a proxy for several servers" in permanent_error(proxy.url)
             with client(own_memcached.url) as register:
                 assert None not in register.swap_many([Swap(str(uuid.uuid4()), b"", None) for _ in range(100)])
 
 
 @pytest.mark.parametrize("version", [*VERSIONS, ""])
-def test_a_server_that_cannot_compare(version: str) -> None:
-    """One without CAS ids is refused before anything is written there."""
+def test_server_without_cas_is_rejected_before_any_write(version: str) -> None:
     with Memcached("-C", version=version) as server:
-        assert "without -C" in refused(server.url)
+        assert "without -C" in permanent_error(server.url)
         assert server.ask("get politics:a") == "END"
 
 
 @pytest.mark.parametrize("version", [*VERSIONS, ""])
-def test_an_item_that_is_too_large(version: str) -> None:
-    """What does not fit now will not fit later, and replaces nothing."""
+def test_oversized_item_is_a_permanent_error_and_replaces_nothing(version: str) -> None:
     with Memcached(version=version) as server, client(server.url) as register:
         small = register.swap("a", b"x", None)
         for expected in (None, small):
@@ -126,14 +117,6 @@ def test_an_item_that_is_too_large(version: str) -> None:
                 register.swap("a" if expected else "b", b"x" * (1 << 21), expected)
             assert caught.value.permanent
         assert register.read("a").data == b"x"  # type: ignore[union-attr]
-
-
-def refused(url: str) -> str:
-    """Why a server is refused for good."""
-    with client(url) as register, pytest.raises(StoreUnavailable) as caught:
-        register.read("a")
-    assert caught.value.permanent
-    return str(caught.value)
 
 
 def test_wait_on_a_new_server_is_logged_once(own_memcached, caplog):

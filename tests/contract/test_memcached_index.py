@@ -16,8 +16,8 @@ from tests.support.waiting import SOON
 
 @pytest.mark.parametrize("size", [1, 3], ids=["single", "quorum"])
 def test_index_uses_few_slab_classes(size, monkeypatch):
-    monkeypatch.setattr("election.stores.quorum.register.LISTS", ["\0names 0"])
-    monkeypatch.setattr("election.stores.quorum.register.REPAIR_LIMIT", SOON)
+    monkeypatch.setattr("election.stores.quorum.register.INDEX_CELLS", ["\0names 0"])
+    monkeypatch.setattr("election.stores.quorum.register.REPAIR_TIMEOUT_SECONDS", SOON)
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(Memcached("-M")) for _ in range(size)]
         scheme, hosts = "memcached" if size == 1 else "quorum+memcached", ",".join(each.address for each in servers)

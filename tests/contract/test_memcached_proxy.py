@@ -1,4 +1,4 @@
-"""The proxy that other tests put before memcached."""
+"""Tests for the memcached proxy that other tests use."""
 
 import contextlib
 import socket
@@ -10,8 +10,7 @@ from tests.support.servers.memcached_proxy import MemcachedProxy
 from tests.support.waiting import SOON
 
 
-def test_a_connection_outlasts_a_restart(own_memcached: Memcached) -> None:
-    """The server has forgotten all, and counts its CAS ids from the beginning. A version of before fits again."""
+def test_connection_survives_a_restart_and_cas_ids_repeat(own_memcached: Memcached) -> None:
     with (
         MemcachedProxy(own_memcached) as proxy,
         socket.create_connection(("127.0.0.1", proxy.port), SOON) as client,
@@ -30,8 +29,7 @@ def test_a_connection_outlasts_a_restart(own_memcached: Memcached) -> None:
         ask(b"add a 0 0 1\r\n2\r\ncas a 0 0 1 1\r\n3\r\n", b"STORED\r\nSTORED\r\n")
 
 
-def test_keys_are_spread_over_the_servers() -> None:
-    """A question for several keys is answered by all of them."""
+def test_keys_are_sharded_across_servers() -> None:
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(Memcached(version="1.6.45")) for _ in range(2)]
         proxy = stack.enter_context(MemcachedProxy(*servers))
@@ -48,8 +46,7 @@ def test_keys_are_spread_over_the_servers() -> None:
 
 
 @pytest.mark.parametrize("says_so", [True, False])
-def test_who_answers_stats(own_memcached: Memcached, says_so: bool) -> None:
-    """The proxy itself, with lines that tell, or the server."""
+def test_stats_come_from_the_proxy_or_the_server(own_memcached: Memcached, says_so: bool) -> None:
     with MemcachedProxy(own_memcached, says_so=says_so) as proxy:
         with socket.create_connection(("127.0.0.1", proxy.port), SOON) as client:
             client.sendall(b"stats\r\n")

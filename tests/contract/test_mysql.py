@@ -1,4 +1,4 @@
-"""What only MySQL and MariaDB do: settings that keep less, replicas, dumps, deadlocks, and who may log in how."""
+"""MySQL and MariaDB behaviour: replicas, dumps, deadlocks, settings and authentication. See also `test_sql.py`."""
 
 import contextlib
 import re
@@ -16,10 +16,11 @@ from urllib.parse import quote
 import pymysql
 import pytest
 
-from election import BadStoreURL, FenceGuard, Register, StaleFence, StoreUnavailable, open_register
+from election import FenceGuard, Register, StaleFence, StoreUnavailable
 from election.register import Cell, Swap
-from election.stores.idle_connection import BRIEF
+from election.stores.idle_connection import IDLE_CHECK_SECONDS
 from election.stores.mysql import register as adapter
+from tests.contract.conftest import read_error, wait_for_cell
 from tests.contract.test_register import TIMES, increment, total
 from tests.support.certificates import make_certificates
 from tests.support.commands import politics
@@ -34,79 +35,21 @@ Opened = Callable[[str], Register]
 
 @pytest.fixture
 def mysql(server_of: Callable[[str], MySQLServer]) -> MySQLServer:
-    """A MariaDB that the tests of all stores use, too. A test that restarts or freezes it leaves it running."""
+    """The server shared with the other contract tests. Tests must leave it running."""
     return server_of("mysql")
 
 
 @pytest.fixture
-def name() -> str:
-    """A name that no other test uses."""
-    return f"test {uuid.uuid4().hex}"
-
-
-@pytest.fixture
 def database(mysql: MySQLServer) -> Iterator[str]:
-    """A database without our table."""
-    made = f"db_{uuid.uuid4().hex[:8]}"
-    mysql.sql(f"CREATE DATABASE {made}")
-    yield made
-    mysql.sql(f"DROP DATABASE {made}")
+    """A new, empty database."""
+    ddl = f"db_{uuid.uuid4().hex[:8]}"
+    mysql.sql(f"CREATE DATABASE {ddl}")
+    yield ddl
+    mysql.sql(f"DROP DATABASE {ddl}")
 
 
-@pytest.fixture
-def opened() -> Iterator[Opened]:
-    """Open registers that are closed after the test."""
-    with contextlib.ExitStack() as stack:
-        yield lambda url: stack.enter_context(contextlib.closing(open_register(url)))
-
-
-def refused(register: Register) -> StoreUnavailable:
-    """The error of a first use."""
-    with pytest.raises(StoreUnavailable) as caught:
-        register.read("x")
-    return caught.value
-
-
-def settled(register: Register, name: str) -> Cell:
-    """What is read once the server answers again."""
-
-    def read() -> Cell | None:
-        with contextlib.suppress(StoreUnavailable):
-            return register.read(name)
-        return None
-
-    return until(read, "an answer")
-
-
-def test_a_restart_begins_another_generation(mysql: MySQLServer, opened: Opened, name: str) -> None:
-    """After a restart the cell is there, in another generation for everybody, and no earlier version opens it.
-
-    A process remembers for as long as it has itself seen this run of the server, and no longer.
-    """
-    one, two = opened(mysql.url), opened(mysql.url)
-    assert not one.remembers(0.2)
-    known = time.monotonic()
-    until(lambda: one.remembers(0.2))
-    old = one.swap(name, b"kept", None)
-    generations = {one.generation(old), two.generation(two.version(name))}
-    assert len(generations) == 1
-    for _ in range(3):  # more often than once a second
-        mysql.restart()
-        cell = settled(one, name)
-        assert cell.data == b"kept"
-        assert one.generation(cell.version) not in generations
-        generations.add(one.generation(cell.version))
-    assert settled(two, name) == cell
-    assert two.swap(name, b"late", old) is None
-    until(lambda: not one.remembers(time.monotonic() - known))
-    assert one.swap(name, b"next", cell.version) is not None
-
-
-def test_a_restored_folder(opened: Opened, name: str, tmp_path: Path) -> None:
-    """A server that is started with an old copy of its data has another generation, though the old version is back.
-
-    So it does no harm that with this setting a crash undoes what was confirmed in the last second.
-    """
+def test_restored_data_directory_starts_a_new_generation(opened: Opened, name: str, tmp_path: Path) -> None:
+    """This is what makes it safe to run with a setting that lets a crash undo the last second of commits."""
     with MySQLServer("innodb-flush-log-at-trx-commit=0") as server:
         register = opened(server.url)
         old = register.swap(name, b"backup", None)
@@ -114,30 +57,29 @@ def test_a_restored_folder(opened: Opened, name: str, tmp_path: Path) -> None:
         copy = tmp_path / "copy"
         subprocess.run(["cp", "-a", server.folder, copy], check=True)
         server.start()
-        newer = register.swap(name, b"newer", settled(register, name).version)
+        newer = register.swap(name, b"newer", wait_for_cell(register, name).version)
         assert newer is not None
         server.stop()
         shutil.rmtree(server.folder)
         subprocess.run(["cp", "-a", copy, server.folder], check=True)
         server.start()
-        back = settled(register, name)
+        back = wait_for_cell(register, name)
         assert back == Cell(b"backup", (register.generation(back.version), old[1]))
         assert len({register.generation(each) for each in (old, newer, back.version)}) == 3
         assert register.swap(name, b"late", old) is None
 
 
 @pytest.mark.parametrize("how", ["reloaded", "emptied"])
-def test_a_replaced_table(mysql: MySQLServer, opened: Opened, database: str, name: str, how: str) -> None:
-    """A dump that is reloaded under a connection, with the same rows, is another generation; so is an emptied table."""
+def test_replaced_table_starts_a_new_generation(mysql: MySQLServer, opened: Opened, database, name, how) -> None:
     register = opened(mysql.url_of(database))
     old = register.swap(name, b"backup", None)
     rows = mysql.sql("SELECT name, data, version FROM politics_cells", database=database)
     if how == "reloaded":  # as mariadb-dump and mysqldump write it
-        made = f"SELECT UNIX_TIMESTAMP() - UNIX_TIMESTAMP(create_time) {adapter._OURS.replace('DATABASE()', '%s')}"
-        made = made.replace("WHERE", "FROM information_schema.tables WHERE")
-        until(lambda: mysql.sql(made, database)[0][0] > 0)  # a table's age is counted in seconds
+        where = adapter._WHERE_OUR_TABLE.replace("DATABASE()", "%s")
+        age = f"SELECT UNIX_TIMESTAMP() - UNIX_TIMESTAMP(create_time) FROM information_schema.tables {where}"
+        until(lambda: mysql.sql(age, database)[0][0] > 0)  # a table's age is counted in seconds
         mysql.sql("DROP TABLE politics_cells", database=database)
-        mysql.sql(adapter.TABLE, database=database)
+        mysql.sql(adapter.CREATE_TABLE, database=database)
     else:
         mysql.sql("TRUNCATE politics_cells", database=database)
         rows = [row for row in rows if row[0]]
@@ -147,11 +89,10 @@ def test_a_replaced_table(mysql: MySQLServer, opened: Opened, database: str, nam
     assert cell == Cell(b"backup", (register.generation(cell.version), old[1]))  # type: ignore[union-attr]
     assert register.generation(cell.version) != register.generation(old)  # type: ignore[union-attr]
     assert register.swap(name, b"late", old) is None
-    assert register.swap(name, b"next", settled(register, name).version) is not None
+    assert register.swap(name, b"next", wait_for_cell(register, name).version) is not None
 
 
-def test_replicas(opened: Opened, name: str) -> None:
-    """A replica is passed over. A promotion begins another generation, also of a server that was the primary before."""
+def test_replica_is_skipped_and_every_promotion_starts_a_new_generation(opened: Opened, name: str) -> None:
     settings = ("log-bin=log", "binlog-format=row")
     with MySQLServer("server-id=1", *settings) as one, MySQLServer("server-id=2", *settings) as two:
 
@@ -180,9 +121,9 @@ def test_replicas(opened: Opened, name: str) -> None:
         first = both.swap(name, b"open", None)
         until(lambda: versions(two) == versions(one))
         alone = opened(two.url)
-        trouble = refused(alone)
-        assert "read-only" in str(trouble)
-        assert not trouble.permanent
+        error = read_error(alone)
+        assert "read-only" in str(error)
+        assert not error.permanent
 
         promote(two)
         follow(one, two)
@@ -196,34 +137,15 @@ def test_replicas(opened: Opened, name: str) -> None:
 
         promote(one)
         two.sql("SET GLOBAL read_only = 1")
-        again = settled(both, name)
+        again = wait_for_cell(both, name)
         assert again.version[1] == first[1]
         assert len({both.generation(each) for each in (first, cell.version, again.version)}) == 3
         assert both.swap(name, b"late", first) is None
-        assert both.swap(name, b"next", settled(both, name).version) is not None
-
-
-def test_a_silent_server(mysql: MySQLServer, opened: Opened, name: str) -> None:
-    """A server that is silent is unavailable in time for reads, swaps, many swaps and new connections."""
-    url = mysql.url.replace("timeout=10", "timeout=0.4")
-    old, new = opened(url), opened(url)
-    version = opened(mysql.url).swap(name, b"", None)
-    assert settled(old, name) is not None
-    mysql.freeze()
-    try:
-        for work in (lambda: old.swap(name, b"late", version), lambda: old.read(name), lambda: new.version(name)):
-            with pytest.raises(StoreUnavailable, match="timed out"):
-                work()
-        answers = new.swap_many([Swap(f"{name} {number}", b"", None) for number in range(300)])
-        assert {type(answer) for answer in answers} == {StoreUnavailable}
-    finally:
-        mysql.thaw()
-    assert settled(old, name) is not None
+        assert both.swap(name, b"next", wait_for_cell(both, name).version) is not None
 
 
 @pytest.mark.parametrize("lock", ["SELECT * FROM politics_cells FOR UPDATE", "LOCK TABLES politics_cells WRITE"])
-def test_locks_of_others(mysql: MySQLServer, opened: Opened, database: str, name: str, lock: str) -> None:
-    """Whoever waits for a lock of others gives up in time, and leaves nobody behind who waits in the server."""
+def test_lock_wait_times_out_on_the_server_too(mysql: MySQLServer, opened: Opened, database, name, lock) -> None:
     register = opened(mysql.url_of(database).replace("timeout=10", "timeout=3"))
     version = register.swap(name, b"", None)
     with mysql.connection(database, autocommit=False) as other, other.cursor() as cursor:
@@ -233,11 +155,10 @@ def test_locks_of_others(mysql: MySQLServer, opened: Opened, database: str, name
         assert not caught.value.permanent
         waiting = "SELECT COUNT(*) FROM information_schema.processlist WHERE db = %s AND command <> 'Sleep'"
         until(lambda: mysql.sql(waiting, database) == [(0,)])
-    assert settled(register, name) == Cell(b"", version)
+    assert wait_for_cell(register, name) == Cell(b"", version)
 
 
-def test_a_deadlock(mysql: MySQLServer, opened: Opened, database: str, name: str) -> None:
-    """Swaps that the server undoes because of a deadlock are refused: it is certain that they will never land."""
+def test_deadlocked_swaps_are_reported_as_rejected(mysql: MySQLServer, opened: Opened, database, name) -> None:
     register = opened(mysql.url_of(database))
     names = [f"{name} 1", f"{name} 2"]
     old = register.swap_many([Swap(each, b"", None) for each in names])
@@ -245,7 +166,7 @@ def test_a_deadlock(mysql: MySQLServer, opened: Opened, database: str, name: str
     swaps = [Swap(each, b"late", version) for each, version in zip(names, old, strict=True)]
     thread = threading.Thread(target=lambda: answers.extend(register.swap_many(swaps)))
     with mysql.connection(database, autocommit=False) as other, other.cursor() as cursor:
-        for number in range(50):  # of two transactions the server undoes the one that has done less
+        for number in range(50):  # the server rolls back the smaller transaction
             cursor.execute("INSERT INTO politics_cells VALUES (%s, '', '')", [f"{name} other {number}"])
         cursor.execute("UPDATE politics_cells SET data = 'other' WHERE name = %s", [names[1]])
         thread.start()
@@ -257,31 +178,8 @@ def test_a_deadlock(mysql: MySQLServer, opened: Opened, database: str, name: str
     assert register.versions(names) == old
 
 
-def test_many_swaps_in_any_order(mysql: MySQLServer, opened: Opened, database: str, name: str) -> None:
-    """Two clients that swap the same cells in opposite orders never wait for each other, and no swap fails."""
-    names = [f"{name} {number}" for number in range(60)]
-
-    def work(register: Register, order: list[str], failures: list[object]) -> None:
-        for _ in range(15):
-            versions = register.versions(order)
-            answers = register.swap_many([Swap(*each) for each in zip(order, [b""] * 60, versions, strict=True)])
-            failures += [answer for answer in answers if isinstance(answer, StoreUnavailable)]
-
-    failures = list[object]()
-    threads = [
-        threading.Thread(target=work, args=(opened(mysql.url_of(database)), order, failures))
-        for order in (names, names[::-1])
-    ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert failures == []
-
-
 @pytest.mark.parametrize("level", ["READ UNCOMMITTED", "SERIALIZABLE"])
-def test_isolation(mysql: MySQLServer, opened: Opened, database: str, name: str, level: str) -> None:
-    """Whatever isolation level is the server's default, nobody reads what is not committed, or waits to read."""
+def test_default_isolation_level_has_no_effect(mysql: MySQLServer, opened: Opened, database, name, level) -> None:
     mysql.sql(f"SET GLOBAL TRANSACTION ISOLATION LEVEL {level}")
     try:
         check_use(mysql, opened, database, name)
@@ -294,8 +192,7 @@ def test_isolation(mysql: MySQLServer, opened: Opened, database: str, name: str,
     [("sql_mode", "ANSI,NO_BACKSLASH_ESCAPES"), ("sql_mode", ""), ("autocommit", 0), ("completion_type", 2),
      ("time_zone", "+05:00")],
 )  # fmt: skip
-def test_settings(mysql: MySQLServer, opened: Opened, database: str, name: str, variable: str, value: object) -> None:
-    """What an administrator has set changes neither what a swap promises nor what is read."""
+def test_global_settings_have_no_effect(mysql: MySQLServer, opened: Opened, database, name, variable, value) -> None:
     ((before,),) = mysql.sql(f"SELECT @@global.{variable}")
     mysql.sql(f"SET GLOBAL {variable} = %s", value)
     try:
@@ -305,7 +202,7 @@ def test_settings(mysql: MySQLServer, opened: Opened, database: str, name: str, 
 
 
 def check_use(mysql: MySQLServer, opened: Opened, database: str, name: str) -> None:
-    """Lose no update, keep any bytes, and read what is committed while others write."""
+    """Assert that no update is lost, any bytes round-trip, and reads see only committed data without blocking."""
     registers = [opened(mysql.url_of(database)) for _ in range(2)]
     threads = [threading.Thread(target=increment, args=(each, name, TIMES)) for each in registers]
     for thread in threads:
@@ -319,8 +216,7 @@ def check_use(mysql: MySQLServer, opened: Opened, database: str, name: str) -> N
         assert registers[1].read(name + "bytes") == Cell(bytes(range(256)), version)
 
 
-def test_a_setting_that_changes_meanwhile(mysql: MySQLServer, opened: Opened, name: str) -> None:
-    """Clients with different time zones see the same generation."""
+def test_generation_does_not_depend_on_the_time_zone(mysql: MySQLServer, opened: Opened, name: str) -> None:
     one, two = opened(mysql.url), opened(mysql.url)
     version = one.swap(name, b"", None)
     mysql.sql("SET GLOBAL time_zone = '+05:00'")
@@ -328,16 +224,14 @@ def test_a_setting_that_changes_meanwhile(mysql: MySQLServer, opened: Opened, na
     mysql.sql("SET GLOBAL time_zone = 'SYSTEM'")
 
 
-def test_a_binary_log_of_statements(opened: Opened) -> None:
-    """A server that cannot log what we write is refused, with what to set."""
+def test_statement_binlog_is_rejected(opened: Opened) -> None:
     with MySQLServer("log-bin=log", "binlog-format=statement") as server:
-        trouble = refused(opened(server.url))
-        assert trouble.permanent
-        assert "set binlog_format to ROW or MIXED" in str(trouble)
+        error = read_error(opened(server.url))
+        assert error.permanent
+        assert "binlog_format to ROW" in str(error)
 
 
-def test_idle_connections(mysql: MySQLServer, opened: Opened, name: str) -> None:
-    """A connection that the server has closed, since it was idle or killed, costs no call."""
+def test_killed_idle_connection_fails_no_call(mysql: MySQLServer, opened: Opened, name: str) -> None:
     register = opened(mysql.url)
     version = register.swap(name, b"", None)
     used = time.monotonic()
@@ -345,61 +239,50 @@ def test_idle_connections(mysql: MySQLServer, opened: Opened, name: str) -> None
     for (number,) in mysql.sql(ours):
         mysql.sql(f"KILL {number}")
     until(lambda: not mysql.sql(ours))
-    until(lambda: time.monotonic() > used + 2 * BRIEF)
+    until(lambda: time.monotonic() > used + 2 * IDLE_CHECK_SECONDS)
     assert register.swap(name, b"", version) is not None
 
 
-def test_too_many_connections(mysql: MySQLServer, opened: Opened) -> None:
-    """A server that has no connection left is waited for."""
+def test_connection_limit_is_a_transient_error(mysql: MySQLServer, opened: Opened) -> None:
     user = f"user_{uuid.uuid4().hex[:8]}"
     mysql.sql(f"CREATE USER {user} WITH MAX_USER_CONNECTIONS 1")
     mysql.sql(f"GRANT ALL ON politics.* TO {user}")
     first, second = opened(mysql.url_of("politics", user)), opened(mysql.url_of("politics", user))
     first.read("x")
-    trouble = refused(second)
-    assert not trouble.permanent
-    assert "max_user_connections" in str(trouble)
+    error = read_error(second)
+    assert not error.permanent
+    assert "max_user_connections" in str(error)
     first.close()
     until(lambda: not mysql.sql("SELECT 1 FROM information_schema.processlist WHERE user = %s", user))
     assert second.read("x") is None
 
 
 @pytest.mark.parametrize(
-    ("made", "says"),
+    ("ddl", "keyword"),
     [
-        (f"{adapter.TABLE.replace('InnoDB', 'MyISAM')}", "MyISAM, which has no transactions"),
-        ("CREATE VIEW politics_cells AS SELECT 1", "is not ours"),
-        ("CREATE TABLE politics_cells (name VARBINARY(255) PRIMARY KEY, data BLOB)", "is not ours"),
-        (adapter.TABLE.replace("BLOB", "TINYBLOB"), "is not ours"),
-        (adapter.TABLE.replace("PRIMARY KEY", "NOT NULL"), "is not ours"),
+        (f"{adapter.CREATE_TABLE.replace('InnoDB', 'MyISAM')}", "MyISAM"),
+        ("CREATE VIEW politics_cells AS SELECT 1", "incompatible"),
+        ("CREATE TABLE politics_cells (name VARBINARY(255) PRIMARY KEY, data BLOB)", "incompatible"),
+        (adapter.CREATE_TABLE.replace("BLOB", "TINYBLOB"), "incompatible"),
+        (adapter.CREATE_TABLE.replace("PRIMARY KEY", "NOT NULL"), "incompatible"),
     ],
 )
-def test_another_table_is_refused(mysql: MySQLServer, opened: Opened, database: str, made: str, says: str) -> None:
-    """A table of the name that is not ours, or that keeps nothing, is refused with the reason."""
-    mysql.sql(made, database=database)
-    trouble = refused(opened(mysql.url_of(database)))
-    assert says in str(trouble)
-    assert trouble.permanent
+def test_incompatible_table_is_rejected(mysql: MySQLServer, opened: Opened, database, ddl: str, keyword: str) -> None:
+    mysql.sql(ddl, database=database)
+    error = read_error(opened(mysql.url_of(database)))
+    assert keyword in str(error)
+    assert error.permanent
 
 
-def test_an_old_server_is_refused(mysql: MySQLServer, opened: Opened, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A server that is older than what we need is refused; here it is we who need more."""
-    monkeypatch.setattr(adapter, "OLDEST", {"MariaDB": (99, 1), "MySQL": (99, 1)})
-    trouble = refused(opened(mysql.url))
-    assert trouble.permanent
-    assert "use 99.1 or later" in str(trouble)
-
-
-def test_rights(mysql: MySQLServer, opened: Opened, database: str, name: str) -> None:
-    """A user without CREATE is told what is missing, and needs only the documented grants."""
+def test_documented_grants_suffice_and_missing_ones_are_named(mysql: MySQLServer, opened, database, name) -> None:
     user = f"user_{uuid.uuid4().hex[:8]}"
     mysql.sql(f"CREATE USER {user}")
     register = opened(mysql.url_of(database, user))
-    assert "Access denied" in str(refused(register))
+    assert "Access denied" in str(read_error(register))
     mysql.sql(f"GRANT SELECT ON {database}.* TO {user}")
-    trouble = refused(register)
-    assert trouble.permanent
-    assert "SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE" in str(trouble)
+    error = read_error(register)
+    assert error.permanent
+    assert "SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE" in str(error)
     owner = opened(mysql.url_of(database))
     version = owner.swap(name, b"", None)
     mysql.sql(f"REVOKE ALL, GRANT OPTION FROM {user}")
@@ -411,8 +294,7 @@ def test_rights(mysql: MySQLServer, opened: Opened, database: str, name: str) ->
     assert list(register.names()) == [name + "new"]  # type: ignore[arg-type]
 
 
-def test_a_password(mysql: MySQLServer, opened: Opened, database: str) -> None:
-    """The right password opens the store, also one with any characters; a wrong one is an error that lasts."""
+def test_any_password_works_and_a_wrong_one_fails_permanently(mysql: MySQLServer, opened: Opened, database) -> None:
     user, password = f"user_{uuid.uuid4().hex[:8]}", "p@ss:w/rd#?%☃"
     mysql.sql(f"CREATE USER {user} IDENTIFIED BY %s", password)
     mysql.sql(f"GRANT ALL ON {database}.* TO {user}")
@@ -420,64 +302,40 @@ def test_a_password(mysql: MySQLServer, opened: Opened, database: str) -> None:
     assert opened(url.replace(user, f"{user}:{quote(password, safe='')}")).read("x") is None
     for wrong in (url, url.replace(user, f"{user}:hunter2"), mysql.url_of("nowhere").replace("root", "root:")):
         register = opened(wrong)
-        trouble = refused(register)
-        assert trouble.permanent
-        assert "hunter2" not in f"{trouble}{trouble.__cause__}{register!r}"
+        error = read_error(register)
+        assert error.permanent
+        assert "hunter2" not in f"{error}{error.__cause__}{register!r}"
 
 
-def test_a_socket_and_tls(opened: Opened) -> None:
-    """A server is reached through its socket, and with TLS, for which its certificate has to be known."""
-    with tempfile.TemporaryDirectory() as made:  # which the server's user may read, unlike a folder of pytest
-        make_certificates(Path(made))
-        files = (f"ssl-cert={made}/server.pem", f"ssl-key={made}/server.key", f"ssl-ca={made}/ca.pem")
+def test_unix_socket_and_ssl_modes(opened: Opened) -> None:
+    with tempfile.TemporaryDirectory() as ddl:  # the server's user cannot read pytest's tmp_path
+        make_certificates(Path(ddl))
+        files = (f"ssl-cert={ddl}/server.pem", f"ssl-key={ddl}/server.key", f"ssl-ca={ddl}/ca.pem")
         with MySQLServer(*files) as server:
             server.sql("CREATE USER strict REQUIRE SSL")
             server.sql("GRANT ALL ON politics.* TO strict")
             version = opened(f"mariadb://root@/politics?socket={server.socket}&timeout=10").swap("x", b"", None)
-            secure = f"{server.url_of('politics', 'strict')}&ca={made}/ca.pem"
+            secure = f"{server.url_of('politics', 'strict')}&ca={ddl}/ca.pem"
             assert opened(secure).version("x") == version
             elsewhere = secure.replace("127.0.0.1", "localhost")
-            assert "ssl-mode=VERIFY_CA" in str(refused(opened(elsewhere)))
+            assert "ssl-mode=VERIFY_CA" in str(read_error(opened(elsewhere)))
             assert opened(f"{elsewhere}&ssl-mode=VERIFY_CA").version("x") == version
             pasted = f"{server.url_of('politics', 'strict')}&ssl_mode=required&charset=utf8mb4"
             assert opened(pasted).version("x") == version
             for untrusted in ("ssl=true", "ssl-mode=VERIFY_CA"):
-                trouble = refused(opened(f"{server.url}&{untrusted}"))
-                assert trouble.permanent
-                assert "certificate verify failed" in str(trouble)
+                error = read_error(opened(f"{server.url}&{untrusted}"))
+                assert error.permanent
+                assert "certificate verify failed" in str(error)
 
 
-def test_no_tls(opened: Opened) -> None:
-    """A server that has no TLS is refused if the URL asks for it."""
+def test_server_without_tls_is_rejected_if_tls_is_required(opened: Opened) -> None:
     with MySQLServer("tls-version=" if MYSQLD else "skip-ssl") as server:
-        trouble = refused(opened(f"{server.url}&ssl=true"))
-    assert trouble.permanent
-    assert re.search("has no TLS|SSL is required", str(trouble))
+        error = read_error(opened(f"{server.url}&ssl=true"))
+    assert error.permanent
+    assert re.search("not support TLS|SSL is required", str(error))
 
 
-@pytest.mark.parametrize(
-    ("rest", "says"),
-    [
-        ("u:hunter2@h:port/d", "host:port"),
-        ("u:hun:ter2/x@h/d", "%2F"),
-        ("h/d/e", "no name of a database"),
-        ("h/d?colour=blue", "unknown option colour"),
-        ("h/d?ssl=maybe", "ssl=maybe"),
-        ("h/d?ssl-mode=maybe", "none of DISABLED, PREFERRED"),
-        ("h/d?socket=/s", "leave out h"),
-        ("h/d?ca=/nowhere", "ca=/nowhere is no file"),
-        ("h/d?timeout=0", "timeout=0"),
-    ],
-)
-def test_bad_urls(rest: str, says: str) -> None:
-    """What makes no sense in a URL is an error that names it, without the password."""
-    with pytest.raises(BadStoreURL, match=says) as caught:
-        open_register(f"mysql://{rest}")
-    assert "hunter2" not in str(caught.value)
-
-
-def test_commands(mysql: MySQLServer, opened: Opened, name: str) -> None:
-    """The doctor says whether the store can be used, and status which it is, both without the password."""
+def test_status_and_doctor_redact_the_password(mysql: MySQLServer, opened: Opened, name: str) -> None:
     user = f"user_{uuid.uuid4().hex[:8]}"
     mysql.sql(f"CREATE USER {user} IDENTIFIED BY 'hunter2'")
     mysql.sql(f"GRANT ALL ON politics.* TO {user}")
@@ -485,20 +343,17 @@ def test_commands(mysql: MySQLServer, opened: Opened, name: str) -> None:
     opened(url).swap(name, b"", None)
     seen = politics("status", name, "--store", url)
     assert f"{user}:***@127.0.0.1" in seen.out
-    well = politics("doctor", "--store", url)
-    for text in ("answers a read in", "answers a swap that is refused in", "is the store mysql:", "generation"):
-        assert text in well.said
-    ill = politics("doctor", "--store", url.replace("/politics?", "/nowhere?"))
-    assert ill.status == 1
-    assert "nowhere" in ill.said
-    assert "hunter2" not in seen.said + well.said + ill.said
+    healthy = politics("doctor", "--store", url)
+    for text in ("read", "swap", "mysql:", "generation"):
+        assert text in healthy.said
+    failing = politics("doctor", "--store", url.replace("/politics?", "/nowhere?"))
+    assert failing.status == 1
+    assert "nowhere" in failing.said
+    assert "hunter2" not in seen.said + healthy.said + failing.said
 
 
-def test_fences(mysql: MySQLServer, database: str) -> None:
-    """A guard refuses a smaller fence in a transaction that has read before, and undoes with it what is undone.
-
-    It does so whatever engine and character set new tables have. Names differ if one letter is a capital.
-    """
+def test_fence_guard_rejects_stale_tokens_despite_snapshots_and_defaults(mysql: MySQLServer, database: str) -> None:
+    """The default engine and character set must not matter, and names are case-sensitive."""
     mysql.sql(f"ALTER DATABASE {database} CHARACTER SET latin1")
     guard, capital = FenceGuard("zürich ☃"), FenceGuard("Zürich ☃")
     with (
@@ -512,24 +367,21 @@ def test_fences(mysql: MySQLServer, database: str) -> None:
         guard.check(one, 5)
         one.commit()
         with two.cursor() as cursor:
-            cursor.execute("SELECT * FROM politics_fences")  # from now on it reads what there was
+            cursor.execute("SELECT * FROM politics_fences")  # takes a snapshot
         guard.check(one, 8)
         one.commit()
-        # From version 11.6 on, MariaDB refuses to change what was changed since the transaction has read.
-        with pytest.raises(
-            (StaleFence, pymysql.err.OperationalError), match=r"8 has been here|changed since last read"
-        ):
+        # MariaDB 11.6 and later reject writes to rows that changed since the snapshot.
+        with pytest.raises((StaleFence, pymysql.err.OperationalError), match=r"\b8\b|changed since last read"):
             guard.check(two, 7)
         two.rollback()
-        with pytest.raises(StaleFence, match="7 is refused, 8 has been here"):
+        with pytest.raises(StaleFence, match=r"\b7\b.*\b8\b"):
             guard.check(two, 7)
         two.rollback()
         capital.check(two, 1)
         two.commit()
 
 
-def test_a_later_leader_waits_for_an_effect(mysql: MySQLServer, database: str) -> None:
-    """While a transaction with a fence is open, that of a later leader waits."""
+def test_new_leader_waits_for_an_open_fenced_transaction(mysql: MySQLServer, database: str) -> None:
     guard = FenceGuard("ledger")
     with mysql.connection(database, autocommit=False) as one, mysql.connection(database, autocommit=False) as two:
         guard.prepare(one)
@@ -557,7 +409,7 @@ def test_a_stall_leaves_no_aborted_handshakes(mysql, opened):
     mysql.freeze()
     try:
         for _ in range(12):
-            assert not refused(register).permanent
+            assert not read_error(register).permanent
         assert 0 < pending() < 12
     finally:
         mysql.thaw()

@@ -1,4 +1,4 @@
-"""A released version and today's on one store of each kind, as while a cluster is upgraded."""
+"""The last release and the current code share each kind of store, as in a rolling upgrade."""
 
 import contextlib
 import inspect
@@ -17,8 +17,7 @@ from tests.support.processes import running
 
 
 @pytest.mark.parametrize("stores", released_kinds(), indirect=True)
-def test_a_lease_goes_from_one_version_to_the_other(stores: Stores, tmp_path: Path) -> None:
-    """Neither takes it while the other has it. It is free at once when the other gives it back, and its fence grows."""
+def test_lease_is_exclusive_and_handed_over_between_releases(stores: Stores, tmp_path: Path) -> None:
     store, folder = stores.url, unpack(RELEASED[-1], tmp_path / "released")
     name, run = f"test {uuid.uuid4().hex}", ("-c", "from politics.cli import main; main()", "lock")
     today, released = (sys.executable, *run), ("env", f"--chdir={folder}", sys.executable, *run)
@@ -50,8 +49,7 @@ increment(open_register(sys.argv[1]), sys.argv[2], {TIMES})
 
 
 @pytest.mark.parametrize("stores", released_kinds(), indirect=True)
-def test_both_versions_lose_no_update(stores: Stores, tmp_path: Path) -> None:
-    """Two processes of each add to the same cell at the same time, and all that they have added is there."""
+def test_concurrent_releases_lose_no_update(stores: Stores, tmp_path: Path) -> None:
     folder, name = unpack(RELEASED[-1], tmp_path / "released"), f"test {uuid.uuid4().hex}"
     with contextlib.ExitStack() as stack:
         counting = [

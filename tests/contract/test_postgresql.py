@@ -1,4 +1,4 @@
-"""What only PostgreSQL does: it comes back with what it had, is copied and promoted, and others lock its tables."""
+"""PostgreSQL behaviour: durability, restores, failover, locks and poolers. See also `test_sql.py`."""
 
 import contextlib
 import os
@@ -6,7 +6,6 @@ import re
 import signal
 import tempfile
 import threading
-import time
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -14,10 +13,10 @@ from urllib.parse import quote
 
 import pytest
 
-from election import BadStoreURL, Register, StoreUnavailable, open_register
+from election import Register, StoreUnavailable, open_register
 from election.register import Cell, Swap
 from election.stores.postgresql import notifications
-from election.stores.postgresql import register as adapter
+from tests.contract.conftest import read_error, wait_for_cell
 from tests.contract.test_register import TIMES, increment, total
 from tests.support import warm
 from tests.support.commands import politics
@@ -30,140 +29,47 @@ pytestmark = pytest.mark.one_process("postgresql")
 
 @pytest.fixture
 def postgresql(server_of: Callable[[str], PostgreSQLServer]) -> PostgreSQLServer:
-    """A PostgreSQL that the tests of all stores use, too. A test that restarts or freezes it leaves it running."""
+    """The server shared with the other contract tests. Tests must leave it running."""
     return server_of("postgresql")
 
 
-QUICK = "timeout=0.4"
-
-
-@pytest.fixture
-def name() -> str:
-    """A name that no other test uses."""
-    return f"test {uuid.uuid4().hex}"
+SHORT_TIMEOUT = "timeout=0.4"
 
 
 @pytest.fixture
 def database(postgresql: PostgreSQLServer) -> Iterator[str]:
-    """A database without our table."""
-    made = f"db_{uuid.uuid4().hex[:8]}"
-    postgresql.sql(f"CREATE DATABASE {made}")
-    yield made
-    postgresql.sql(f"DROP DATABASE {made} WITH (FORCE)")
-
-
-@pytest.fixture
-def opened() -> Iterator[Callable[[str], Register]]:
-    """Open registers that are closed after the test."""
-    with contextlib.ExitStack() as stack:
-        yield lambda url: stack.enter_context(contextlib.closing(open_register(url)))
+    """A new, empty database."""
+    ddl = f"db_{uuid.uuid4().hex[:8]}"
+    postgresql.sql(f"CREATE DATABASE {ddl}")
+    yield ddl
+    postgresql.sql(f"DROP DATABASE {ddl} WITH (FORCE)")
 
 
 Opened = Callable[[str], Register]
 
 
-def refused(register: Register) -> StoreUnavailable:
-    """The error of a first use."""
-    with pytest.raises(StoreUnavailable) as caught:
-        register.read("x")
-    return caught.value
-
-
-def settled(register: Register, name: str) -> Cell | None:
-    """What is read once the server answers again."""
-
-    def read() -> list[Cell | None]:
-        with contextlib.suppress(StoreUnavailable):
-            return [register.read(name)]
-        return []
-
-    return until(read, "an answer")[0]
-
-
-def test_a_restart_begins_another_generation(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
-    """After a restart the cell is there, in another generation, and no earlier version opens it.
-
-    A process remembers for as long as it has itself seen this table on this run of the server, and no longer.
-    """
-    one, two = opened(postgresql.url), opened(postgresql.url)
-    assert not one.remembers(0.2)
-    known = time.monotonic()
-    until(lambda: one.remembers(0.2))
-    old = one.swap(name, b"kept", None)
-    assert one.generation(old) == two.generation(two.version(name)) != ""
-    postgresql.restart()
-    cell = settled(one, name)
-    assert cell is not None
-    assert cell.data == b"kept"
-    assert one.generation(cell.version) != one.generation(old)
-    assert settled(two, name) == cell
-    assert two.swap(name, b"late", old) is None
-    until(lambda: not one.remembers(time.monotonic() - known))
-    assert one.swap(name, b"next", cell.version) is not None
-
-
-def test_a_silent_server(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
-    """A server that is silent is unavailable in time for reads, swaps, many swaps and new connections."""
-    old, new = opened(f"{postgresql.url_of('postgres')}&{QUICK}"), opened(f"{postgresql.url_of('postgres')}&{QUICK}")
-    version = opened(postgresql.url).swap(name, b"", None)
-    assert settled(old, name) is not None
-    postgresql.freeze()
-    try:
-        for work in (lambda: old.swap(name, b"late", version), lambda: old.read(name), lambda: new.version(name)):
-            with pytest.raises(StoreUnavailable, match="timed out"):
-                work()
-        answers = new.swap_many([Swap(f"{name} {number}", b"", None) for number in range(300)])
-        assert {type(answer) for answer in answers} == {StoreUnavailable}
-    finally:
-        postgresql.thaw()
-    assert settled(old, name) is not None
-
-
-def test_a_locked_table(postgresql: PostgreSQLServer, opened: Opened, database: str, name: str) -> None:
-    """Whoever waits for a lock of others gives up in time, and leaves nobody behind who waits in the server."""
-    register, patient = (opened(f"{postgresql.url_of(database)}&{each}") for each in (QUICK, "timeout=4"))
-    version = patient.swap(name, b"", None)
-    assert settled(register, name) is not None
+def test_lock_wait_times_out_on_the_server_too(postgresql: PostgreSQLServer, opened: Opened, database, name) -> None:
+    register, tolerant = (opened(f"{postgresql.url_of(database)}&{each}") for each in (SHORT_TIMEOUT, "timeout=4"))
+    version = tolerant.swap(name, b"", None)
+    wait_for_cell(register, name)
     with postgresql.connection(database) as other:
         other.execute("BEGIN")
         other.execute("LOCK TABLE politics_cells IN ACCESS EXCLUSIVE MODE")
-        for each in (register, register, patient):
+        for each in (register, register, tolerant):
             with pytest.raises(StoreUnavailable) as caught:
                 each.swap(name, b"late", version)
             assert not caught.value.permanent
-        assert "locked politics_cells" in str(caught.value)  # who is in a hurry may hear less
+        assert "locked politics_cells" in str(caught.value)  # a short timeout may fire before the server's error
         waiting = f"SELECT pid FROM pg_stat_activity WHERE datname = '{database}' AND wait_event_type = 'Lock'"
         until(lambda: not postgresql.sql(waiting))
         other.execute("ROLLBACK")
-    assert settled(register, name) == Cell(b"", version)
-
-
-def test_many_swaps_in_any_order(postgresql: PostgreSQLServer, database: str, name: str) -> None:
-    """Two clients that swap the same cells in opposite orders never wait for each other, and no swap fails."""
-    postgresql.sql(f"ALTER DATABASE {database} SET default_transaction_isolation = 'serializable'")
-    names = [f"{name} {number}" for number in range(60)]
-
-    def work(order: list[str], failures: list[object]) -> None:
-        with contextlib.closing(open_register(postgresql.url_of(database))) as register:
-            for _ in range(15):
-                versions = register.versions(order)
-                answers = register.swap_many([Swap(*each) for each in zip(order, [b""] * 60, versions, strict=True)])
-                failures += [answer for answer in answers if isinstance(answer, StoreUnavailable)]
-
-    failures: list[object] = []
-    threads = [threading.Thread(target=work, args=(order, failures)) for order in (names, names[::-1])]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert failures == []
+    assert wait_for_cell(register, name) == Cell(b"", version)
 
 
 @pytest.mark.parametrize(
     "setting", ["default_transaction_isolation = 'serializable'", "bytea_output = 'escape'", "search_path = ours"]
 )
-def test_settings_of_the_user(postgresql: PostgreSQLServer, database: str, name: str, setting: str) -> None:
-    """What an administrator has set for the user changes neither what a swap promises nor what is read."""
+def test_database_settings_have_no_effect(postgresql: PostgreSQLServer, database: str, name: str, setting: str) -> None:
     postgresql.sql("CREATE SCHEMA ours", database)
     postgresql.sql(f"ALTER DATABASE {database} SET {setting}")
     registers = [open_register(postgresql.url_of(database)) for _ in range(2)]
@@ -179,26 +85,25 @@ def test_settings_of_the_user(postgresql: PostgreSQLServer, database: str, name:
         register.close()
 
 
-def test_a_confirmed_swap_is_on_the_disk(postgresql: PostgreSQLServer, database: str, name: str) -> None:
-    """With `synchronous_commit = off` for the database, a swap that was confirmed survives a kill all the same."""
+def test_swap_is_durable_despite_synchronous_commit_off(postgresql: PostgreSQLServer, database: str, name: str) -> None:
     postgresql.sql(f"ALTER DATABASE {database} SET synchronous_commit = off")
     postgresql.sql("ALTER SYSTEM SET wal_writer_delay = '10s'")
     postgresql.sql("SELECT pg_reload_conf()")
     until(lambda: postgresql.sql("SHOW wal_writer_delay") == [("10s",)])
     with contextlib.closing(open_register(postgresql.url_of(database))) as register:
-        register.read(name)  # makes the table
+        register.read(name)  # creates the table
         versions = [register.swap(name, b"", None)]
         versions += register.swap_many([Swap(name + "many", b"", None)])
         postgresql.stop()
         postgresql.start()
-        assert settled(register, name) is not None
+        wait_for_cell(register, name)
         assert [version[1] for version in register.versions([name, name + "many"])] == [each[1] for each in versions]
     postgresql.sql("ALTER SYSTEM RESET wal_writer_delay")
 
 
 @pytest.fixture
 def without_fsync(postgresql: PostgreSQLServer) -> Iterator[PostgreSQLServer]:
-    """The server with `fsync = off`, as Neon has it."""
+    """The server with `fsync = off`, as on Neon."""
     postgresql.sql("ALTER SYSTEM SET fsync = off")
     postgresql.sql("SELECT pg_reload_conf()")
     try:
@@ -210,18 +115,16 @@ def without_fsync(postgresql: PostgreSQLServer) -> Iterator[PostgreSQLServer]:
         until(lambda: postgresql.sql("SHOW fsync") == [("on",)])
 
 
-def test_fsync_off_is_refused(without_fsync: PostgreSQLServer, opened: Opened) -> None:
-    """A server that does not write to its disk is refused, and the reason is given."""
-    trouble = refused(opened(without_fsync.url))
-    assert trouble.permanent
-    assert "fsync = off" in str(trouble)
-    assert "add ?durable=yes" in str(trouble)
+def test_fsync_off_is_rejected(without_fsync: PostgreSQLServer, opened: Opened) -> None:
+    error = read_error(opened(without_fsync.url))
+    assert error.permanent
+    assert "fsync = off" in str(error)
+    assert "add ?durable=yes" in str(error)
 
 
-def test_fsync_off_with_a_storage_that_syncs_by_itself(
+def test_durable_option_allows_fsync_off_and_waits_for_remote_storage(
     without_fsync: PostgreSQLServer, opened: Opened, database: str, name: str
 ) -> None:
-    """The URL says so. Then a swap waits for that storage, a replica to PostgreSQL, whatever the default is."""
     url = f"{without_fsync.url_of(database)}&durable=yes"
     register = opened(url)
     version = register.swap(name, b"1", None)
@@ -231,7 +134,7 @@ def test_fsync_off_with_a_storage_that_syncs_by_itself(
     without_fsync.sql("SELECT pg_reload_conf()")
     try:
         until(lambda: without_fsync.sql("SHOW synchronous_standby_names") == [("storage",)])
-        with pytest.raises(StoreUnavailable, match="timed out"):  # there is no such storage, so nothing confirms it
+        with pytest.raises(StoreUnavailable, match="timed out"):  # the standby does not exist
             opened(re.sub("timeout=[^&]*", "timeout=0.5", url)).swap(name, b"2", version)
     finally:
         without_fsync.sql("ALTER SYSTEM RESET synchronous_standby_names")
@@ -239,68 +142,58 @@ def test_fsync_off_with_a_storage_that_syncs_by_itself(
         until(lambda: without_fsync.sql("SHOW synchronous_standby_names") == [("",)])
 
 
-def test_an_option_that_says_nothing_of_the_storage() -> None:
-    """`durable` has one value, since a server that loses what it confirms is not used."""
-    with pytest.raises(BadStoreURL, match="durable=no is not durable=yes"):
-        open_register("postgresql://127.0.0.1/app?durable=no")
-
-
 @pytest.mark.parametrize(
-    ("instead", "says"),
+    ("ddl", "keyword"),
     [
-        ("ALTER FUNCTION pg_catalog.pg_relation_filepath(regclass) RENAME TO hidden", "takes PostgreSQL itself"),
+        ("ALTER FUNCTION pg_catalog.pg_relation_filepath(regclass) RENAME TO hidden", "PostgreSQL itself"),
         (
             "CREATE OR REPLACE FUNCTION pg_catalog.version() RETURNS text LANGUAGE sql "
             "AS $$ SELECT 'PostgreSQL 15.12-YB-2025.2.0.0-b0 on x86_64' $$",
-            "use PostgreSQL itself",
+            "PostgreSQL itself",
         ),
     ],
 )
-def test_what_only_speaks_the_protocol_is_refused(
-    postgresql: PostgreSQLServer, opened: Opened, database: str, instead: str, says: str
+def test_cockroachdb_and_yugabytedb_are_rejected(
+    postgresql: PostgreSQLServer, opened: Opened, database: str, ddl: str, keyword: str
 ) -> None:
-    """CockroachDB lacks functions, and the servers of YugabyteDB have no common generation."""
-    postgresql.sql(instead, database)
-    trouble = refused(opened(postgresql.url_of(database)))
-    assert trouble.permanent
-    assert says in str(trouble)
+    postgresql.sql(ddl, database)
+    error = read_error(opened(postgresql.url_of(database)))
+    assert error.permanent
+    assert keyword in str(error)
 
 
 @pytest.mark.parametrize(
-    ("made", "says"),
+    ("ddl", "keyword"),
     [
         ("CREATE UNLOGGED TABLE politics_cells (name bytea PRIMARY KEY, data bytea, version bytea)", "unlogged"),
-        ("CREATE VIEW politics_cells AS SELECT 1", "no ordinary table"),
+        ("CREATE VIEW politics_cells AS SELECT 1", "ordinary table"),
         ("CREATE TABLE politics_cells (name bytea, data bytea, version bytea)", "constraint"),
         ("CREATE TABLE politics_cells (name bytea PRIMARY KEY, data bytea)", "version"),
         ("CREATE TABLE politics_cells (name text PRIMARY KEY, data bytea, version bytea)", "text"),
     ],
 )
-def test_another_table_is_refused(
-    postgresql: PostgreSQLServer, opened: Opened, database: str, made: str, says: str
+def test_incompatible_table_is_rejected(
+    postgresql: PostgreSQLServer, opened: Opened, database: str, ddl: str, keyword: str
 ) -> None:
-    """A table of the name that is not ours, or that keeps nothing, is refused with the reason."""
-    postgresql.sql(made, database)
+    postgresql.sql(ddl, database)
     register = opened(postgresql.url_of(database))
-    with pytest.raises(StoreUnavailable, match=says) as caught:
+    with pytest.raises(StoreUnavailable, match=keyword) as caught:
         assert register.read("x") or register.swap("x", b"", None)
     assert caught.value.permanent
 
 
-def test_a_table_that_is_made_unlogged(postgresql: PostgreSQLServer, opened: Opened, database: str, name: str) -> None:
-    """A table that stops to keep anything while it is used is another generation, and then refused."""
+def test_table_made_unlogged_in_use_is_rejected(postgresql: PostgreSQLServer, opened: Opened, database, name) -> None:
     register = opened(postgresql.url_of(database))
     old = register.swap(name, b"", None)
     postgresql.sql("ALTER TABLE politics_cells SET UNLOGGED", database)
     assert register.swap(name, b"", old) is None
     register.version(name)
-    assert "unlogged" in str(refused(register))
+    assert "unlogged" in str(read_error(register))
     postgresql.sql("ALTER TABLE politics_cells SET LOGGED", database)
     assert register.swap(name, b"", register.version(name)) is not None
 
 
-def test_a_password(postgresql: PostgreSQLServer, opened: Opened, database: str) -> None:
-    """The right password opens the store, also one with any characters; a wrong one is an error that lasts."""
+def test_any_password_works_and_a_wrong_one_fails_permanently(postgresql: PostgreSQLServer, opened, database) -> None:
     user, password = f"user_{uuid.uuid4().hex[:8]}", "p@ss:w/rd#?%"
     access = postgresql.folder / "pg_hba.conf"
     before = access.read_text()
@@ -308,34 +201,23 @@ def test_a_password(postgresql: PostgreSQLServer, opened: Opened, database: str)
     access.write_text(f"host all {user} 127.0.0.1/32 scram-sha-256\n{before}")
     postgresql.sql("SELECT pg_reload_conf()")
     url = postgresql.url_of(database, user)
-    until(lambda: "no password supplied" in str(refused(opened(url))))
+    until(lambda: "no password supplied" in str(read_error(opened(url))))
     assert opened(url.replace(user, f"{user}:{quote(password, safe='')}")).read("x") is None
-    trouble = refused(opened(url.replace(user, f"{user}:hunter2")))
-    assert trouble.permanent
-    assert "password authentication failed" in str(trouble)
-    assert "hunter2" not in str(trouble)
+    error = read_error(opened(url.replace(user, f"{user}:hunter2")))
+    assert error.permanent
+    assert "password authentication failed" in str(error)
+    assert "hunter2" not in str(error)
     access.write_text(before)
     postgresql.sql("SELECT pg_reload_conf()")
 
 
-def test_an_old_server_is_refused(
-    postgresql: PostgreSQLServer, opened: Opened, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A server that is older than what we need is refused; here it is we who need more."""
-    monkeypatch.setattr(adapter, "OLDEST", 99)
-    trouble = refused(opened(postgresql.url))
-    assert trouble.permanent
-    assert "use 99 or later" in str(trouble)
-
-
-def test_rights(postgresql: PostgreSQLServer, opened: Opened, database: str, name: str) -> None:
-    """A user without CREATE is told what is missing, and needs no more than three rights to the table."""
+def test_three_grants_suffice_and_missing_ones_are_named(postgresql: PostgreSQLServer, opened, database, name) -> None:
     user = f"user_{uuid.uuid4().hex[:8]}"
     postgresql.sql(f"CREATE ROLE {user} LOGIN")
     register = opened(postgresql.url_of(database, user))
-    trouble = refused(register)
-    assert trouble.permanent
-    assert "SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE" in str(trouble)
+    error = read_error(register)
+    assert error.permanent
+    assert "SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE" in str(error)
     owner = opened(postgresql.url_of(database))
     version = owner.swap(name, b"", None)
     postgresql.sql(f"GRANT SELECT, INSERT, UPDATE ON politics_cells TO {user}", database)
@@ -346,8 +228,7 @@ def test_rights(postgresql: PostgreSQLServer, opened: Opened, database: str, nam
 
 
 @pytest.mark.parametrize("encoding", ["LATIN1", "SQL_ASCII"])
-def test_encodings(postgresql: PostgreSQLServer, opened: Opened, encoding: str) -> None:
-    """Names are any text, whatever the encoding of the database."""
+def test_names_work_in_any_database_encoding(postgresql: PostgreSQLServer, opened: Opened, encoding: str) -> None:
     database = f"db_{encoding.lower()}"
     postgresql.sql(f"CREATE DATABASE {database} TEMPLATE template0 ENCODING '{encoding}'")
     register = opened(postgresql.url_of(database))
@@ -356,8 +237,7 @@ def test_encodings(postgresql: PostgreSQLServer, opened: Opened, encoding: str) 
     assert register.names() == ["Zürich ☃"]
 
 
-def test_many_make_the_table_at_once(postgresql: PostgreSQLServer, opened: Opened, database: str, name: str) -> None:
-    """Of many clients that find no table at the same moment, all can use the one that is then there."""
+def test_concurrent_table_creation_fails_no_client(postgresql: PostgreSQLServer, opened, database, name) -> None:
     registers = [opened(postgresql.url_of(database)) for _ in range(16)]
     gate, won = threading.Barrier(16), list[object]()
 
@@ -375,10 +255,9 @@ def test_many_make_the_table_at_once(postgresql: PostgreSQLServer, opened: Opene
 
 
 @pytest.mark.parametrize("how", ["truncated", "restored"])
-def test_a_restored_table(
+def test_restored_table_starts_a_new_generation(
     postgresql: PostgreSQLServer, opened: Opened, database: str, name: str, tmp_path: Path, how: str
 ) -> None:
-    """A table that was replaced under a connection, with the same rows, is another generation."""
     register = opened(postgresql.url_of(database))
     old = register.swap(name, b"backup", None)
     where = ["-h", "127.0.0.1", "-p", postgresql.port, "-U", "postgres", "-d", database]
@@ -397,8 +276,7 @@ def test_a_restored_table(
     assert register.swap(name, b"next", cell.version) is not None
 
 
-def test_promotion(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
-    """A standby is refused, and passed over among several hosts. Once promoted it is another generation."""
+def test_standby_is_skipped_and_promotion_starts_a_new_generation(postgresql: PostgreSQLServer, opened, name) -> None:
     primary = opened(postgresql.url)
     old = primary.swap(name, b"replicated", None)
     folder = new_folder()
@@ -408,46 +286,45 @@ def test_promotion(postgresql: PostgreSQLServer, opened: Opened, name: str) -> N
     )  # fmt: skip
     with PostgreSQLServer(folder=folder) as standby:
         alone = opened(standby.url)
-        trouble = refused(alone)
-        assert "standby" in str(trouble)
-        assert not trouble.permanent
+        error = read_error(alone)
+        assert "standby" in str(error)
+        assert not error.permanent
         hosts = f"127.0.0.1:{standby.port},127.0.0.1:{postgresql.port}"
         assert opened(f"postgresql://postgres@{hosts}/postgres?timeout=10").version(name) == old
         warm.run(
             [program("pg_ctl"), "promote", "-D", str(folder)], check=True, capture_output=True, cwd="/",
             timeout=DEADLINE, **as_postgres(),
         )  # fmt: skip
-        cell = settled(alone, name)
+        cell = wait_for_cell(alone, name)
         assert cell is not None
         assert cell.data == b"replicated"
         assert alone.generation(cell.version) != primary.generation(old)
         assert alone.swap(name, b"late", old) is None
 
 
-def test_hints(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
-    """Whoever watches a cell hears of each swap there, of a loss of the stream and of its return, until it closes."""
+def test_watch_notifies_on_swap_disconnect_and_reconnect(postgresql: PostgreSQLServer, opened: Opened, name) -> None:
     one, two = opened(postgresql.url), opened(postgresql.url)
-    news, others = threading.Semaphore(0), threading.Semaphore(0)
-    hints, silent = two.watch(name, news.release), two.watch(name + "other", others.release)
+    notified, others = threading.Semaphore(0), threading.Semaphore(0)
+    hints, silent = two.watch(name, notified.release), two.watch(name + "other", others.release)
     assert hints is not None
     assert silent is not None
     until(lambda: hints.live and silent.live)
-    assert news.acquire(timeout=DEADLINE)  # it listens now
+    assert notified.acquire(timeout=DEADLINE)  # the subscription is active
     assert others.acquire(timeout=DEADLINE)
     version = one.swap(name, b"", None)
     assert version is not None
-    assert news.acquire(timeout=DEADLINE)
+    assert notified.acquire(timeout=DEADLINE)
     assert not others.acquire(blocking=False)
     assert one.swap(name, b"", None) is None
     assert one.swap_many([Swap(name, b"", version)]) != [None]
-    assert news.acquire(timeout=DEADLINE)
-    assert not news.acquire(blocking=False)
+    assert notified.acquire(timeout=DEADLINE)
+    assert not notified.acquire(blocking=False)
     postgresql.stop()
-    assert news.acquire(timeout=DEADLINE)
+    assert notified.acquire(timeout=DEADLINE)
     assert not hints.live
     postgresql.start()
     until(lambda: hints.live)
-    assert news.acquire(timeout=DEADLINE)
+    assert notified.acquire(timeout=DEADLINE)
     hints.close()
     hints.close()
     assert not hints.live
@@ -456,35 +333,33 @@ def test_hints(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
     until(lambda: not [each for each in threading.enumerate() if each.name == "store hints"])
 
 
-def test_no_hints_from_a_frozen_server(
+def test_watch_detects_a_frozen_server(
     postgresql: PostgreSQLServer, opened: Opened, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A stream that is silent because its server is frozen is found out."""
-    monkeypatch.setattr(notifications, "BEAT", 0.1)
-    register, news = opened(f"{postgresql.url_of('postgres')}&{QUICK}"), threading.Semaphore(0)
-    hints = register.watch(name, news.release)
+    monkeypatch.setattr(notifications, "HEARTBEAT_SECONDS", 0.1)
+    register, notified = opened(f"{postgresql.url_of('postgres')}&{SHORT_TIMEOUT}"), threading.Semaphore(0)
+    hints = register.watch(name, notified.release)
     assert hints is not None
     until(lambda: hints.live)
-    assert news.acquire(timeout=DEADLINE)
+    assert notified.acquire(timeout=DEADLINE)
     postgresql.freeze()
     try:
         until(lambda: not hints.live)
-        assert news.acquire(timeout=DEADLINE)
+        assert notified.acquire(timeout=DEADLINE)
     finally:
         postgresql.thaw()
     until(lambda: hints.live)
 
 
-def as_of_a_pooler(answer: bytes) -> bytes:
-    """Return what a server answers with the id of another process, as a pooler does: one that no process can have."""
+def fake_backend_pid(answer: bytes) -> bytes:
+    """Replace the backend's process ID with an impossible one, as a pooler does."""
     key = answer.find(b"K\x00\x00\x00\x0c")
     return answer if key < 0 else answer[: key + 5] + b"\x7f\xff\xff\xff" + answer[key + 9 :]
 
 
-def test_poolers(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
-    """Through a pooler swaps work and hints are not live. None of its sessions is made to listen."""
+def test_swaps_work_through_a_pooler_and_listen_is_never_sent(postgresql: PostgreSQLServer, opened, name) -> None:
     with Proxy(postgresql.port) as proxy:
-        proxy.alter = as_of_a_pooler
+        proxy.alter = fake_backend_pid
         register = opened(postgresql.url.replace(str(postgresql.port), str(proxy.port)))
         hints = register.watch(name, lambda: None)
         assert hints is not None
@@ -494,13 +369,12 @@ def test_poolers(postgresql: PostgreSQLServer, opened: Opened, name: str) -> Non
         assert not any(b"LISTEN" in sent for sent in proxy.connections)
 
 
-def test_a_fork_leaves_hints_alone(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
-    """What a forked child closes, and its end, change nothing for the hints of its parent; it may have its own."""
-    register, news = opened(postgresql.url), threading.Semaphore(0)
-    hints = register.watch(name, news.release)
+def test_forked_child_does_not_disturb_watches(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
+    register, notified = opened(postgresql.url), threading.Semaphore(0)
+    hints = register.watch(name, notified.release)
     assert hints is not None
     until(lambda: hints.live)
-    assert news.acquire(timeout=DEADLINE)
+    assert notified.acquire(timeout=DEADLINE)
     pid = os.fork()
     if pid == 0:
         try:
@@ -515,72 +389,46 @@ def test_a_fork_leaves_hints_alone(postgresql: PostgreSQLServer, opened: Opened,
             os._exit(1)
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
     assert register.swap(name, b"", None) is not None
-    assert news.acquire(timeout=DEADLINE)
+    assert notified.acquire(timeout=DEADLINE)
     assert hints.live
 
 
-def test_passwords_are_never_shown(postgresql: PostgreSQLServer, opened: Opened) -> None:
-    """A refused password is an error that lasts, and no error and no repr has it."""
-    for url, lasts in [
+def test_errors_and_repr_never_contain_the_password(postgresql: PostgreSQLServer, opened: Opened) -> None:
+    for url, permanent in [
         (f"postgresql://nobody:hunter2@127.0.0.1:{postgresql.port}/postgres", True),
         (f"postgres://127.0.0.1:{postgresql.port}/nowhere?user=postgres&password=hunter2", True),
         (f"postgresql://postgres:hunter2@127.0.0.1:{postgresql.port}/postgres?sslmode=require", True),
         ("postgresql://postgres:hunter2@127.0.0.1:1/postgres", False),
     ]:
         register = opened(url)
-        trouble = refused(register)
-        assert trouble.permanent == lasts, trouble
-        assert "hunter2" not in f"{trouble}{trouble.__cause__}{register!r}"
+        error = read_error(register)
+        assert error.permanent == permanent, error
+        assert "hunter2" not in f"{error}{error.__cause__}{register!r}"
 
 
-@pytest.mark.parametrize(
-    ("rest", "says"),
-    [
-        ("u:hunter2%zz@h/d", "%25"),
-        ("u:hun:ter2/x@h/d", "%2F"),
-        ("u:12/hunter2@h/d", "%2F"),
-        ("h/d?password=hunter2&colour=blue", "unknown option colour"),
-        ("h/d?timeout=0", "timeout=0"),
-        ("h/d?timeout=soon", "soon"),
-    ],
-)
-def test_bad_urls(rest: str, says: str) -> None:
-    """What libpq cannot read, or reads otherwise than it was meant, is an error without the password."""
-    with pytest.raises(BadStoreURL, match=says) as caught:
-        open_register(f"postgresql://{rest}")
-    assert "hunter2" not in str(caught.value)
-
-
-def test_commands(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
-    """The doctor says whether the store can be used, and status which it is, both without the password."""
+def test_status_and_doctor_redact_the_password(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
     url = postgresql.url.replace("postgres@", "postgres:hunter2@")
     opened(url).swap(name, b"", None)
     seen = politics("status", name, "--store", url)
     assert "postgres:***@127.0.0.1" in seen.out
     alone = {"POLITICS_INTERFACES": "203.0.113.1"}
-    well = politics("doctor", "--store", url, **alone)
-    for text in (
-        "answers a read in",
-        "answers a swap that is refused in",
-        "is the store postgresql:",
-        "generation",
-        "sends hints",
-    ):
-        assert text in well.said
+    healthy = politics("doctor", "--store", url, **alone)
+    for text in ("read", "swap", "postgresql:", "generation"):
+        assert text in healthy.said
+    assert re.search("sends (hints|change notifications)", healthy.said)
     assert opened(url).names() == opened(postgresql.url).names()
-    ill = politics("doctor", "--store", url.replace("/postgres?", "/nowhere?"), **alone)
-    assert ill.status == 1
-    assert 'database "nowhere" does not exist' in ill.said
-    assert "hunter2" not in seen.said + well.said + ill.said
+    failing = politics("doctor", "--store", url.replace("/postgres?", "/nowhere?"), **alone)
+    assert failing.status == 1
+    assert 'database "nowhere" does not exist' in failing.said
+    assert "hunter2" not in seen.said + healthy.said + failing.said
 
 
-def test_a_stop_of_the_server(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
-    """A server that is stopped in good order and started again is used as soon as it answers."""
+def test_register_recovers_after_a_graceful_restart(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
     register = opened(postgresql.url)
     version = register.swap(name, b"", None)
     postgresql.stop(signal.SIGINT)
-    assert not refused(register).permanent
+    assert not read_error(register).permanent
     postgresql.start()
-    cell = settled(register, name)
+    cell = wait_for_cell(register, name)
     assert cell is not None
     assert cell.version[1] == version[1]

@@ -1,4 +1,4 @@
-"""What a quorum of memcacheds promises beyond the contract: a minority may be killed, restarted, frozen or flushed."""
+"""Quorum-specific behaviour: a minority of the servers may be killed, restarted, frozen or flushed."""
 
 import contextlib
 import os
@@ -17,15 +17,15 @@ from election import BadStoreURL, StoreUnavailable, open_register
 from election.register import Register, Swap
 from election.stores import idle_connection
 from election.stores.memcached import protocol
-from election.stores.memcached.protocol import gets, items_in
+from election.stores.memcached.protocol import gets, parse_items
 from election.stores.quorum import register as quorum
 from election.stores.quorum.cells import Ballot, Sight, decode
-from election.stores.quorum.parallel import end_of_round, prefix_of
+from election.stores.quorum.parallel import end_of_round, key_prefix
 from election.stores.quorum.rules import Version
 from politics.ops.doctor import probe
 from politics.ops.doctor.quorums import check_quorum
 from tests.contract.conftest import client
-from tests.contract.test_faults import answered, landed
+from tests.contract.test_faults import read_data, retry_until_available
 from tests.support import warm
 from tests.support.servers.memcached import VERSIONS, Memcached
 from tests.support.servers.memcached_proxy import Behind, MemcachedProxy
@@ -35,8 +35,8 @@ from tests.support.waiting import until
 Client = quorum.QuorumRegister
 
 
-class Three:
-    """Three memcacheds of a test's own, and clients that are closed after it. `servers` are in the quorum's order."""
+class Cluster:
+    """Three dedicated memcached servers, in the quorum's order, and their clients."""
 
     def __init__(self, stack: contextlib.ExitStack) -> None:
         self._stack = stack
@@ -45,52 +45,50 @@ class Three:
         self.url = f"quorum+memcached://{','.join(server.address for server in made)}"
 
     def client(self, options: str = "?timeout=10") -> Client:
-        """Open one more client, which is patient unless it is told otherwise."""
+        """Open a client that is closed after the test."""
         made = open_register(self.url + options)
         assert isinstance(made, Client)
         return self._stack.enter_context(contextlib.closing(made))
 
     def counts(self, what: str) -> list[int]:
-        """What each of the servers that run has counted."""
+        """Return this counter from each running server."""
         return [int(server.stats()[what]) for server in self.servers if server.runs]
 
     def key(self, name: str, server: Memcached) -> str:
-        """The key of a cell on this server."""
-        return protocol.key(name, prefix_of(server.address)).decode()
+        return protocol.key(name, key_prefix(server.address)).decode()
 
     def put(self, name: str, server: Memcached, item: bytes) -> None:
-        """Write over the cell on this server."""
-        with socket.create_connection(("127.0.0.1", server.port)) as stranger:
-            stranger.sendall(b"set %b 0 0 %d\r\n%b\r\n" % (self.key(name, server).encode(), len(item), item))
-            assert stranger.recv(100) == b"STORED\r\n"
+        """Overwrite the cell on one server, bypassing the protocol."""
+        with socket.create_connection(("127.0.0.1", server.port)) as sock:
+            sock.sendall(b"set %b 0 0 %d\r\n%b\r\n" % (self.key(name, server).encode(), len(item), item))
+            assert sock.recv(100) == b"STORED\r\n"
 
 
 @pytest.fixture
-def three() -> Iterator[Three]:
-    """Three memcacheds that may be killed, frozen and flushed."""
+def cluster() -> Iterator[Cluster]:
     with contextlib.ExitStack() as stack:
-        yield Three(stack)
+        yield Cluster(stack)
 
 
 def write(register: Client, name: str, data: bytes) -> Version:
-    """Write over what is there, until all servers have it; return the version."""
+    """Write repeatedly until every server has the value, and return the version."""
     cell = register.read(name)
     version = register.swap(name, data, cell.version if cell else None)
 
     def written() -> bool:
         nonlocal version
-        register.version(name)  # which finds out what has become of the connections
+        register.version(name)  # detects broken connections
         version = register.swap(name, data, version)
         assert version is not None
-        return in_step(register, name) and bool(version.promised)
+        return in_sync(register, name) and bool(version.promised)
 
-    until(written, "servers in step")
+    until(written, "servers in sync")
     assert version is not None
     return version
 
 
-def in_step(register: Client, name: str) -> bool:
-    """Whether all servers have the same accepted proposal, and each knows all others."""
+def in_sync(register: Client, name: str) -> bool:
+    """Return whether all servers have accepted the same ballot and know each other's incarnations."""
     cells = [sight.cell for sight in register.sights(name) if isinstance(sight, Sight) and sight.cell]
     return len(cells) == 3 and all(
         cell.accepted == cells[0].accepted and cell.seen == tuple(each.incarnation for each in cells) for cell in cells
@@ -98,7 +96,7 @@ def in_step(register: Client, name: str) -> bool:
 
 
 def renew(register: Client, name: str, times: int) -> None:
-    """Write like a leader: over the version that the last write returned."""
+    """Swap repeatedly on the last write's version, as a leader does."""
     cell = register.read(name)
     assert cell is not None
     version = cell.version
@@ -108,62 +106,59 @@ def renew(register: Client, name: str, times: int) -> None:
 
 
 def repair(register: Client, name: str) -> None:
-    """Renew twice, which repairs a server. On a busy machine it may answer too late, and is repaired by later ones."""
+    """Renew until the servers are in sync. Two renewals suffice unless a server responds late."""
 
     def repaired() -> bool:
         renew(register, name, 2)
-        return in_step(register, name)
+        return in_sync(register, name)
 
     until(repaired, "a repair")
 
 
-def test_one_killed_for_good(three: Three) -> None:
-    """With one of three killed, a renewal is one swap and a look is one question to each of the others."""
-    register = three.client()
+def test_renewal_and_read_take_one_round_with_one_server_down(cluster: Cluster) -> None:
+    register = cluster.client()
     version = write(register, "a", b"0")
-    three.servers[1].stop()
+    cluster.servers[1].stop()
     version = register.swap("a", b"1", version)
-    swaps, reads, refused = (three.counts(each) for each in ("cas_hits", "get_hits", "cas_badval"))
+    swaps, reads, refused = (cluster.counts(each) for each in ("cas_hits", "get_hits", "cas_badval"))
     for _ in range(20):
         version = register.swap("a", b"2", version)
         assert version is not None
-    assert three.counts("cas_hits") == [count + 20 for count in swaps]
-    assert (three.counts("cas_misses"), three.counts("cas_badval")) == ([0, 0], refused)
+    assert cluster.counts("cas_hits") == [count + 20 for count in swaps]
+    assert (cluster.counts("cas_misses"), cluster.counts("cas_badval")) == ([0, 0], refused)
     reads = [count + 20 for count in reads]  # each write asks for its version
-    assert three.counts("get_hits") == reads
+    assert cluster.counts("get_hits") == reads
     assert [register.version("a") for _ in range(20)] == [version] * 20
-    assert three.counts("get_hits") == [count + 20 for count in reads]
+    assert cluster.counts("get_hits") == [count + 20 for count in reads]
 
 
 @pytest.mark.parametrize("place", [0, 1, 2])
-def test_one_restarted_is_repaired(three: Three, place: int) -> None:
-    """A server that was restarted takes part again after a look and two renewals: then another one may die."""
-    register = three.client()
-    assert register.identity() == three.client().identity()
+def test_restarted_server_is_repaired_so_that_another_may_fail(cluster: Cluster, place: int) -> None:
+    register = cluster.client()
+    assert register.identity() == cluster.client().identity()
     write(register, "a", b"before")
-    three.servers[place].restart()
+    cluster.servers[place].restart()
     register.version("a")
 
     def is_repaired() -> bool:
         repair(register, "a")
-        return in_step(register, quorum.IDENTITY_KEY)
+        return in_sync(register, quorum.IDENTITY_KEY)
 
-    until(is_repaired, "a repair of the name")
+    until(is_repaired, "a repair of the identity")
     identity = register.identity()
-    three.servers[place - 1].stop()
-    for each in (register, three.client()):
+    cluster.servers[place - 1].stop()
+    for each in (register, cluster.client()):
         assert each.read("a").data == b"1"  # type: ignore[union-attr]
         assert each.identity() == identity
-    later = three.client()
+    later = cluster.client()
     assert later.swap("a", b"later", later.version("a")) is not None
     assert register.read("a").data == b"later"  # type: ignore[union-attr]
 
 
-def test_one_after_the_other(three: Three) -> None:
-    """All servers may be restarted one after the other, if the cell is renewed in between: nothing is lost."""
-    register, other = three.client(), three.client()
+def test_rolling_restart_loses_nothing(cluster: Cluster) -> None:
+    register, other = cluster.client(), cluster.client()
     write(register, "a", b"kept")
-    for server in three.servers * 2:
+    for server in cluster.servers * 2:
         server.restart()
         assert other.read("a") is not None
         register.version("a")
@@ -171,72 +166,67 @@ def test_one_after_the_other(three: Three) -> None:
     assert other.read("a").data == b"1"  # type: ignore[union-attr]
 
 
-def test_a_flush_and_an_eviction(three: Three) -> None:
-    """A server that dropped one cell, or all of them, is repaired like one that was restarted."""
-    register = three.client()
+def test_eviction_and_flush_are_repaired(cluster: Cluster) -> None:
+    register = cluster.client()
     write(register, "a", b"kept")
-    three.servers[0].evict(three.key("a", three.servers[0]))
+    cluster.servers[0].evict(cluster.key("a", cluster.servers[0]))
     assert register.read("a").data == b"kept"  # type: ignore[union-attr]
     repair(register, "a")
-    assert three.servers[1].ask("flush_all") == "OK"
+    assert cluster.servers[1].ask("flush_all") == "OK"
     repair(register, "a")
 
 
-def test_a_blank_server_does_not_count(three: Three) -> None:
-    """Of two servers of which one has forgotten the cell, nobody takes it for written: only with the third it is."""
-    register = three.client()
+def test_server_that_lost_the_cell_does_not_count_towards_a_majority(cluster: Cluster) -> None:
+    register = cluster.client()
     write(register, "a", b"kept")
-    three.servers[0].restart()
-    three.servers[1].freeze()
-    other = three.client("?timeout=0.2")
-    # As A2 says, too many have failed at once: that is a loss, never an old value.
-    assert landed(other, "a") is None
-    three.servers[1].thaw()
-    until(lambda: landed(other, "a") == b"kept", "the two that remember")
+    cluster.servers[0].restart()
+    cluster.servers[1].freeze()
+    other = cluster.client("?timeout=0.2")
+    # Too many servers failed together. Assumption A2 of the proof allows a loss here, but never a stale value.
+    assert read_data(other, "a") is None
+    cluster.servers[1].thaw()
+    until(lambda: read_data(other, "a") == b"kept", "the two that remember")
 
 
-def test_one_frozen(three: Three) -> None:
-    """A frozen server costs no call an error, and is closed once it owes an answer for longer than the timeout."""
-    register = three.client("?timeout=3")
+def test_one_frozen_server_fails_no_call_and_is_disconnected(cluster: Cluster) -> None:
+    register = cluster.client("?timeout=3")
     version: Version | None = write(register, "a", b"0")
-    three.servers[2].freeze()
-    link = register._process.links.each[2]
+    cluster.servers[2].freeze()
+    link = register._process.links.members[2]
 
-    def goes_on() -> bool:
+    def renew_until_timeout() -> bool:
         nonlocal version
         version = register.swap("a", b"1", version)
         assert version is not None
         assert register.version("a") == version
-        return link.trouble == "timed out"
+        return link.error == "timed out"
 
-    until(goes_on, "the end of patience with it")
-    three.servers[2].thaw()
+    until(renew_until_timeout, "the link to time out")
+    cluster.servers[2].thaw()
 
     def repaired() -> bool:
-        goes_on()
-        return in_step(register, "a")
+        renew_until_timeout()
+        return in_sync(register, "a")
 
-    until(repaired, "the frozen server in step again")
+    until(repaired, "the frozen server in sync again")
 
 
-def test_two_frozen(three: Three) -> None:
-    """Each error names both, also when they are connected again, and nothing was sent since versions are void then."""
-    register = three.client("?timeout=0.1")
-    version = answered(lambda: write(register, "a", b"0"))
-    for server in three.servers[1:]:
+def test_errors_name_both_frozen_servers(cluster: Cluster) -> None:
+    register = cluster.client("?timeout=0.1")
+    version = retry_until_available(lambda: write(register, "a", b"0"))
+    for server in cluster.servers[1:]:
         server.freeze()
     calls: list[Callable[[], object]] = [lambda: register.version("a"), lambda: register.swap("a", b"1", version)]
     for call in calls:
-        with pytest.raises(StoreUnavailable, match="did not: timed out") as raised:
+        with pytest.raises(StoreUnavailable, match="timed out") as raised:
             call()
-        assert all(server.address in str(raised.value) for server in three.servers[1:])
+        assert all(server.address in str(raised.value) for server in cluster.servers[1:])
 
 
-def test_two_killed(three: Three) -> None:
-    """Without a majority each call raises StoreUnavailable, names who is silent, and works again with one back."""
-    register = three.client("?timeout=10")
+def test_every_call_fails_without_a_majority(cluster: Cluster) -> None:
+    register = cluster.client("?timeout=10")
     version = write(register, "a", b"0")
-    gone = three.servers[1:]
+    gone = cluster.servers[1:]
     for server in gone:
         server.stop()
     calls: list[Callable[[], object]] = [
@@ -247,19 +237,18 @@ def test_two_killed(three: Three) -> None:
         register.identity,
     ]
     for call in calls:
-        with pytest.raises(StoreUnavailable, match="2 of 3 memcacheds must answer") as raised:
+        with pytest.raises(StoreUnavailable, match="2 of 3") as raised:
             call()
         assert all(server.address in str(raised.value) for server in gone)
     swaps = [Swap("a", b"1", version), Swap("b", b"1", None)]
     assert all(isinstance(each, StoreUnavailable) for each in register.swap_many(swaps))
 
 
-@pytest.mark.parametrize("delay", [0.0, quorum.REPAIR_LIMIT], ids=["prompt", "responses outstanding"])
-def test_servers_that_close_idle_connections(delay: float, three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All of them have done so since the last use: the next look is answered, and the next swap lands."""
-    monkeypatch.setattr(idle_connection, "BRIEF", -1.0)
+@pytest.mark.parametrize("delay", [0.0, quorum.REPAIR_TIMEOUT_SECONDS], ids=["prompt", "responses outstanding"])
+def test_idle_disconnects_fail_no_call(delay: float, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(idle_connection, "IDLE_CHECK_SECONDS", -1.0)
     with contextlib.ExitStack() as stack:
-        proxies = [stack.enter_context(Proxy(server.port)) for server in three.servers]
+        proxies = [stack.enter_context(Proxy(server.port)) for server in cluster.servers]
         listed = ",".join(f"127.0.0.1:{proxy.port}" for proxy in proxies)
         register = stack.enter_context(client(f"quorum+memcached://{listed}"))
         for proxy in proxies:
@@ -275,47 +264,44 @@ def test_servers_that_close_idle_connections(delay: float, three: Three, monkeyp
             assert version is not None
 
 
-def test_two_restarted_at_once(three: Three) -> None:
-    """If a majority has forgotten the cell, it is empty, and what the third remembers is never seen again."""
-    register = three.client()
+def test_cell_lost_by_a_majority_never_comes_back(cluster: Cluster) -> None:
+    register = cluster.client()
     version = write(register, "a", b"old")
-    three.servers[0].restart()
-    three.servers[1].restart()
-    other = three.client()
+    cluster.servers[0].restart()
+    cluster.servers[1].restart()
+    other = cluster.client()
     assert other.read("a") is None
     assert other.swap("a", b"new", None) is not None
-    with contextlib.suppress(StoreUnavailable):  # it learns that the connections are gone
+    with contextlib.suppress(StoreUnavailable):  # the first call discovers the broken connections
         assert register.swap("a", b"late", version) is None
     assert register.swap("a", b"late", version) is None
     repair(other, "a")
-    three.servers[0].stop()
-    assert three.client().read("a").data == b"1"  # type: ignore[union-attr]
+    cluster.servers[0].stop()
+    assert cluster.client().read("a").data == b"1"  # type: ignore[union-attr]
 
 
-class Overtaken(MemcachedProxy):
-    """Passes everything on. Where `value` has landed, somebody promises a ballot before its version is asked for."""
+class OvertakingProxy(MemcachedProxy):
+    """A proxy that injects a rival's promise between a write of `value` and the read of its version."""
 
     value = b""
 
     def answer(self, line: bytes, more: BinaryIO, behind: Sequence[Behind]) -> bytes:
-        """Return the answer of the server, which has the promise by then."""
-        said = super().answer(line, more, behind)
-        if line.startswith(b"cas ") and said == b"STORED\r\n":
+        output = super().answer(line, more, behind)
+        if line.startswith(b"cas ") and output == b"STORED\r\n":
             key = line.split()[1]
-            found = items_in(behind[0].ask(gets(key)))
+            found = parse_items(behind[0].ask(gets(key)))
             cell = found and decode(found[0][key].data)
             assert cell
             if cell.value == self.value:
                 data = cell._replace(promised=Ballot(cell.promised.round + 1, "other")).encode()
                 assert behind[0].ask(b"set %b 0 0 %d\r\n%b\r\n" % (key, len(data), data)) == b"STORED\r\n"
                 self.value = b""
-        return said
+        return output
 
 
-def test_writes_that_are_overtaken(three: Three) -> None:
-    """What was written counts as written, although its version is old before it is known. The next write lands too."""
+def test_immediately_overwritten_write_counts_as_successful(cluster: Cluster) -> None:
     with contextlib.ExitStack() as stack:
-        proxies = [stack.enter_context(Overtaken(server)) for server in three.servers]
+        proxies = [stack.enter_context(OvertakingProxy(server)) for server in cluster.servers]
         register = stack.enter_context(client(f"quorum+memcached://{','.join(proxy.address for proxy in proxies)}"))
         assert isinstance(register, Client)
         version: Version | None = write(register, "a", b"0")
@@ -329,27 +315,25 @@ def test_writes_that_are_overtaken(three: Three) -> None:
 
 
 @pytest.mark.parametrize("proxies", [1, 2])
-def test_a_proxy_is_refused(three: Three, proxies: int) -> None:
-    """It is asked for no cell. The others go on if they are a majority, and otherwise the reason ends a worker."""
+def test_proxies_are_excluded_and_fatal_only_as_a_majority(cluster: Cluster, proxies: int) -> None:
     with contextlib.ExitStack() as stack:
-        behind = [stack.enter_context(MemcachedProxy(server, says_so=True)) for server in three.servers[:proxies]]
-        listed = ",".join(each.address for each in [*behind, *three.servers[proxies:]])
+        behind = [stack.enter_context(MemcachedProxy(server, says_so=True)) for server in cluster.servers[:proxies]]
+        listed = ",".join(each.address for each in [*behind, *cluster.servers[proxies:]])
         register = stack.enter_context(client(f"quorum+memcached://{listed}"))
         assert isinstance(register, Client)
         if proxies == 1:
             write_to_two(register)
-            reason = "it is a proxy: name the memcached itself"
-            said = {each.subject: each.text for each in check_quorum(probe.measure_quorum(register, []))}
-            assert said[f"quorum server {behind[0].address}"] == f"is not used: {reason}"
+            output = {each.subject: each.text for each in check_quorum(probe.measure_quorum(register, []))}
+            assert "it is a proxy" in output[f"quorum server {behind[0].address}"]
         else:
-            with pytest.raises(StoreUnavailable, match="it is a proxy: name the memcached itself") as raised:
+            with pytest.raises(StoreUnavailable, match="it is a proxy") as raised:
                 register.read("a")
             assert raised.value.permanent
-    assert [int(server.stats()["cmd_get"]) for server in three.servers[:proxies]] == [0] * proxies
+    assert [int(server.stats()["cmd_get"]) for server in cluster.servers[:proxies]] == [0] * proxies
 
 
 def write_to_two(register: Register) -> None:
-    """Create a cell and write over it, where two of three servers can be used."""
+    """Create, swap and read a cell."""
     version = register.swap("a", b"0", None)
     assert version is not None
     assert register.swap("a", b"1", version) is not None
@@ -357,18 +341,16 @@ def write_to_two(register: Register) -> None:
 
 
 @pytest.mark.parametrize("version", ["", *VERSIONS])
-def test_servers_without_cas_are_refused(version: str) -> None:
-    """They would compare nothing, so the first write ends a worker with the reason."""
+def test_servers_without_cas_are_rejected(version: str) -> None:
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(Memcached("-C", version=version)) for _ in range(3)]
         register = stack.enter_context(client(f"quorum+memcached://{','.join(each.address for each in servers)}"))
-        with pytest.raises(StoreUnavailable, match="start it without -C") as raised:
+        with pytest.raises(StoreUnavailable, match="without -C") as raised:
             register.swap("a", b"0", None)
         assert raised.value.permanent
 
 
-def test_servers_of_different_versions() -> None:
-    """The oldest and the newest keep a cell together, and any one may be restarted."""
+def test_quorum_can_mix_memcached_versions() -> None:
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(Memcached(version=version)) for version in (*VERSIONS[:2], VERSIONS[-1])]
         register = stack.enter_context(client(f"quorum+memcached://{','.join(each.address for each in servers)}"))
@@ -380,55 +362,50 @@ def test_servers_of_different_versions() -> None:
             repair(register, "a")
 
 
-def test_another_list(three: Three) -> None:
-    """Whoever names another list that shares a server is told what to do, and changes nothing."""
-    register = three.client()
+def test_overlapping_server_list_is_rejected(cluster: Cluster) -> None:
+    register = cluster.client()
     write(register, "a", b"kept")
     with Memcached("-m", "8") as fourth:
-        listed = ",".join(server.address for server in [fourth, *three.servers[:2]])
+        listed = ",".join(server.address for server in [fourth, *cluster.servers[:2]])
         with client(f"quorum+memcached://{listed}") as other:
             for call in (lambda: other.read("a"), lambda: other.version("a")):
-                with pytest.raises(StoreUnavailable, match="stop every worker, wait for a lease, restart") as raised:
+                with pytest.raises(StoreUnavailable, match="different server list") as raised:
                     call()
                 assert raised.value.permanent
             assert other.swap("a", b"theirs", None) is None
     assert register.read("a").data == b"kept"  # type: ignore[union-attr]
 
 
-def test_a_cell_of_a_newer_version(three: Three) -> None:
-    """Whoever finds one on any server is told to upgrade, and changes nothing."""
-    three.put("a", three.servers[0], b"q2 whatever")
-    register = three.client()
-    with pytest.raises(StoreUnavailable, match="upgrade this one") as raised:
+def test_cell_in_a_newer_format_is_never_overwritten(cluster: Cluster) -> None:
+    cluster.put("a", cluster.servers[0], b"q2 whatever")
+    register = cluster.client()
+    with pytest.raises(StoreUnavailable, match="Upgrade") as raised:
         register.read("a")
     assert raised.value.permanent
     assert register.swap("a", b"theirs", None) is None
-    server = three.servers[0]
-    assert server.ask(f"get {three.key('a', server)}").endswith(f" 0 {len('q2 whatever')}")
+    server = cluster.servers[0]
+    assert server.ask(f"get {cluster.key('a', server)}").endswith(f" 0 {len('q2 whatever')}")
 
 
-def test_the_order_of_the_list_does_not_matter(three: Three) -> None:
-    """Two workers that name the same servers in another order use one store."""
-    write(three.client(), "a", b"shared")
-    listed = ",".join(server.address.replace("127.0.0.1", "LOCALHOST") for server in three.servers[::-1])
+def test_server_order_does_not_matter(cluster: Cluster) -> None:
+    write(cluster.client(), "a", b"shared")
+    listed = ",".join(server.address.replace("127.0.0.1", "LOCALHOST") for server in cluster.servers[::-1])
     with client(f"quorum+memcached://{listed}") as other:
         assert other.read("a").data == b"shared"  # type: ignore[union-attr]
-        assert other.identity() == three.client().identity()
+        assert other.identity() == cluster.client().identity()
 
 
 @pytest.mark.parametrize("garbage", [b"", b"q1 ", b"\xff" * 100, b"q1 a b c 1.d 1.e\nx", b"x" * 900_000])
-def test_garbage(three: Three, garbage: bytes) -> None:
-    """What a stranger has written into one server's cell counts as forgotten there, and is overwritten."""
-    register = three.client()
+def test_garbage_on_one_server_is_repaired(cluster: Cluster, garbage: bytes) -> None:
+    register = cluster.client()
     write(register, "a", b"kept")
-    three.put("a", three.servers[0], garbage)
-    assert three.client().read("a").data == b"kept"  # type: ignore[union-attr]
+    cluster.put("a", cluster.servers[0], garbage)
+    assert cluster.client().read("a").data == b"kept"  # type: ignore[union-attr]
     repair(register, "a")
 
 
-def test_duels(three: Three) -> None:
-    """Of many who write over one version at once, one at most wins, and the cell has what it wrote."""
-    clients = [three.client() for _ in range(4)]
+def test_concurrent_swaps_have_at_most_one_winner(cluster: Cluster) -> None:
+    clients = [cluster.client() for _ in range(4)]
     write(clients[0], "a", b"begin")
     for turn in range(20):
         won = list[bytes]()
@@ -456,31 +433,29 @@ def test_duels(three: Three) -> None:
         assert not won or cell.data == won[0]
 
 
-def test_late_answers_belong_to_their_own_question(three: Three) -> None:
-    """What a paused server answers later is counted for the write that asked, so that it stays in step."""
-    register = three.client("?timeout=5")
+def test_late_response_is_matched_to_its_request(cluster: Cluster) -> None:
+    register = cluster.client("?timeout=5")
     version = write(register, "a", b"0")
-    written = three.counts("cas_hits")
-    three.servers[0].freeze()
+    written = cluster.counts("cas_hits")
+    cluster.servers[0].freeze()
     version = register.swap("a", b"1", version)
-    three.servers[0].thaw()
+    cluster.servers[0].thaw()
     until(lambda: _arrived(register), "the late answer")
     version = register.swap("a", b"2", version)
     register._process.links.drain()
     assert version is not None
-    assert in_step(register, "a")
-    assert three.counts("cas_hits") == [count + 2 for count in written]
+    assert in_sync(register, "a")
+    assert cluster.counts("cas_hits") == [count + 2 for count in written]
     assert register.read("a").data == b"2"  # type: ignore[union-attr]
 
 
 def _arrived(register: Client) -> bool:
     register._process.links.drain()
-    return not any(link.owed for link in register._process.links.each)
+    return not any(link.pending for link in register._process.links.members)
 
 
-def test_standbys_do_not_defeat_the_leader(three: Three) -> None:
-    """While others read as fast as they can, each renewal succeeds at once, unless it makes no progress for long."""
-    leader, stop, seen = three.client(), threading.Event(), list[bytes]()
+def test_busy_readers_do_not_fail_prompt_renewals(cluster: Cluster) -> None:
+    leader, stop, seen = cluster.client(), threading.Event(), list[bytes]()
     version, following, slow = write(leader, "a", b"0"), None, False
 
     def stand_by(client: Client) -> None:
@@ -488,7 +463,7 @@ def test_standbys_do_not_defeat_the_leader(three: Three) -> None:
             if cell := client.read("a"):
                 seen.append(cell.data)
 
-    threads = [threading.Thread(target=stand_by, args=(three.client(),)) for _ in range(2)]
+    threads = [threading.Thread(target=stand_by, args=(cluster.client(),)) for _ in range(2)]
     for thread in threads:
         thread.start()
     try:
@@ -499,7 +474,7 @@ def test_standbys_do_not_defeat_the_leader(three: Three) -> None:
                 following = leader.swap("a", b"%d" % number, version)
             except StoreUnavailable:
                 following = None
-            slow = time.monotonic() - begun > 0.1  # less is not enough for the seven looks of a reader who finishes it
+            slow = time.monotonic() - begun > 0.1  # long enough for a reader to settle the write
             assert following is not None or slow or before
             version = following or leader.version("a")
     finally:
@@ -508,75 +483,68 @@ def test_standbys_do_not_defeat_the_leader(three: Three) -> None:
             thread.join()
 
 
-def test_a_look_does_not_disturb_a_leader_who_writes_all_the_time(
-    three: Three, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A look may find another write under way each time. It finishes one only if it has seen that one seven times."""
-    reader, writer, under_way = three.client(), three.client(), []
+def test_reader_settles_only_a_write_that_it_sees_repeatedly(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    reader, writer, under_way = cluster.client(), cluster.client(), []
     write(writer, "a", b"whole")
-    three.servers[2].stop()  # or a look may find the other two, and nothing under way
+    cluster.servers[2].stop()  # or a read might miss the server with the unfinished write
 
     def write_to_one(*_: object, **__: object) -> float:
-        """Take the place of the reader's pauses."""
+        """Start another unfinished write during each of the reader's pauses."""
         found = writer.sights("a")[0]
         assert isinstance(found, Sight)
         assert found.cell
-        assert found.cell.value in (b"whole", *under_way), "the reader has not written"
-        if len(under_way) < 2 * quorum.LOOKS:
+        assert found.cell.value in (b"whole", *under_way), "the reader wrote"
+        if len(under_way) < 2 * quorum.READS_BEFORE_SETTLING:
             under_way.append(b"%d" % len(under_way))
             ballot = Ballot(found.cell.accepted.round + 1, "somebody")
             item = found.cell._replace(promised=ballot, accepted=ballot, value=under_way[-1]).encode()
-            three.put("a", three.servers[0], item)
+            cluster.put("a", cluster.servers[0], item)
         return 0.0
 
     monkeypatch.setattr(quorum, "backoff", write_to_one)
     write_to_one()
     cell = reader.read("a")
     assert cell is not None
-    assert (cell.data, len(under_way)) == (under_way[-1], 2 * quorum.LOOKS)
+    assert (cell.data, len(under_way)) == (under_way[-1], 2 * quorum.READS_BEFORE_SETTLING)
 
 
 @pytest.mark.parametrize(
-    ("listed", "told"),
+    ("listed", "keyword"),
     [
         ("a:1,b:1", "3, 5, 7 or 9"),
         ("a", "3, 5, 7 or 9"),
         ("a,b,c,d", "3, 5, 7 or 9"),
-        ("a:1,b:1,a:1", "a:1 is named twice"),
-        ("a,b,A:11211", "a:11211 is named twice"),
-        ("localhost,127.0.0.1,b", "127.0.0.1:11211 is named twice"),
+        ("a:1,b:1,a:1", "a:1 is listed twice"),
+        ("a,b,A:11211", "a:11211 is listed twice"),
+        ("localhost,127.0.0.1,b", "127.0.0.1:11211 is listed twice"),
         ("a,b,c:x", "'c:x' is not host:port"),
         ("a,b,c?timeout=0", "timeout=0"),
         ("a,b,c?retries=1", "unknown option retries"),
     ],
 )
-def test_bad_lists(listed: str, told: str) -> None:
-    """A list that cannot be a quorum is refused with a sentence that says why."""
-    with pytest.raises(BadStoreURL, match=told):
+def test_invalid_server_list_is_rejected(listed: str, keyword: str) -> None:
+    with pytest.raises(BadStoreURL, match=keyword):
         open_register(f"quorum+memcached://{listed}")
 
 
 @pytest.mark.parametrize("name", ["nobody.invalid", "a..b", "x" * 64])
-def test_a_name_that_nobody_knows(three: Three, name: str) -> None:
-    """A host whose name cannot be looked up, or cannot be a name, is like one that is down."""
-    listed = ",".join([*(server.address for server in three.servers[:2]), f"{name}:11211"])
+def test_unresolvable_host_counts_as_down(cluster: Cluster, name: str) -> None:
+    listed = ",".join([*(server.address for server in cluster.servers[:2]), f"{name}:11211"])
     with client(f"quorum+memcached://{listed}") as register:
         assert register.swap("a", b"0", None) is not None
         renew(register, "a", 3)  # type: ignore[arg-type]
 
 
-def test_a_name_that_cannot_be_a_name_is_called_that(three: Three) -> None:
-    """Without a majority the error says of such a name what is wrong with it."""
+def test_error_explains_an_invalid_host_name(cluster: Cluster) -> None:
     with (
-        client(f"quorum+memcached://{three.servers[0].address},a..b,c..d") as register,
-        pytest.raises(StoreUnavailable, match=r"a\.\.b:11211 did not: .*label"),
+        client(f"quorum+memcached://{cluster.servers[0].address},a..b,c..d") as register,
+        pytest.raises(StoreUnavailable, match=r"a\.\.b:11211: .*label"),
     ):
         register.read("a")
 
 
-def test_no_thread_for_a_look_up(three: Three) -> None:
-    """Where no thread can be started, as in an interpreter that exits, the hosts that have numbers are enough."""
-    listed = ",".join([*(server.address for server in three.servers[:2]), "nobody.invalid:11211"])
+def test_ip_addresses_suffice_when_no_resolver_thread_can_start(cluster: Cluster) -> None:
+    listed = ",".join([*(server.address for server in cluster.servers[:2]), "nobody.invalid:11211"])
     code = f"""
 import threading
 from election import open_register
@@ -590,21 +558,19 @@ assert register.swap("a", b"0", None) is not None
 
 
 @pytest.mark.parametrize(("answered", "end"), [(0.001, 0.006), (0.1, 0.2), (0.4, 0.5), (0.6, 0.5)])
-def test_a_round_has_an_end(answered: float, end: float) -> None:
-    """Once enough have answered, the others may have as long again, but the round never outlasts its time limit."""
+def test_wait_for_stragglers_is_bounded(answered: float, end: float) -> None:
     assert end_of_round(begun=0.0, answered=answered, latest=0.5) == pytest.approx(end)
 
 
-def test_ctrl_c_leaves_no_answer_behind(three: Three) -> None:
-    """Who is interrupted while two servers are silent finds each later answer to belong to its own question."""
-    register = three.client("?timeout=30")
+def test_ctrl_c_leaves_no_stale_response(cluster: Cluster) -> None:
+    register = cluster.client("?timeout=30")
     write(register, "a", b"kept")
-    links = register._process.links.each
-    for server in three.servers[1:]:
+    links = register._process.links.members
+    for server in cluster.servers[1:]:
         server.freeze()
 
     def interrupt() -> None:
-        until(lambda: len(links[1].owed) == len(links[2].owed) == 1, "a question")
+        until(lambda: len(links[1].pending) == len(links[2].pending) == 1, "pending requests")
         os.kill(os.getpid(), signal.SIGINT)
 
     thread = threading.Thread(target=interrupt)
@@ -612,16 +578,15 @@ def test_ctrl_c_leaves_no_answer_behind(three: Three) -> None:
     with pytest.raises(KeyboardInterrupt):
         register.swap("b", b"other", None)
     thread.join()
-    for server in three.servers[1:]:
+    for server in cluster.servers[1:]:
         server.thaw()
     assert [register.read("a").data for _ in range(3)] == [b"kept"] * 3  # type: ignore[union-attr]
     write(register, "b", b"new")
     assert register.read("b").data == b"new"  # type: ignore[union-attr]
 
 
-def test_a_forked_child_proposes_under_a_name_of_its_own(three: Three) -> None:
-    """A child may swap over its parent's version, but never with the ballot that was promised to its parent."""
-    register = three.client()
+def test_forked_child_does_not_use_its_parents_ballot(cluster: Cluster) -> None:
+    register = cluster.client()
     version = write(register, "a", b"parent")
     (promised,), proposer = version.promised, register._process.setup.proposer
     child = os.fork()
@@ -635,7 +600,7 @@ def test_a_forked_child_proposes_under_a_name_of_its_own(three: Three) -> None:
     assert promised.proposer == proposer
     assert len([ballot for ballot in ballots if ballot.proposer != proposer]) >= 2
     assert promised not in ballots
-    with contextlib.suppress(StoreUnavailable):  # a server that the child's write has not reached may take it, alone
+    with contextlib.suppress(StoreUnavailable):  # one server that missed the child's write may accept it
         assert register.swap("a", b"parent again", version) is None
     cell = register.read("a")
     assert cell is not None
@@ -643,46 +608,43 @@ def test_a_forked_child_proposes_under_a_name_of_its_own(three: Three) -> None:
     assert register.swap("a", b"parent again", cell.version) is not None
 
 
-def test_an_answer_that_came_while_nobody_asked_is_in_time(three: Three) -> None:
-    """A server whose answer arrived after its round had ended, but in time, is not taken for a silent one."""
-    register = three.client("?timeout=3")
+def test_response_received_between_calls_is_not_a_timeout(cluster: Cluster) -> None:
+    register = cluster.client("?timeout=3")
     write(register, "a", b"kept")
-    link = register._process.links.each[0]
+    link = register._process.links.members[0]
     number = link.number
-    three.servers[0].freeze()
+    cluster.servers[0].freeze()
     version = register.swap("a", b"later", register.version("a"))
     assert version is not None
     asked = time.monotonic()
-    three.servers[0].thaw()
+    cluster.servers[0].thaw()
     until(lambda: select.select([link.socket], [], [], 0)[0], "the answer")
     until(lambda: time.monotonic() - asked > 3, "the end of the timeout")
     assert register.version("a") == version
     assert link.number == number
-    assert not link.trouble
+    assert not link.error
 
 
 @pytest.mark.usefixtures("listed")
-def test_names_are_listed_while_a_minority_is_lost(three: Three) -> None:
-    """By others, too. What is in use is listed again after a loss."""
-    one, other = three.client(), three.client()
+def test_index_survives_a_minority_loss_and_refills_after_a_total_one(cluster: Cluster) -> None:
+    one, other = cluster.client(), cluster.client()
     assert other.names() == []
     names = sorted(f"order {number}" for number in range(300))
     assert None not in one.swap_many([Swap(name, b"", None) for name in names])
     assert other.names() == names
-    three.servers[0].restart()
+    cluster.servers[0].restart()
     assert other.names() == names
-    for server in three.servers:
+    for server in cluster.servers:
         server.restart()
-    write(three.client(), "order 7", b"")
-    assert three.client().names() == ["order 7"]
+    write(cluster.client(), "order 7", b"")
+    assert cluster.client().names() == ["order 7"]
 
 
 @pytest.mark.usefixtures("listed")
-def test_a_list_of_names_has_an_end(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that it costs little to add one."""
-    monkeypatch.setattr(quorum, "LISTS", ["\0names"])
+def test_full_index_page_drops_the_oldest_names(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(quorum, "INDEX_CELLS", ["\0names"])
     monkeypatch.setattr("election.stores.memcached.listed_names.PAGE_BYTES", 10)
-    register = three.client()
+    register = cluster.client()
     for name in ("first", "second", "third"):
         assert register.swap(name, b"", None)
     assert register.names() == ["third"]

@@ -1,4 +1,4 @@
-"""What every store has to do, the fakes included: one linearizable compare-and-swap cell per name."""
+"""The `Register` contract for every store and fake: one linearizable compare-and-swap cell per name."""
 
 import contextlib
 import gc
@@ -21,17 +21,10 @@ from tests.support.waiting import DEADLINE, SOON, until
 WORKERS, TIMES = 4, 10
 
 
-@pytest.fixture
-def name() -> str:
-    """A name that no other test uses."""
-    return f"test {uuid.uuid4().hex}"
-
-
 def increment(register: Register, name: str, times: int) -> None:
-    """Count to `times` in a cell in which others count too, each for itself.
+    """Increment a private counter up to `times`, in a cell that other clients update too.
 
-    On a busy machine a store may not answer in time. Whether the write landed shows in the cell: nobody else changes
-    our own count. It is never less than what was confirmed, or an update was lost.
+    A swap may time out on a loaded host. Only this client changes its counter, so the next read reveals the outcome.
     """
     me, confirmed = uuid.uuid4().hex, 0
     while confirmed < times:
@@ -48,15 +41,14 @@ def increment(register: Register, name: str, times: int) -> None:
 
 
 def total(cell: Cell | None) -> int:
-    """Return what all have counted together."""
     assert cell is not None
     return sum(json.loads(cell.data).values())
 
 
 def forked(work: Callable[[], bool]) -> Callable[[], bool]:
-    """Begin `work` in a forked child; return what waits for its end, and says what it said: False if it raised.
+    """Run `work` in a forked child. Return a function that waits for it and returns its result.
 
-    A child that waits for ever is killed, and counts as one that raised.
+    The result is False if the child raises, or hangs and is killed.
     """
     pid = os.fork()
     if pid == 0:
@@ -70,24 +62,21 @@ def forked(work: Callable[[], bool]) -> Callable[[], bool]:
 
 
 def in_fork(work: Callable[[], bool]) -> bool:
-    """What `work` says in a forked child; False if it raises."""
+    """Return the result of `work` in a forked child, or False if it raises."""
     return forked(work)()
 
 
-def test_each_adapter_is_tested() -> None:
-    """The contract runs with each store that a URL can name."""
+def test_every_adapter_is_covered_by_the_contract() -> None:
     assert {*ADAPTERS.values()} ^ KINDS.keys() == set(), (
         "add these to KINDS in tests/support/stores.py, or remove them there"
     )
 
 
-def test_empty(stores: Stores, name: str) -> None:
-    """A cell that nobody wrote is not there."""
+def test_unwritten_cell_is_missing(stores: Stores, name: str) -> None:
     assert stores.client().read(name) is None
 
 
-def test_create(stores: Stores, name: str) -> None:
-    """What one client creates, another reads, with the very version that the write returned if they can be compared."""
+def test_created_cell_is_visible_to_other_clients(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     version = one.swap(name, b"first", None)
     assert version is not None
@@ -97,8 +86,7 @@ def test_create(stores: Stores, name: str) -> None:
     assert cell.data == b"first"
 
 
-def test_create_once(stores: Stores, name: str) -> None:
-    """A cell that is there cannot be created, by whomever."""
+def test_existing_cell_cannot_be_created(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     assert one.swap(name, b"first", None) is not None
     assert two.swap(name, b"second", None) is None
@@ -106,8 +94,7 @@ def test_create_once(stores: Stores, name: str) -> None:
     assert one.read(name).data == b"first"  # type: ignore[union-attr]
 
 
-def test_swap(stores: Stores, name: str) -> None:
-    """A swap on the version that is there succeeds, also with a version that was read by this client."""
+def test_swap_on_the_current_version_succeeds(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     version = one.swap(name, b"first", None)
     version = one.swap(name, b"second", version)
@@ -118,8 +105,7 @@ def test_swap(stores: Stores, name: str) -> None:
     assert one.read(name).data == b"third"  # type: ignore[union-attr]
 
 
-def test_stale_version(stores: Stores, name: str) -> None:
-    """A swap on a version that is no longer there changes nothing."""
+def test_swap_on_a_stale_version_is_rejected(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     old = one.swap(name, b"first", None)
     cell = two.read(name)
@@ -129,8 +115,7 @@ def test_stale_version(stores: Stores, name: str) -> None:
     assert one.read(name).data == b"second"  # type: ignore[union-attr]
 
 
-def test_version(stores: Stores, name: str) -> None:
-    """A version that is read alone is that of the write that is there, and changes with each write."""
+def test_version_matches_read_and_changes_on_every_write(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     assert one.version(name) is None
     first = one.swap(name, b"first", None)
@@ -140,8 +125,7 @@ def test_version(stores: Stores, name: str) -> None:
     assert one.version(name) not in (first, None)
 
 
-def test_versions(stores: Stores, name: str) -> None:
-    """Many cells, of which some are not there, and their versions are as if read one by one, in this order."""
+def test_batch_reads_match_single_reads(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     assert one.versions([]) == one.read_many([]) == []
     names = [f"{name} {number}" for number in range(stores.batch_size)]
@@ -159,8 +143,7 @@ def test_versions(stores: Stores, name: str) -> None:
 
 
 @each_store(lambda _: True, "sharded", "faulty", *memcached_versions)
-def test_swap_many(stores: Stores, name: str) -> None:
-    """Each of many swaps is one by itself: those that may succeed do, and the answers are in the order of the swaps."""
+def test_batched_swaps_succeed_independently(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     assert one.swap_many([]) == []
     old = one.swap(name + "stale", b"", None)
@@ -180,8 +163,7 @@ def test_swap_many(stores: Stores, name: str) -> None:
     assert [cell and cell.data for cell in cells] == [b"1", b"newer", b"3"]
 
 
-def test_swap_very_many(stores: Stores, name: str) -> None:
-    """Hundreds of cells are created in one call, and changed in another, each once."""
+def test_swap_many_spans_several_batches(stores: Stores, name: str) -> None:
     register = stores.client()
     versions = register.swap_many([Swap(f"{name} {n}", b"x" * 900, None) for n in range(300)])
     assert None not in versions
@@ -193,8 +175,7 @@ def test_swap_very_many(stores: Stores, name: str) -> None:
     assert cell.data == b"277"
 
 
-def test_many_swaps_of_one_cell_have_one_winner(stores: Stores, name: str) -> None:
-    """Of several threads that swap a cell at once, exactly one succeeds, or none if the store did not answer one."""
+def test_concurrent_swaps_have_one_winner(stores: Stores, name: str) -> None:
     clients = [stores.client() for _ in range(WORKERS)]
     swaps = [Swap(f"{name} {n}", b"", None) for n in range(50)]
     answers: list[list[object]] = []
@@ -213,8 +194,8 @@ def test_many_swaps_of_one_cell_have_one_winner(stores: Stores, name: str) -> No
         assert won == 1 or (won == 0 and unknown)
 
 
-def test_versions_are_never_used_twice(stores: Stores, name: str) -> None:
-    """The same bytes, written again and again, get a new version each time (the ABA problem)."""
+def test_versions_never_repeat(stores: Stores, name: str) -> None:
+    """Rewriting the same bytes must not cause the ABA problem."""
     register = stores.client()
     version = register.swap(name, b"a", None)
     seen = [version]
@@ -226,42 +207,38 @@ def test_versions_are_never_used_twice(stores: Stores, name: str) -> None:
     assert all(register.swap(name, b"late", old) is None for old in seen[:-1])
 
 
-def test_versions_are_not_interchangeable(stores: Stores, name: str) -> None:
-    """The version of one cell opens no other."""
+def test_version_of_one_cell_is_invalid_for_another(stores: Stores, name: str) -> None:
     register = stores.client()
     one, other = register.swap(name, b"1", None), register.swap(name + " 2", b"1", None)
     assert one != other
     assert register.swap(name, b"2", other) is None
 
 
-@pytest.mark.parametrize("odd", ["Zürich ☃", "a b", "%2F/../x?y#z", "x" * 72, "é" * 36, "'; --", '"\\'])
-def test_unusual_names(stores: Stores, odd: str) -> None:
-    """Any printable name of up to 80 bytes names a cell of its own."""
-    register, name = stores.client(), uuid.uuid4().hex[:8] + odd
+@pytest.mark.parametrize("suffix", ["Zürich ☃", "a b", "%2F/../x?y#z", "x" * 72, "é" * 36, "'; --", '"\\'])
+def test_unusual_names_get_distinct_cells(stores: Stores, suffix: str) -> None:
+    register, name = stores.client(), uuid.uuid4().hex[:8] + suffix
     assert register.swap(name, b"mine", None) is not None
     assert register.read(name).data == b"mine"  # type: ignore[union-attr]
     assert register.read(name[:-1]) is None
 
 
 @pytest.mark.parametrize("data", [b"", b"x" * 1024, bytes(range(256)), b"\r\nEND\r\n"])
-def test_any_bytes(stores: Stores, name: str, data: bytes) -> None:
-    """Up to 1 KB of any bytes come back unchanged."""
+def test_arbitrary_bytes_round_trip(stores: Stores, name: str, data: bytes) -> None:
     register = stores.client()
     assert register.swap(name, data, None) is not None
     assert register.read(name).data == data  # type: ignore[union-attr]
 
 
 @pytest.mark.usefixtures("listed")
-def test_names(stores: Stores, name: str) -> None:
-    """A store lists the names that have a cell."""
+def test_names_lists_existing_cells(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     assert name not in list(two.names() or ())
     one.swap(name, b"", None)
     assert name in list(two.names() or ())
 
 
-def test_remove(stores: Stores, name: str) -> None:
-    """Only what is still as it was seen goes, and may be written anew. memcached removes by itself."""
+def test_remove_deletes_only_unchanged_cells(stores: Stores, name: str) -> None:
+    """memcached does not support removal, and relies on expiry instead."""
     one, two = stores.client(), stores.client()
     names = [f"{name} {number}" for number in range(stores.batch_size)]
     versions = one.swap_many([Swap(each, b"old", None) for each in names])
@@ -280,15 +257,13 @@ def test_remove(stores: Stores, name: str) -> None:
     assert two.remove([(names[-1], again)]) == 1
 
 
-def test_identity(stores: Stores, name: str) -> None:
-    """Two clients name the same store if they share their cells, and another one if they do not."""
+def test_identity_is_shared_by_clients_and_differs_between_stores(stores: Stores, name: str) -> None:
     one, two, other = stores.client(), stores.client(), stores.other()
     assert one.identity() == two.identity() == one.identity()
     assert one.identity() != other.identity()
 
 
-def test_shard(stores: Stores, name: str) -> None:
-    """The shard of a name is the same for everybody, keeps that name's cell, and is its own shard."""
+def test_shard_holds_the_cell_and_is_its_own_shard(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     assert one.swap(name, b"here", None) is not None
     shard = two.shard(name)
@@ -297,13 +272,11 @@ def test_shard(stores: Stores, name: str) -> None:
 
 
 @each_store(lambda kind: kind.shared, "sharded")
-def test_remembers(stores: Stores) -> None:
-    """No store claims to remember longer than it exists."""
+def test_store_does_not_remember_longer_than_it_has_existed(stores: Stores) -> None:
     assert not stores.client().remembers(10**9)
 
 
-def test_close(stores: Stores, name: str) -> None:
-    """A register that was closed opens again, and closing it twice does no harm."""
+def test_close_is_idempotent_and_the_register_reopens(stores: Stores, name: str) -> None:
     register = stores.client()
     register.close()
     register.swap(name, b"kept", None)
@@ -312,8 +285,7 @@ def test_close(stores: Stores, name: str) -> None:
     assert register.read(name).data == b"kept"  # type: ignore[union-attr]
 
 
-def test_fork(stores: Stores, name: str) -> None:
-    """A forked child and its parent can both go on using the register that they have in common."""
+def test_parent_and_child_can_use_a_register_after_fork(stores: Stores, name: str) -> None:
     register = stores.client()
     version = register.swap(name, b"parent", None)
 
@@ -325,13 +297,13 @@ def test_fork(stores: Stores, name: str) -> None:
     assert register.swap(name, b"parent again", version) is not None
 
 
-def test_a_child_that_closes_all_files(stores: Stores, name: str) -> None:
-    """Daemons do. The numbers of our connections soon belong to files of theirs, which we must not close."""
+def test_register_leaves_reused_file_descriptors_alone_in_a_child(stores: Stores, name: str) -> None:
+    """A daemonizing child closes all files, so the numbers of our sockets get reused."""
     register = stores.client()
     register.read(name)
 
     def child() -> bool:
-        gc.collect()  # what earlier tests have left would close files, too
+        gc.collect()  # garbage from earlier tests would close files, too
         os.closerange(3, 1024)
         files = [os.open(os.devnull, os.O_RDONLY) for _ in range(200)]
         register.read(name)
@@ -341,8 +313,7 @@ def test_a_child_that_closes_all_files(stores: Stores, name: str) -> None:
     assert in_fork(child)
 
 
-def test_fork_while_busy(stores: Stores, name: str) -> None:
-    """A child that is forked while other threads use the register is locked out by none of their locks, ever."""
+def test_child_forked_during_concurrent_use_inherits_no_held_lock(stores: Stores, name: str) -> None:
     register, stop = stores.client(), threading.Event()
     register.swap(name, b"", None)
 
@@ -356,7 +327,7 @@ def test_fork_while_busy(stores: Stores, name: str) -> None:
         return until(swaps)
 
     def swaps() -> bool:
-        with contextlib.suppress(StoreUnavailable):  # a lock of another process, which passes
+        with contextlib.suppress(StoreUnavailable):  # another process may briefly hold a lock
             cell = register.read(name)
             return cell is not None and register.swap(name, b"", cell.version) is not None
         return False
@@ -373,7 +344,6 @@ def test_fork_while_busy(stores: Stores, name: str) -> None:
 
 
 def test_threads_lose_no_update(stores: Stores, name: str) -> None:
-    """N threads that each add 1 M times, half of them on one shared client, end at N times M."""
     shared = stores.client()
     clients = [shared if number % 2 else stores.client() for number in range(WORKERS)]
     threads = [threading.Thread(target=increment, args=(client, name, TIMES)) for client in clients]
@@ -386,7 +356,6 @@ def test_threads_lose_no_update(stores: Stores, name: str) -> None:
 
 @each_store(lambda kind: kind.shared)
 def test_processes_lose_no_update(stores: Stores, name: str) -> None:
-    """N processes that each add 1 M times end at N times M."""
 
     def count() -> bool:
         increment(stores.client(), name, TIMES)
@@ -397,8 +366,7 @@ def test_processes_lose_no_update(stores: Stores, name: str) -> None:
     assert total(stores.client().read(name)) == WORKERS * TIMES
 
 
-def test_a_version_says_in_which_generation_it_was_read_or_written(stores: Stores, name: str) -> None:
-    """The same for all who use the store, and something that a record has room for; "" if it brings nothing back."""
+def test_generation_is_short_and_the_same_for_all_clients(stores: Stores, name: str) -> None:
     one, another = stores.client(), stores.client()
     written = one.swap(name, b"first", None)
     read = another.read(name)

@@ -1,4 +1,4 @@
-"""What released versions have written into a store is continued there."""
+"""Data written by earlier releases stays usable in every store."""
 
 import contextlib
 import json
@@ -37,8 +37,7 @@ os._exit(0)
     + [pytest.param(commit, *each.values, marks=each.marks) for commit in LATER for each in released_kinds()],
     indirect=["stores"],
 )
-def test_a_lease_of_a_released_version(stores: Stores, tmp_path: Path, commit: str) -> None:
-    """One that was handed over is free at once, with its note; one whose holder has died is soon. Fences grow."""
+def test_lease_of_an_earlier_release_keeps_its_note_and_fencing_order(stores: Stores, tmp_path: Path, commit) -> None:
     first, second, identity = json.loads(run_released(commit, LEAD, stores.url, folder=tmp_path))
     register = stores.client()
     assert register.identity() == identity
@@ -64,10 +63,9 @@ with psycopg.connect(sys.argv[1]) as connection:
 
 @pytest.mark.one_process("postgresql")
 @pytest.mark.parametrize("commit", RELEASED)
-def test_a_fence_table_of_a_released_version(
+def test_fence_table_of_an_earlier_release_rejects_stale_tokens(
     server_of: Callable[[str], PostgreSQLServer], tmp_path: Path, commit: str
 ) -> None:
-    """It goes on refusing what is smaller than the largest fence that was there."""
     port, table = server_of("postgresql").port, f"fences_{commit}"
     where = f"host=127.0.0.1 port={port} user=postgres dbname=postgres"
     run_released(commit, GUARD, where, table, folder=tmp_path)

@@ -1,26 +1,23 @@
-"""The rules of a quorum of servers that forget: explored exhaustively in small worlds, at random in large ones.
+"""A model checker for the quorum protocol: exhaustive in small worlds, randomized in large ones.
 
     .venv/bin/python -m tests.quorum
 
-`make simulate` does this too. It runs the generators of `election/stores/quorum/rules.py`. Each request is a message
-that lands at any time or never, and whose answer may be late. What servers have accepted is noted apart from what
-processes believe. What must hold is said in docs/proof.md, and is verified at each step:
+`make simulate` runs it too. It drives the generators in `election/stores/quorum/rules.py`. A request may be delivered
+at any time or never, and its response may be late. The checker tracks what servers really accepted separately from
+what processes believe, and verifies the invariants of docs/proof.md after every step:
 
-- One ballot of a lineage has one value. Each chosen value was proposed over the one chosen before it. So of two swaps
-  over one version at most one is chosen.
-- What a look or a swap returns was accepted by a majority, and is not older than what was chosen before it began. What
-  is refused is never accepted by anybody. A lineage that was replaced does not come back.
-- If no more than F servers forget, the register is there in every state. In quiet it is soon on all servers.
-- A lineage that began on blank servers follows no value that all its servers still remember.
+- A ballot in a lineage has one value, and each chosen value was proposed over the previously chosen one. So at most one
+  of two swaps on the same version is chosen.
+- A version returned by a read or swap was accepted by a majority, and is no older than what was chosen before the call
+  started. No server ever accepts a refused swap. A replaced lineage never comes back.
+- If at most F servers lose data, the register always exists, and it reaches all servers once the faults stop.
+- A lineage marked as first never follows a value that all of its servers still hold.
 
-**All interleavings** of small worlds are tried, with 3 servers and 2 to 4 threads that do 2 to 5 operations. (Of the
-largest worlds only the first million states, unless you ask for more.) Messages that only a thread's later steps could
-notice are not told apart. One of these worlds begins in the middle: three processes create the register at the same
-time, and one of them has lost server B to another. **At random** there are 3 or 5 servers, up to 8 threads of 4
-processes that share versions, and 2,000 moves in each world.
+**Small worlds** have 3 servers and 2 to 4 threads running 2 to 5 operations, and every interleaving is explored, up to
+a million states by default. States that differ only in obsolete messages are merged. **Large worlds** have 3 or 5
+servers and up to 8 threads in 4 processes that share versions, and run for 2,000 random moves each.
 
-**Each rule is broken on purpose** (`breakages`). Chance did not notice some of these in 400,000 moves each. Three of
-them take one server that forgets and two or three late messages, in one order. The proof led to these runs, and
-`test_quorum_rules.py` tells each step by step: harmless with the rule, and an old value after a new one without it. The
-others are not needed for the promise, or were never met.
+**Each rule is broken on purpose** in `breakages.py`. Random search missed some breakages in 400,000 moves. Three of
+those need one data loss and two or three late messages in a specific order, and `test_quorum_rules.py` scripts these
+runs. The remaining rules are either not needed for safety, or have no known counterexample.
 """

@@ -1,4 +1,4 @@
-"""Each rule of the quorum, broken on purpose: to show that the explorer would see it."""
+"""Deliberately broken variants of each quorum rule, to show that the model checker catches them."""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -10,9 +10,9 @@ from election.stores.quorum import rules
 from election.stores.quorum.cells import NEVER, Acceptor, Ballot, NoChoice, Read, Sight, Write
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 from tests.quorum import world
-from tests.quorum.explore import LENGTH, Large, LeftBehind, Small, explore
+from tests.quorum.explore import STEPS_PER_WORLD, LargeWorld, LeftBehind, SmallWorld, explore
 from tests.quorum.small import ALONE, BOTH, OVERTAKEN, THREE
-from tests.quorum.world import Broken, World
+from tests.quorum.world import InvariantViolation, World
 
 _choice, _seen, _repaired, _propose, _accept = (
     rules._choice, rules._seen, rules._repaired, rules._propose, rules._accept,
@@ -22,21 +22,21 @@ _judge, _find_room = rules.judge, rules._find_room
 
 @dataclass(frozen=True)
 class Breakage:
-    """What is done; where it shows, and within how many states or steps.
+    """A set of patches that breaks one rule, and the number of states or steps `within` which it must be caught.
 
-    `where` is a small world, or the seed of the first of a number of large ones.
+    `where` is a small world, or the first seed for a series of large ones.
     """
 
     what: str
     within: int
     patches: tuple[tuple[Any, str, Any], ...] = field(repr=False)
-    where: Small | int = 0
+    where: SmallWorld | int = 0
 
     @contextlib.contextmanager
     def __call__(self) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
-            for place, name, instead in self.patches:
-                stack.enter_context(patch.object(place, name, instead))
+            for place, name, replacement in self.patches:
+                stack.enter_context(patch.object(place, name, replacement))
             world.play.cache_clear()
             try:
                 yield
@@ -48,9 +48,9 @@ class Breakage:
 
 
 def count_until_caught(breakage: Breakage, limit: int) -> int | None:
-    """Return after how many states or steps a breakage is seen; None if it is not within the limit.
+    """Return the states or steps needed to catch a breakage, or None if it is not caught within `limit`.
 
-    What is not expected to be seen counts only if it breaks a promise, not if it leaves a server behind.
+    For breakages that are not expected to be caught, only safety violations count, not `LeftBehind`.
     """
     count, seed = 0, breakage.where
 
@@ -60,20 +60,20 @@ def count_until_caught(breakage: Breakage, limit: int) -> int | None:
 
     with breakage():
         try:
-            if isinstance(seed, Small):
+            if isinstance(seed, SmallWorld):
                 explore(seed, limit, see)
                 return None
             while count < limit:
-                large = Large(seed)
+                large = LargeWorld(seed)
                 try:
-                    large.run(LENGTH)
+                    large.run(STEPS_PER_WORLD)
                 except LeftBehind:
                     if breakage.within:
                         raise
                 finally:
                     count += large.steps
                 seed += 1
-        except (Broken, AssertionError):
+        except (InvariantViolation, AssertionError):
             return max(count, 1)
     return None
 
@@ -88,7 +88,7 @@ def without_lineages(sights: dict[int, Sight], members: Sequence[int]) -> bool:
 
 
 def one_way(sights: dict[int, Sight], members: Sequence[int]) -> bool:
-    """Only the highest one is asked whom it knows."""
+    """Checks `seen` only on the cell with the highest ballot."""
     cells = {n: cell for n in members if (cell := sights[n].cell)}
     top = max(cells.values(), key=lambda cell: cell.accepted)
     return all(top.seen[n] == other.incarnation and other.lineage == top.lineage for n, other in cells.items())
@@ -117,7 +117,7 @@ def keep_all_incarnations(setup: Setup, value: bytes) -> Any:
         Write(w.cell._replace(incarnation=s.cell.incarnation), w.expected) if w and s.cell else w
         for w, s in zip(step.requests, sights, strict=True)
     )
-    # As `create` goes on, with these instead.
+    # The rest of `create`, with the modified writes.
     answers = yield Round(takes, step.enough)
     taken = rules._written(takes, answers)
     if len(taken) < setup.needed:
@@ -130,12 +130,12 @@ _create = rules.create
 
 
 def _holds(step: Round) -> bool:
-    """Return whether these writes of a create keep what is accepted in the cells."""
+    """Return whether this round of `create` is the hold phase, which preserves accepted values."""
     return any(isinstance(w, Write) and w.cell.accepted != NEVER for w in step.requests)
 
 
-def create_at_once(setup: Setup, value: bytes) -> Any:
-    """Taking what was read, although others may have written into it meanwhile: no cell is held."""
+def create_without_hold(setup: Setup, value: bytes) -> Any:
+    """Skips the hold phase."""
     work = _create(setup, value)
     sights = list((yield next(work)))
     try:
@@ -149,8 +149,8 @@ def create_at_once(setup: Setup, value: bytes) -> Any:
         return end.value
 
 
-def create_with_a_few(setup: Setup, value: bytes) -> Any:
-    """A majority of what is to be held is enough."""
+def create_holding_a_majority(setup: Setup, value: bytes) -> Any:
+    """Holds only a majority of the cells."""
     work = _create(setup, value)
     sights = list((yield next(work)))
     try:
@@ -160,7 +160,7 @@ def create_with_a_few(setup: Setup, value: bytes) -> Any:
             held = rules._written(step.requests, answers)
             if len(held) < setup.needed:
                 return Outcome.REFUSED
-            # What could not be held is never found as it was read, so its take is refused.
+            # Give unheld cells an impossible version, so that taking them is refused.
             step = work.send(
                 [
                     a if n in held or r is None else (-1, -1)
@@ -210,7 +210,7 @@ def lost_by_few(sights: Sequence[Any], configuration: str) -> Any:
 
 
 def take_what_was_read(setup: Setup, value: bytes, sights: Any, state: Choice) -> Any:
-    """Accepting at once on the versions that were read."""
+    """Skips the promise phase."""
     top = max(max(cell.promised, cell.accepted) for _, cell in state.cells.values() if cell)
     return _accept(setup, Ballot(top.round + 1, setup.proposer), value, state.cells, _seen(sights, state))
 
@@ -241,7 +241,7 @@ def accept_a_few(setup: Setup, value: bytes, sights: Any, state: Choice) -> Any:
 
 
 def promise_nothing(setup: Setup, ballot: Ballot, value: bytes, prepared: Any, seen: Any) -> Any:
-    """Accepts that promise nothing, and whose author takes its next ballot all the same."""
+    """Accepts do not reserve the next ballot, but the proposer still uses it."""
     following = Ballot(ballot.round + 1, setup.proposer)
     requests = tuple(
         Write(s.cell._replace(promised=ballot, accepted=ballot, seen=seen, value=value), s.version) if s else None
@@ -297,8 +297,8 @@ def swap_above_promised(setup: Setup, value: bytes, expected: Version) -> Any:
     return (yield from rules._propose(setup, value, sights, state))
 
 
-def swap_telling_more(setup: Setup, value: bytes, expected: Version) -> Any:
-    """One round on what has promised the ballot, which tells of all incarnations that are known by now."""
+def swap_with_newer_seen(setup: Setup, value: bytes, expected: Version) -> Any:
+    """A one-round swap that carries incarnations learned after its promise."""
     sights = expected.sights()
     state = rules.judge(sights, setup.configuration)
     if expected.promised and isinstance(state, Choice):
@@ -310,7 +310,7 @@ def swap_telling_more(setup: Setup, value: bytes, expected: Version) -> Any:
 
 
 def look_once(setup: Setup) -> Any:
-    """What a look finds counts as settled."""
+    """Treats any value as settled."""
     requests = (Read(),) * setup.servers
     answers = yield Round(requests, lambda answers: isinstance(rules.judge(answers, setup.configuration), Choice))
     state = rules.judge(answers, setup.configuration)
@@ -320,7 +320,7 @@ def look_once(setup: Setup) -> Any:
 
 
 def repaired_counts(setup: Setup, state: Choice, known: Any, number: int, sight: Any) -> Any:
-    """A server that forgot is given the incarnation that the others know."""
+    """Gives a server that lost its cell its old incarnation back."""
     write = _repaired(setup, state, known, number, sight)
     top = max((cell for _, cell in state.cells.values() if cell), key=lambda cell: cell.accepted)
     if write and top.seen[number] and not (sight.cell and sight.cell.lineage == state.lineage):
@@ -329,7 +329,7 @@ def repaired_counts(setup: Setup, state: Choice, known: Any, number: int, sight:
 
 
 def repair_overwrites(setup: Setup, state: Choice, known: Any, number: int, sight: Any) -> Any:
-    """A repair that puts its value over a later one."""
+    """Repairs over a newer value."""
     cell = sight.cell if isinstance(sight, Sight) else None
     if cell and cell.lineage == state.lineage and cell.accepted > state.ballot:
         lower = cell._replace(accepted=Ballot(0, "0"))
@@ -339,7 +339,7 @@ def repair_overwrites(setup: Setup, state: Choice, known: Any, number: int, sigh
 
 
 def repair_unsettled(setup: Setup, chosen: Version) -> Any:
-    """A repair of whatever is found, chosen or not."""
+    """Repairs with a value that may not be chosen."""
     sights = list((yield Round((Read(),) * setup.servers, lambda answers: rules.SILENT not in answers)))
     state = rules.judge(sights, setup.configuration)
     if not isinstance(state, Choice):
@@ -359,7 +359,7 @@ def _has(sight: Any, state: Choice) -> bool:
 
 
 def repair_promised(setup: Setup, chosen: Version) -> Any:
-    """What a repair returns may still be renewed in one round."""
+    """Keeps the reserved ballot after a repair."""
     found = yield from _repair(setup, chosen)
     return replace(found, promised=chosen.promised)
 
@@ -368,7 +368,7 @@ _repair = rules.repair
 
 
 def repair_without_a_look(setup: Setup, chosen: Version) -> Any:
-    """A repair of what was chosen once, without looking whether the register has gone on."""
+    """Repairs without checking whether the register has changed."""
     sights = chosen.sights()
     state = rules.judge(sights, setup.configuration)
     if not isinstance(state, Choice) or not state.settled or state.ballot != chosen.ballot:
@@ -412,8 +412,8 @@ def ballot_above_accepted(setup: Setup, value: bytes, sights: Any, state: Choice
     return (yield from _accept(setup, ballot, value, prepared, _seen(sights, state)))
 
 
-def settle_lately(setup: Setup, sights: Any) -> Any:
-    """What comes late into the list that a look has made changes what is accepted."""
+def settle_with_late_responses(setup: Setup, sights: Any) -> Any:
+    """Lets late responses change what is proposed."""
     state = rules.judge(sights, setup.configuration)
     if not isinstance(state, Choice):
         return Outcome.REFUSED
@@ -421,7 +421,7 @@ def settle_lately(setup: Setup, sights: Any) -> Any:
 
 
 def seen_in_retrospect(sights: Sequence[Any], state: Choice) -> tuple[str, ...]:
-    """What was known before stays, for servers that have answered too."""
+    """Never updates `seen`."""
     top = max((cell for _, cell in state.cells.values() if cell), key=lambda cell: cell.accepted)
     return top.seen
 
@@ -441,30 +441,24 @@ def always_first(sights: Sequence[Any], needed: int) -> Any:
 
 
 REPAIRED_COUNTS = Breakage(
-    "a server that forgot counts as soon as it is repaired", 5_000, ((rules, "_repaired", repaired_counts),), 6
+    "a wiped server counts as soon as it is repaired", 5_000, ((rules, "_repaired", repaired_counts),), 6
 )
-PROMISE_MORE = Breakage(
-    "a promise also says whom its proposer knows", 20_000, ((rules, "_propose", prepare_updates_seen),), 4044
-)
-"""Met once in some thousand worlds, so that `test_quorum_rules.py` tells it by hand too."""
+PROMISE_MORE = Breakage("a promise also updates seen", 20_000, ((rules, "_propose", prepare_updates_seen),), 4044)
+"""Occurs once in several thousand worlds, so `test_quorum_rules.py` also scripts it."""
 
 CAUGHT = (
     PROMISE_MORE,
     REPAIRED_COUNTS,
     Breakage("incarnations are not compared", 20_000, ((rules, "is_consistent", without_incarnations),)),
-    Breakage("only the highest cell is asked whom it knows", 20_000, ((rules, "is_consistent", one_way),), 230),
-    Breakage("a create writes over a register that is there", 5_000, ((rules, "create", create_anyway),), ALONE),
+    Breakage("only the highest cell's seen is checked", 20_000, ((rules, "is_consistent", one_way),), 230),
+    Breakage("a create overwrites an existing register", 5_000, ((rules, "create", create_anyway),), ALONE),
     Breakage("a minority decides that a register is lost", 5_000, ((rules, "judge", lost_by_few),), BOTH),
-    Breakage("a create takes what it has not held", 5_000, ((rules, "create", create_at_once),), THREE),
+    Breakage("a create skips the hold phase", 5_000, ((rules, "create", create_without_hold),), THREE),
+    Breakage("a create holds only a majority", 5_000, ((rules, "create", create_holding_a_majority),), THREE),
+    Breakage("values are accepted without a promise", 5_000, ((rules, "_propose", take_what_was_read),)),
+    Breakage("a minority of promises is enough", 5_000, ((rules, "_propose", accept_a_few),)),
     Breakage(
-        "a create holds a majority, and not all that it has read", 5_000, ((rules, "create", create_with_a_few),), THREE
-    ),
-    Breakage(
-        "values are accepted on what was read, without a promise", 5_000, ((rules, "_propose", take_what_was_read),)
-    ),
-    Breakage("a few promises are enough", 5_000, ((rules, "_propose", accept_a_few),)),
-    Breakage(
-        "accepts promise nothing, and the next ballot is used all the same",
+        "the next ballot is used without being reserved",
         20_000,
         ((rules, "_accept", promise_nothing), (rules, "swap", swap_unpromised)),
     ),
@@ -473,10 +467,10 @@ CAUGHT = (
         "a ballot above the promised one is used without a promise", 5_000, ((rules, "swap", swap_above_promised),)
     ),
     Breakage("a new ballot is not above what was promised", 20_000, ((rules, "_propose", ballot_above_accepted),)),
-    Breakage("what a look finds counts as settled", 5_000, ((rules, "look", look_once),)),
+    Breakage("any value read counts as settled", 5_000, ((rules, "look", look_once),)),
     Breakage("the lowest ballot is the state", 5_000, ((rules, "_choice", lowest),)),
-    Breakage("a repair copies what is not chosen yet", 5_000, ((rules, "repair", repair_unsettled),)),
-    Breakage("a server that forgot is never known again", 20_000, ((rules, "_seen", seen_in_retrospect),)),
+    Breakage("a repair copies an unchosen value", 5_000, ((rules, "repair", repair_unsettled),)),
+    Breakage("seen is never updated", 20_000, ((rules, "_seen", seen_in_retrospect),)),
     Breakage("versions are compared over a restart", 20_000, ((World, "comparable", True),), 169),
     Breakage(
         "a write that was overtaken counts as refused",
@@ -485,13 +479,13 @@ CAUGHT = (
         OVERTAKEN,
     ),
     Breakage(
-        "a write that was overtaken has the version of what is there now",
+        "a write that was overtaken gets the current version",
         5_000,
         ((World, "overtaken", staticmethod(lambda version: version)),),
     ),
-    Breakage("what may have been written counts as refused", 5_000, ((rules, "_outcome", unknown_is_refused),)),
+    Breakage("an unknown outcome counts as refused", 5_000, ((rules, "_outcome", unknown_is_refused),)),
     Breakage(
-        "every lineage counts as one that began on blank servers",
+        "every lineage counts as the first",
         20_000,
         ((rules, "_find_room", always_first),),
         105,
@@ -500,9 +494,9 @@ CAUGHT = (
 
 BY_HAND = (
     Breakage(
-        "a renewal in one round tells of what was read after its promise",
+        "a one-round renewal carries incarnations read after its promise",
         0,
-        ((rules, "repair", repair_promised), (rules, "swap", swap_telling_more)),
+        ((rules, "repair", repair_promised), (rules, "swap", swap_with_newer_seen)),
     ),
     Breakage(
         "a cell keeps its incarnation when it changes its lineage",
@@ -511,22 +505,22 @@ BY_HAND = (
     ),
     Breakage("a create names incarnations that a server has not had yet", 0, ((rules, "create", create_in_one_round),)),
 )
-"""What chance has not met in 400,000 steps. `test_quorum_rules.py` tells the run that meets it."""
+"""Missed by random search in 400,000 steps. `test_quorum_rules.py` scripts a run that catches each."""
 
 NEVER_CAUGHT = (
-    # Not needed: an incarnation belongs to one lineage, so cells that know each other are of one lineage.
+    # Not needed for safety: an incarnation belongs to one lineage, so matching incarnations imply a shared lineage.
     Breakage("lineages are not compared", 0, ((rules, "is_consistent", without_lineages),)),
-    # Not needed: a cell is held before it is taken, so nothing that was chosen is taken. The rule lets a create go on
-    # with a majority, where it would otherwise need all servers that answered.
+    # Not needed for safety: the hold phase already protects chosen values. The rule lets a create succeed with a
+    # majority instead of every server that responded.
+    Breakage("a create takes used cells although enough are unused", 0, ((rules, "_find_room", take_all),)),
+    # A read finds the highest ballot in the consistent set, so any later ballot is in a cell that does not count.
+    Breakage("a repair overwrites a later ballot", 0, ((rules, "_repaired", repair_overwrites),)),
+    # At worst this loses a newly created register, which data loss can do too. No invariant is violated.
     Breakage(
-        "a create takes what another has just made, although there is room", 0, ((rules, "_find_room", take_all),)
+        "a repair does not check whether the register has changed", 0, ((rules, "repair", repair_without_a_look),)
     ),
-    # A look finds the highest ballot of all cells that know each other. What is later is in a cell that does not count.
-    Breakage("a repair overwrites what is later", 0, ((rules, "_repaired", repair_overwrites),)),
-    # It costs at most a register that was just created, as a server that forgets does. No promise is broken.
-    Breakage("a repair does not look whether the register has gone on", 0, ((rules, "repair", repair_without_a_look),)),
-    # An incarnation that came too late is of a server that has forgotten more than what is proposed here knows of.
-    # The proof needs the rule; the run that would show it has not been met.
-    Breakage("what comes late changes what a settle accepts", 0, ((rules, "settle", settle_lately),)),
+    # A late response may reveal an incarnation newer than the proposal. The proof needs this rule, but no
+    # counterexample is known.
+    Breakage("late responses change what a settle accepts", 0, ((rules, "settle", settle_with_late_responses),)),
 )
 __all__ = ["BY_HAND", "CAUGHT", "NEVER_CAUGHT", "PROMISE_MORE", "REPAIRED_COUNTS", "Breakage", "count_until_caught"]

@@ -1,4 +1,4 @@
-"""Who chooses the moves: all of them, one after the other, or one at random."""
+"""Search strategies: exhaustive for small worlds, randomized for large ones."""
 
 import random
 from collections.abc import Callable
@@ -7,55 +7,54 @@ from typing import Any
 
 from election.stores.quorum.cells import NoChoice, Write
 from election.stores.quorum.rules import Choice, majority
-from tests.quorum.world import Broken, Memory, World
+from tests.quorum.world import InvariantViolation, Memory, World
 
 ACTS = ("look", "look", "look", "swap", "swap", "swap", "old", "create", "settle", "settle", "repair", "repair")
-LENGTH = 2_000
-"""How many steps a random world lasts."""
-LIMIT = 60
-"""How many messages are under way at most in a random world. Of more, one is lost."""
+STEPS_PER_WORLD = 2_000
+MAX_IN_FLIGHT = 60
+"""Beyond this many messages in flight, a random world starts dropping them."""
 
 
-class LeftBehind(Broken):
-    """In quiet a server still lacks the newest value. Nobody sees an old one."""
+class LeftBehind(InvariantViolation):
+    """A liveness failure: a server still lacks the newest value after the faults have stopped."""
 
 
 @dataclass(frozen=True)
-class Small:
-    """A small world: what its processes do, and how much goes wrong."""
+class SmallWorld:
+    """A small world: each thread's script, and a budget of faults."""
 
     name: str
     scripts: tuple[tuple[int, tuple[str, ...]], ...]
     begin: tuple[str, ...] = ()
-    """What process 0 did before, in quiet."""
+    """Operations that process 0 runs first, without faults."""
     blank: tuple[int, ...] = ()
-    """Which servers have forgotten it since."""
+    """Servers that lose their cell after that."""
     opening: tuple[tuple[int, tuple[int, ...]], ...] = ()
-    """Of which threads the requests have landed then, on which servers. Each goes on as soon as it may."""
+    """The first deliveries, as (thread, servers). Each thread continues as soon as it has enough responses."""
     timeouts: int = 1
-    hushes: int = 0
+    lost_responses: int = 0
     overtakes: int = 0
     forgets: int = 1
     forgetful: tuple[int, ...] = (0, 1, 2)
     kept: bool = False
-    """Whether so little goes wrong that the register must never be lost."""
-    unlost: bool = False
-    """The same, from the moment on when somebody knows that it was created."""
+    """Whether the register must never be lost."""
+    kept_once_created: bool = False
+    """Whether the register must never be lost once a process has seen it created."""
 
     @property
     def budget(self) -> dict[str, Any]:
-        """What `World.moves` must know."""
+        """The keyword arguments for `World.moves`."""
         return {
             "timeouts": self.timeouts,
-            "hushes": self.hushes,
+            "lost_responses": self.lost_responses,
             "overtakes": self.overtakes,
             "forgets": self.forgets,
             "servers": self.forgetful,
         }
 
     def may_not_be_lost(self, world: World) -> bool:
-        """Return whether the register must be there now."""
-        return self.kept or (self.unlost and bool(world.ended))
+        """Return whether the register must exist in this state."""
+        return self.kept or (self.kept_once_created and bool(world.ended))
 
     def build(self) -> World:
         world = World(3, list(self.scripts))
@@ -73,11 +72,11 @@ class Small:
         return world
 
 
-def explore(small: Small, limit: int = 10**9, each: Callable[[World], None] | None = None) -> tuple[int, bool]:
-    """Visit every state of a small world, or so many; return how many, and whether that was all.
+def explore(small: SmallWorld, limit: int = 10**9, each: Callable[[World], None] | None = None) -> tuple[int, bool]:
+    """Visit up to `limit` states of a small world. Return the count, and whether the search was exhaustive.
 
     Raises:
-        Broken: with the moves that led there.
+        Broken: An invariant was violated. The message lists the moves that led there.
     """
     budget = small.budget
     world = small.build()
@@ -96,9 +95,9 @@ def explore(small: Small, limit: int = 10**9, each: Callable[[World], None] | No
         try:
             following.do(move)
             if small.may_not_be_lost(following) and not isinstance(following.state(), Choice):
-                raise Broken(f"the register is {following.state()}")
-        except Broken as exc:
-            raise Broken(f"{small.name}: {exc}\n" + "\n".join(map(repr, [*path, move]))) from exc
+                raise InvariantViolation(f"the register is {following.state()}")
+        except InvariantViolation as exc:
+            raise InvariantViolation(f"{small.name}: {exc}\n" + "\n".join(map(repr, [*path, move]))) from exc
         key = hash(following.key())
         if key in seen:
             continue
@@ -112,28 +111,8 @@ def explore(small: Small, limit: int = 10**9, each: Callable[[World], None] | No
     return len(seen), True
 
 
-def wander(small: Small, seed: int, steps: int, each: Callable[[World], None] | None = None) -> int:
-    """Go through a small world at random, from its beginning to an end, again and again; return how many times.
-
-    Raises:
-        Broken: the promise was.
-    """
-    rng, walks = random.Random(seed), 0
-    while steps > 0:
-        world = small.build()
-        walks += 1
-        while moves := list(world.moves(**small.budget)):
-            world.do(rng.choice(moves))
-            steps -= 1
-            if each:
-                each(world)
-            if small.may_not_be_lost(world) and not isinstance(world.state(), Choice):
-                raise Broken(f"{small.name}: the register is {world.state()}")
-    return walks
-
-
-class Large:
-    """A large world, in which one move after the other is chosen at random, with its own mood."""
+class LargeWorld:
+    """A large world with random moves and randomly chosen fault rates."""
 
     def __init__(self, seed: int, *, kept: bool | None = None) -> None:
         self.rng = rng = random.Random(f"quorum {seed}")
@@ -152,24 +131,20 @@ class Large:
         self.forget = rng.choice([0.003, 0.01, 0.03, 0.06])
         self.slow = rng.choice([0.02, 0.1, 0.3])
         self.fresh = rng.choice([0.7, 0.9, 0.98])
-        self.patience = rng.choice([0.02, 0.1, 0.3])
+        self.timeout_rate = rng.choice([0.02, 0.1, 0.3])
         self.steps = 0
         if self.kept:
             self.world.run_alone(0, "create", "repair")
-        self.choose_fragile()
+        self.choose_forgetful()
 
-    def choose_fragile(self) -> None:
-        """Choose which servers forget from now on: some of them, more often, or all."""
+    def choose_forgetful(self) -> None:
+        """Choose the servers that may lose data from now on."""
         count = len(self.world.servers)
         many = count - majority(count) if self.kept else self.rng.choice([1, 2, count])
         self.forgetful = self.rng.sample(range(count), many)
 
-    def run(self, steps: int) -> "Large":
-        """Do so many moves.
-
-        Raises:
-            Broken: the promise was.
-        """
+    def run(self, steps: int) -> "LargeWorld":
+        """Make `steps` random moves. Raises `InvariantViolation` if an invariant is violated."""
         rng, world = self.rng, self.world
         for _ in range(steps):
             self.steps += 1
@@ -177,16 +152,16 @@ class Large:
             if chance < self.forget:
                 self.forget_one()
             elif chance < self.forget + 0.001:
-                self.quieten()
+                self.run_without_faults()
             else:
                 self.move()
             if self.kept and not isinstance(world.state(), Choice):
-                raise Broken(f"the register is {world.state()}")
-        self.quieten()
+                raise InvariantViolation(f"the register is {world.state()}")
+        self.run_without_faults()
         return self
 
     def forget_one(self) -> None:
-        """A server forgets, and what was sent to create its cell long ago may come just now."""
+        """Wipe a server, and sometimes deliver a long-delayed request that creates its cell."""
         rng, world = self.rng, self.world
         number = rng.choice(self.forgetful)
         restart = rng.random() < 0.3
@@ -204,26 +179,26 @@ class Large:
         running = [n for n, thread in enumerate(world.threads) if thread.job]
         if running and (rng.random() < 0.3 or not world.messages):
             number = rng.choice(running)
-            if world.is_enough(number) or rng.random() < self.patience:
+            if world.is_enough(number) or rng.random() < self.timeout_rate:
                 world.go(number)
                 return
         if world.replies and rng.random() < 0.2:
             world.deliver(rng.choice(list(world.replies)))
         elif world.messages:
             messages = list(world.messages)
-            # Mostly the latest ones. The others stay under way, and come when nobody expects them.
+            # Prefer recent messages, so that older ones arrive long after they were sent.
             message = rng.choice(messages[-6:] if rng.random() < self.fresh else messages)
-            if len(messages) > LIMIT:
+            if len(messages) > MAX_IN_FLIGHT:
                 del world.messages[rng.choice(messages[:-6])]
             elif isinstance(message.request, Write) and message in messages[-6:] and rng.random() < self.slow:
-                # It falls behind the others.
+                # Delay it behind all other messages.
                 del world.messages[message]
                 world.messages = {message: None, **world.messages}
             else:
                 world.land(message, silently=rng.random() < self.slow * 0.3)
 
-    def quieten(self) -> None:
-        """All goes well for a while: then the register is there, on all servers, and can be written."""
+    def run_without_faults(self) -> None:
+        """Run without faults, and verify that the register ends up writable and on every server."""
         world = self.world
         world.threads = [thread._replace(job=None, done=thread.done + bool(thread.job)) for thread in world.threads]
         helper = len(world.memory)
@@ -233,18 +208,18 @@ class Large:
                 world.run_alone(helper, *script)
         state = world.state()
         if not isinstance(state, Choice) or len(state.cells) < len(world.servers):
-            raise Broken(f"in quiet the register is not repaired: {state}")
+            raise InvariantViolation(f"the register was not repaired without faults: {state}")
         if any(sight.cell is None or sight.cell.accepted != state.ballot for sight in state.cells.values()):
-            raise LeftBehind(f"in quiet a server was left behind: {state}")
-        self.choose_fragile()
+            raise LeftBehind(f"a server was left behind without faults: {state}")
+        self.choose_forgetful()
 
 
-def run_large(steps: int, seed: int = 0, length: int = LENGTH) -> dict[str, int]:
-    """Run random worlds for so many steps; return how often which outcome was met."""
+def run_large(steps: int, seed: int = 0, length: int = STEPS_PER_WORLD) -> dict[str, int]:
+    """Run random worlds for `steps` steps in total, and return the count of each outcome."""
     totals = dict[str, int]()
     done = 0
     while done < steps:
-        large = Large(seed).run(min(length, steps - done))
+        large = LargeWorld(seed).run(min(length, steps - done))
         done += large.steps
         seed += 1
         for name, count in large.world.outcomes.items():

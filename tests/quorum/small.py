@@ -1,39 +1,41 @@
-"""The small worlds that are explored to the end."""
+"""The small worlds that are explored exhaustively."""
 
-from tests.quorum.explore import Small
+from tests.quorum.explore import SmallWorld
 
 A, B, C = range(3)
 
-ALONE = Small(
-    "a register that is there, and two that would create it",
+ALONE = SmallWorld(
+    "two clients try to create an existing register, then use it",
     ((0, ("create", "swap")), (1, ("create", "look"))),
     ("create",),
     timeouts=2,
     forgets=0,
     kept=True,
 )
-BOTH = Small(
-    "a register that is there, and two that do nothing but create it",
+BOTH = SmallWorld(
+    "two clients try to create an existing register",
     ((0, ("create",)), (1, ("create",))),
     ("create",),
     timeouts=2,
     forgets=0,
     kept=True,
 )
-"""A part of `ALONE`."""
-CREATORS = Small("two that create it", ((0, ("create",)), (1, ("create",))), timeouts=0, forgets=0, unlost=True)
-THREE = Small(
-    "three that create it",
+"""A subset of `ALONE`."""
+CREATORS = SmallWorld(
+    "two creators", ((0, ("create",)), (1, ("create",))), timeouts=0, forgets=0, kept_once_created=True
+)
+THREE = SmallWorld(
+    "three creators",
     ((0, ("create",)), (1, ("create",)), (2, ("create",))),
-    # The first is accepted by C alone, since the second has taken B from it. The third has not begun.
+    # Only C accepts the first creator's value, because the second has taken B. The third has not started.
     opening=((0, (A, B, C)), (0, (B, C)), (1, (A, B, C)), (1, (A, B)), (0, (C, B))),
     timeouts=0,
     forgets=0,
-    unlost=True,
+    kept_once_created=True,
 )
-RENEWALS = Small("a renewal, and a reader that settles it", ((0, ("swap",)), (1, ("look", "settle"))), ("create",))
-OVERTAKEN = Small(
-    "a renewal of which a write is overtaken, and a reader that settles it",
+RENEWALS = SmallWorld("a renewal, and a reader that settles it", ((0, ("swap",)), (1, ("look", "settle"))), ("create",))
+OVERTAKEN = SmallWorld(
+    "a renewal with an overtaken write, and a reader that settles it",
     ((0, ("swap",)), (1, ("look", "settle"))),
     ("create",),
     timeouts=0,
@@ -41,25 +43,25 @@ OVERTAKEN = Small(
     forgets=0,
     kept=True,
 )
-REPAIR = Small(
+REPAIR = SmallWorld(
     "a renewal with a repair, while another settles, and one server forgets",
     ((0, ("swap", "repair", "swap")), (1, ("look", "settle"))),
     ("create",),
     (2,),
 )
-RIVALS = Small(
-    "two that swap, the one with a version that it used before",
+RIVALS = SmallWorld(
+    "two swappers, one of which reuses an old version",
     ((0, ("swap", "old", "swap")), (1, ("look", "settle", "swap"))),
     ("create",),
 )
-CHANGED = Small(
-    "a repair that is late, and a create that fails",
+CHANGED = SmallWorld(
+    "a late repair and a failed create",
     ((0, ("swap",)), (0, ("repair",)), (1, ("create",)), (2, ("look",))),
     ("create",),
     timeouts=2,
     forgetful=(0,),
 )
-FIRST = Small("two that create it and go on", ((0, ("create", "swap")), (1, ("create", "look"))))
+FIRST = SmallWorld("two creators that then use the register", ((0, ("create", "swap")), (1, ("create", "look"))))
 
 SHORT = (ALONE, THREE, OVERTAKEN)
 LONG = (CREATORS, RENEWALS, REPAIR, RIVALS, CHANGED, FIRST)

@@ -1,27 +1,27 @@
-"""The quorum's rules in stories: one run each, whose order of events is written out."""
+"""The quorum rules, tested with scripted message orders."""
 
 import pytest
 
 from election.stores.quorum.cells import NEVER, Acceptor, Ballot, Moved, NoChoice, Sight, TooFew, decode, is_first
 from election.stores.quorum.rules import Choice, judge
 from tests.quorum.breakages import BY_HAND, PROMISE_MORE, REPAIRED_COUNTS, Breakage
-from tests.quorum.world import CONFIGURATION, Broken, World
+from tests.quorum.world import CONFIGURATION, InvariantViolation, World
 
 A, B, C = range(3)
 
 
-class Story(World):
-    """A world of three servers whose moves are told one by one."""
+class Scenario(World):
+    """A three-server world that is driven one move at a time."""
 
     def __init__(self, *scripts: tuple[str, ...]) -> None:
         super().__init__(3, list(enumerate(scripts)), eager=False)
 
-    def begin(self, thread: int) -> "Story":
+    def begin(self, thread: int) -> "Scenario":
         self.start(thread)
         return self
 
-    def at(self, thread: int, *servers: int, op: int | None = None) -> "Story":
-        """The oldest requests of this thread to these servers land, one after the other."""
+    def at(self, thread: int, *servers: int, op: int | None = None) -> "Scenario":
+        """Deliver the thread's oldest request to each of these servers, in order."""
         for server in servers:
             self.land(
                 next(
@@ -34,98 +34,98 @@ class Story(World):
             )
         return self
 
-    def lose(self, thread: int, *servers: int) -> "Story":
-        """The newest requests of this thread to these servers are never received."""
+    def lose(self, thread: int, *servers: int) -> "Scenario":
+        """Drop the thread's newest request to each of these servers."""
         for server in servers:
             del self.messages[[m for m in self.messages if m.place[0] == thread and m.server == server][-1]]
         return self
 
-    def on(self, thread: int) -> "Story":
+    def on(self, thread: int) -> "Scenario":
         self.go(thread)
         return self
 
 
-def create_late(story: Story) -> None:
-    """A create's request to C is late by long: it lands when C has forgotten what it was given later."""
-    # A and B begin the register; what is sent to C stays under way.
-    story.begin(0).at(0, A, B, C)
-    while story.threads[0].job:
-        story.at(0, A, B)
-        if story.threads[0].job:
-            story.on(0)
+def create_late(scenario: Scenario) -> None:
+    """A create's request reaches C only after C has been repaired and wiped again."""
+    # A and B create the register while the requests to C stay in flight.
+    scenario.begin(0).at(0, A, B, C)
+    while scenario.threads[0].job:
+        scenario.at(0, A, B)
+        if scenario.threads[0].job:
+            scenario.on(0)
     # C is repaired, and its new incarnation becomes known on A alone.
-    story.begin(0).at(0, A, B, op=1)
-    story.at(0, C, op=1).at(0, C, op=1)
-    story.begin(0).at(0, A, B, op=2).at(0, A, op=2).lose(0, B).on(0)
-    # Another one finds it there and on C, and finishes it on both.
-    story.begin(1).at(1, A, C).on(1).begin(1).at(1, A, C)
-    story.at(1, A, C)
-    assert isinstance(story.state(), Choice)
-    story.forget(C)
-    story.at(0, C, op=0)
-    # A is slow now: what do B and C say?
-    story.begin(1).at(1, B, C, op=2)
-    if story.is_enough(1):
-        story.on(1)
+    scenario.begin(0).at(0, A, B, op=1)
+    scenario.at(0, C, op=1).at(0, C, op=1)
+    scenario.begin(0).at(0, A, B, op=2).at(0, A, op=2).lose(0, B).on(0)
+    # Another client finds the write on A, and settles it on A and C.
+    scenario.begin(1).at(1, A, C).on(1).begin(1).at(1, A, C)
+    scenario.at(1, A, C)
+    assert isinstance(scenario.state(), Choice)
+    scenario.forget(C)
+    scenario.at(0, C, op=0)
+    # A is slow, so the next read depends on B and C.
+    scenario.begin(1).at(1, B, C, op=2)
+    if scenario.is_enough(1):
+        scenario.on(1)
 
 
-def change_and_back(story: Story) -> None:
-    """A server is taken by a create that fails, and then by the repair of a value that is not the newest."""
-    story.run_alone(0, "create")
+def change_and_back(scenario: Scenario) -> None:
+    """A failed create takes a server, which is then repaired with a stale value."""
+    scenario.run_alone(0, "create")
     # A repair reads A and B while they have the first value, and C much later.
-    story.begin(1).at(1, A, B, C).begin(1).at(1, A, B)
-    story.begin(0).at(0, A, C).lose(0, B).on(0)
-    story.forget(A)
-    # Somebody finds A empty and does not reach B: it holds both, but then takes C, and no more.
-    story.begin(2).at(2, A, C).on(2).at(2, A, C)
-    story.at(2, C).lose(2, A).on(2)
-    # Only now does C answer the repair, which then gives it the first value.
-    story.at(1, C)
-    if any(message.server == C and message.place[0] == 1 for message in story.messages):
-        story.at(1, C)
-    story.begin(3).at(3, B, C)
-    if story.is_enough(3):
-        story.on(3)
+    scenario.begin(1).at(1, A, B, C).begin(1).at(1, A, B)
+    scenario.begin(0).at(0, A, C).lose(0, B).on(0)
+    scenario.forget(A)
+    # A creator finds A empty and cannot reach B. It holds A and C, but manages to take only C.
+    scenario.begin(2).at(2, A, C).on(2).at(2, A, C)
+    scenario.at(2, C).lose(2, A).on(2)
+    # The repair now reads C, and writes the first value to it.
+    scenario.at(1, C)
+    if any(message.server == C and message.place[0] == 1 for message in scenario.messages):
+        scenario.at(1, C)
+    scenario.begin(3).at(3, B, C)
+    if scenario.is_enough(3):
+        scenario.on(3)
 
 
-def promise_more(story: Story) -> None:
-    """A server forgets the newest value and is given the one before by a late repair; then another one promises."""
-    story.run_alone(0, "create")
+def promise_more(scenario: Scenario) -> None:
+    """A wiped server gets a stale value from a late repair, and then another server makes a promise."""
+    scenario.run_alone(0, "create")
     # A repair reads A and C while they have the first value, and B much later.
-    story.begin(1).at(1, A, B, C).begin(1).at(1, A, C)
-    story.begin(0).at(0, A, B).lose(0, C).on(0)
-    story.forget(B)
-    story.at(1, B).at(1, B)
-    # Somebody reads all three and would settle what A has. Only C receives the promise.
-    story.begin(2).at(2, A, B, C).begin(2).at(2, C).lose(2, A).on(2)
-    story.begin(3).at(3, B, C)
-    if story.is_enough(3):
-        story.on(3)
+    scenario.begin(1).at(1, A, B, C).begin(1).at(1, A, C)
+    scenario.begin(0).at(0, A, B).lose(0, C).on(0)
+    scenario.forget(B)
+    scenario.at(1, B).at(1, B)
+    # A client reads all three and starts to settle A's value. Only C receives the promise request.
+    scenario.begin(2).at(2, A, B, C).begin(2).at(2, C).lose(2, A).on(2)
+    scenario.begin(3).at(3, B, C)
+    if scenario.is_enough(3):
+        scenario.on(3)
 
 
-def know_more(story: Story) -> None:
-    """A holder looks for what is to be repaired, is overtaken, and meets a server that forgot and was repaired."""
-    story.run_alone(0, "create")
-    # It and somebody else have read A and B, to repair C, while all have the first value.
-    story.begin(0).at(0, A, B)
-    story.begin(2).at(2, A, B, C).begin(2).at(2, A, B)
-    # A newer value is chosen on A and C, and C forgets it.
-    story.begin(1).at(1, A, B, C).begin(1).lose(1, B).at(1, A, C).on(1)
-    story.at(1, A, C)
-    story.forget(C)
-    # The repair that was late gives C the first value. The holder then reads that, and renews: B alone accepts.
-    story.at(2, C).at(2, C)
-    story.at(0, C)
-    story.begin(0).at(0, A, B)
-    while story.threads[0].job and any(m.place[0] == 0 and m.server == B for m in story.messages):
-        story.at(0, B)
-    # A is slow now: what do B and C say?
-    story.begin(3).at(3, B, C).on(3).begin(3)
-    while story.threads[3].job and any(m.place[0] == 3 and m.server != A for m in story.messages):
-        story.at(3, next(m.server for m in story.messages if m.place[0] == 3 and m.server != A))
+def know_more(scenario: Scenario) -> None:
+    """A holder's repair is overtaken by a newer write, and then reads a server that was wiped and repaired."""
+    scenario.run_alone(0, "create")
+    # The holder and another client both start a repair, and read the first value from A and B.
+    scenario.begin(0).at(0, A, B)
+    scenario.begin(2).at(2, A, B, C).begin(2).at(2, A, B)
+    # A newer value is chosen on A and C, and then C is wiped.
+    scenario.begin(1).at(1, A, B, C).begin(1).lose(1, B).at(1, A, C).on(1)
+    scenario.at(1, A, C)
+    scenario.forget(C)
+    # The late repair gives C the first value. The holder reads that and renews, which only B accepts.
+    scenario.at(2, C).at(2, C)
+    scenario.at(0, C)
+    scenario.begin(0).at(0, A, B)
+    while scenario.threads[0].job and any(m.place[0] == 0 and m.server == B for m in scenario.messages):
+        scenario.at(0, B)
+    # A is slow, so the next read depends on B and C.
+    scenario.begin(3).at(3, B, C).on(3).begin(3)
+    while scenario.threads[3].job and any(m.place[0] == 3 and m.server != A for m in scenario.messages):
+        scenario.at(3, next(m.server for m in scenario.messages if m.place[0] == 3 and m.server != A))
 
 
-STORIES = [
+SCENARIOS = [
     (know_more, (("repair", "swap"), ("look", "swap"), ("look", "repair"), ("look", "settle")), REPAIRED_COUNTS),
     (know_more, (("repair", "swap"), ("look", "swap"), ("look", "repair"), ("look", "settle")), BY_HAND[0]),
     (create_late, (("create", "repair", "swap"), ("look", "settle", "look")), BY_HAND[2]),
@@ -134,19 +134,18 @@ STORIES = [
 ]
 
 
-@pytest.mark.parametrize(("tell", "scripts", "breakage"), STORIES, ids=lambda x: getattr(x, "__name__", ""))
-def test_what_was_forgotten_does_not_count(
-    tell: object, scripts: tuple[tuple[str, ...], ...], breakage: Breakage
+@pytest.mark.parametrize(("play_scenario", "scripts", "breakage"), SCENARIOS, ids=lambda x: getattr(x, "__name__", ""))
+def test_scenario_returns_a_stale_value_only_with_the_rule_broken(
+    play_scenario: object, scripts: tuple[tuple[str, ...], ...], breakage: Breakage
 ) -> None:
-    """The run is harmless; with the broken rule it shows an old value after a new one."""
-    assert callable(tell)
-    tell(Story(*scripts))
-    with breakage(), pytest.raises(Broken, match=r"shown after|which it had not seen"):
-        tell(Story(*scripts))
+    assert callable(play_scenario)
+    play_scenario(Scenario(*scripts))
+    with breakage(), pytest.raises(InvariantViolation, match=r"shown after|which it had not seen"):
+        play_scenario(Scenario(*scripts))
 
 
 def cell(number: int, ballot: int, *seen: str, lineage: str = "f1", configuration: str = CONFIGURATION) -> Sight:
-    """A cell whose incarnation is its number's letter."""
+    """Build a cell whose incarnation is its server's letter."""
     accepted = Ballot(ballot, "p")
     return Sight((0, ballot), Acceptor(configuration, lineage, "abc"[number], accepted, accepted, seen, b"%d" % ballot))
 
@@ -155,8 +154,7 @@ BLANK = Sight(None, None)
 ALL = ("a", "b", "c")
 
 
-def test_the_highest_ballot_is_the_state_and_is_settled_once_a_majority_has_it() -> None:
-    """One server that has accepted more leaves open what was chosen."""
+def test_highest_ballot_wins_and_is_settled_by_a_majority() -> None:
     two, one = cell(A, 2, *ALL), [cell(B, 1, *ALL), cell(C, 1, *ALL)]
     contended = judge([two, *one], CONFIGURATION)
     assert isinstance(contended, Choice)
@@ -166,60 +164,53 @@ def test_the_highest_ballot_is_the_state_and_is_settled_once_a_majority_has_it()
     assert (settled.value, settled.settled) == (b"2", True)
 
 
-def test_a_server_counts_only_if_the_others_know_its_incarnation() -> None:
-    """What was repaired alone, and what is blank, are no majority with one that remembers."""
+def test_server_counts_only_if_the_others_know_its_incarnation() -> None:
     knows, repaired = cell(A, 2, "a", "b0", "c"), cell(B, 2, *ALL)
     assert isinstance(judge([knows, repaired, BLANK], CONFIGURATION), NoChoice)
     assert isinstance(judge([knows, repaired, cell(C, 1, "a", "b0", "c")], CONFIGURATION), Choice)
 
 
-def test_too_few_answers_decide_nothing_and_another_configuration_is_named() -> None:
-    """A majority of answers is needed even to say that nothing is there."""
+def test_minority_decides_nothing_and_foreign_configuration_is_reported() -> None:
     assert isinstance(judge([BLANK, BLANK, None], CONFIGURATION), NoChoice)
     assert isinstance(judge([cell(A, 1, *ALL), None, None], CONFIGURATION), TooFew)
     assert judge([BLANK, cell(B, 1, *ALL, configuration="other"), BLANK], CONFIGURATION) == Moved(B)
 
 
-def test_a_cell_that_knows_another_number_of_servers_is_nothing_of_ours() -> None:
-    """It counts as a cell that has forgotten."""
+def test_cell_for_a_different_quorum_size_counts_as_lost() -> None:
     odd = [cell(number, 1, "a", "b") for number in (A, B, C)]
     assert isinstance(judge(odd, CONFIGURATION), NoChoice)
 
 
-def test_of_two_that_create_at_once_one_has_it_and_the_others_cell_is_left_alone() -> None:
-    """The second finds what the first has accepted on A, and takes the two servers that have accepted nothing."""
-    story = Story(("create",), ("create",))
-    story.begin(0).at(0, A, B, C).at(0, A, B, C)
-    story.at(0, A).begin(1).at(1, A, B, C)
-    assert {message.server for message in story.messages if message.place[0] == 1} == {B, C}
-    story.at(0, B)
-    story.at(1, C, B)
-    assert story.outcomes == {"create refused": 1}
-    story.at(0, C) if story.threads[0].job else None
-    assert isinstance(story.state(), Choice)
+def test_second_creator_leaves_an_accepted_cell_alone() -> None:
+    scenario = Scenario(("create",), ("create",))
+    scenario.begin(0).at(0, A, B, C).at(0, A, B, C)
+    scenario.at(0, A).begin(1).at(1, A, B, C)
+    assert {message.server for message in scenario.messages if message.place[0] == 1} == {B, C}
+    scenario.at(0, B)
+    scenario.at(1, C, B)
+    assert scenario.outcomes == {"create refused": 1}
+    scenario.at(0, C) if scenario.threads[0].job else None
+    assert isinstance(scenario.state(), Choice)
 
 
-def test_a_lineage_says_whether_it_began_on_blank_servers() -> None:
-    """A majority must have been without a cell."""
-    story = Story(("create",), ("create", "look"))
-    story.run_alone(0, "create")
-    assert is_first(str(story.servers[A].sight.cell and story.servers[A].sight.cell.lineage))
-    story.forget(A)
-    story.servers[B] = story.servers[B]._replace(sight=Sight((0, 9), None))  # somebody wrote what nobody can read
-    story.run_alone(1, "create")
-    state = story.state()
+def test_lineage_is_first_only_if_a_majority_had_no_cell() -> None:
+    scenario = Scenario(("create",), ("create", "look"))
+    scenario.run_alone(0, "create")
+    assert is_first(str(scenario.servers[A].sight.cell and scenario.servers[A].sight.cell.lineage))
+    scenario.forget(A)
+    scenario.servers[B] = scenario.servers[B]._replace(sight=Sight((0, 9), None))  # foreign data
+    scenario.run_alone(1, "create")
+    state = scenario.state()
     assert isinstance(state, Choice)
     assert not is_first(state.lineage)
 
 
 @pytest.mark.parametrize("accepted", [NEVER, Ballot(7, "p1")])
-def test_a_cell_is_read_as_it_was_written(accepted: Ballot) -> None:
-    """Also one in which nothing is accepted yet, and whatever bytes the value has."""
+def test_cell_encoding_round_trips(accepted: Ballot) -> None:
     kept = Acceptor("c0", "f" + "0" * 32, "i" * 32, Ballot(8, "p1"), accepted, ("", "x", ""), b"a\nb\x00")
     assert decode(kept.encode()) == kept
 
 
 @pytest.mark.parametrize("data", [b"", b"q1", b'{"v":1}', b"q1 c l i 1.p 1.p a,b", b"q0 c l i 1.p 1.p a,b\nx"])
-def test_what_is_no_cell_is_nothing_of_ours(data: bytes) -> None:
-    """Whoever can write to a server can write anything there."""
+def test_foreign_data_decodes_to_none(data: bytes) -> None:
     assert decode(data) is None

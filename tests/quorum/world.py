@@ -1,7 +1,7 @@
-"""Servers that forget, processes that run the product's generators, and messages between them that land at any time.
+"""The model: servers that lose data, processes that run the real generators, and messages with arbitrary delays.
 
-A world is changed by moves, one at a time. Who chooses the moves, all of them or one at random, is in `explore.py`.
-What is true (who has accepted what) is noted apart from what the processes believe, and each outcome is held to it.
+A world changes one move at a time, and `explore.py` chooses the moves. The ground truth (which server accepted what) is
+tracked separately from what processes believe, and every outcome is checked against it.
 """
 
 import itertools
@@ -27,21 +27,21 @@ from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 
 CONFIGURATION = "c"
 NEEDS = {"swap": "version", "old": "version", "repair": "version", "settle": "sights"}
-"""What an operation needs that its process must have found before. Without it, it is passed over."""
+"""What a process must have obtained before it can run each operation. Otherwise the operation is skipped."""
 
 OVERTAKEN = (-1, -1)
-"""The version of a write over which somebody has written before the server was asked for it. No cell has this one."""
+"""The version of a write that was overwritten before its version was read. It matches no cell."""
 
 Place = tuple[int, int, int]
-"""A round: of which thread, of which of its operations, the how manieth."""
+"""Identifies a round: (thread, operation index, round index)."""
 
 
-class Broken(AssertionError):
-    """The promise was broken; the message says how."""
+class InvariantViolation(AssertionError):
+    """An invariant was violated."""
 
 
-class Kept(NamedTuple):
-    """A `Version` that a process keeps, as plain values; `source` is the round that its answers are of."""
+class StoredVersion(NamedTuple):
+    """An immutable copy of a process's `Version`. `source` is the round that its responses belong to."""
 
     source: Place | None
     lineage: str
@@ -52,16 +52,16 @@ class Kept(NamedTuple):
 
 
 class Memory(NamedTuple):
-    """What a process knows: its newest versions, the latest last, and the answers of a look that settled nothing."""
+    """A process's recent versions, oldest first, and the responses of its last unsettled read."""
 
-    versions: tuple[Kept, ...] = ()
+    versions: tuple[StoredVersion, ...] = ()
     sights: tuple[Place | None, tuple[Any, ...]] | None = None
     spent: frozenset[tuple[str, Ballot]] = frozenset()
-    """The promised ballots that a thread has taken. All copies of a version share theirs."""
+    """Reserved ballots that a thread has taken. This is shared by all copies of a version."""
 
 
 class Job(NamedTuple):
-    """An operation that runs, as the log of what its generator was sent, so that it can be run again."""
+    """A running operation, stored as a replayable log of the values sent to its generator."""
 
     kind: str
     arg: Any
@@ -71,7 +71,7 @@ class Job(NamedTuple):
 
 
 class Thread(NamedTuple):
-    """Runs one operation of its script after the other."""
+    """Runs the operations of its script in order."""
 
     process: int
     script: tuple[str, ...]
@@ -80,7 +80,7 @@ class Thread(NamedTuple):
 
 
 class Message(NamedTuple):
-    """A request under way."""
+    """A request in flight."""
 
     place: Place
     server: int
@@ -88,7 +88,7 @@ class Message(NamedTuple):
 
 
 class Reply(NamedTuple):
-    """An answer under way."""
+    """A response in flight."""
 
     place: Place
     server: int
@@ -96,7 +96,7 @@ class Reply(NamedTuple):
 
 
 class Server(NamedTuple):
-    """One server: how often it was started, how often it was written since, and its cell."""
+    """A server's restart count, its writes since the last restart, and its cell."""
 
     start: int = 0
     writes: int = 0
@@ -104,7 +104,7 @@ class Server(NamedTuple):
 
 
 class Proposal(NamedTuple):
-    """What is true of one (lineage, ballot)."""
+    """The ground truth about one (lineage, ballot)."""
 
     value: bytes
     kind: str
@@ -113,7 +113,7 @@ class Proposal(NamedTuple):
 
 
 class Step(NamedTuple):
-    """Where a generator is: at a round, or at its end; and which of the promised ballots it has left."""
+    """A generator's current round or final result, and the reserved ballots that it has not used."""
 
     round: Round | None
     result: Any
@@ -123,12 +123,12 @@ class Step(NamedTuple):
 
 @lru_cache(maxsize=200_000)
 def play(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any, log: tuple[Any, ...]) -> Step:
-    """Run an operation's generator from its beginning through its log."""
+    """Replay an operation's generator through its log."""
     words = itertools.count()
     setup = Setup(servers, CONFIGURATION, f"p{process}", lambda: f"{place[0]}x{place[1]}x{next(words)}")
     value = f"{place[0]}.{place[1]}".encode()
     version, known = None, None
-    if isinstance(arg, Kept):
+    if isinstance(arg, StoredVersion):
         known = list(arg.answers)
         version = Version(arg.lineage, arg.ballot, arg.requests, known, list(arg.promised))
     elif arg is not None:
@@ -163,19 +163,19 @@ def play(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any
         return Step(None, end.value, source, tuple(version.promised) if version else ())
 
 
-def keep(version: Version, source: Place | None) -> Kept:
-    return Kept(
+def keep(version: Version, source: Place | None) -> StoredVersion:
+    return StoredVersion(
         source, version.lineage, version.ballot, version.requests, tuple(version.answers), tuple(version.promised)
     )
 
 
 class World:
-    """The state of everything, and the moves that change it."""
+    """The state of the whole system, and the moves that change it."""
 
     comparable = False
-    """Whether a version means anything after a restart."""
+    """Whether versions wrongly stay valid across a restart."""
     overtaken = staticmethod(lambda _: OVERTAKEN)
-    """Returns the answer to a write that was overtaken, from the version that the cell has now."""
+    """Maps a cell's current version to the response for an overtaken write."""
 
     def __init__(self, servers: int, scripts: list[tuple[int, tuple[str, ...]]], *, eager: bool = True) -> None:
         self.servers = [Server()] * servers
@@ -185,15 +185,15 @@ class World:
         self.messages = dict[Message, None]()
         self.replies = dict[Reply, None]()
         self.eager = eager
-        """Whether operations begin as soon as they can, and what comes too late to be awaited is not answered."""
-        self.forgets = self.hushes = self.timeouts = self.overtakes = 0
-        # What is true.
+        """Whether to start operations immediately and drop late responses, which shrinks the state space."""
+        self.forgets = self.lost_responses = self.timeouts = self.overtakes = 0
+        # The ground truth.
         self.proposals = dict[tuple[str, Ballot], Proposal]()
         self.votes = dict[tuple[str, Ballot], frozenset[int]]()
         self.chosen = dict[str, tuple[Ballot, ...]]()
         self.tops = frozenset[tuple[str, Ballot]]()
         self.touched = frozenset[tuple[str, Ballot]]()
-        """Of whose votes a server has forgotten one since."""
+        """Proposals for which an accepting server has since lost its cell."""
         self.ended = frozenset[str]()
         self.later = frozenset[tuple[str, str]]()
         self.refused = frozenset[tuple[int, int]]()
@@ -217,7 +217,7 @@ class World:
             tuple(self.memory),
             frozenset(self.messages),
             frozenset(self.replies),
-            (self.forgets, self.hushes, self.timeouts, self.overtakes),
+            (self.forgets, self.lost_responses, self.timeouts, self.overtakes),
             frozenset(self.votes.items()),
             frozenset(self.proposals),
             (self.ended, self.later, self.refused, self.touched),
@@ -226,7 +226,7 @@ class World:
     # Operations.
 
     def start(self, number: int) -> None:
-        """Begin the next operation of this thread that can begin."""
+        """Start the thread's next runnable operation."""
         thread = self.threads[number]
         while thread.job is None and thread.done < len(thread.script):
             kind = thread.script[thread.done]
@@ -253,7 +253,7 @@ class World:
         assert job
         place = (number, thread.done)
         step = play(len(self.servers), thread.process, place, job.kind, job.arg, job.log)
-        if isinstance(job.arg, Kept) and step.promised != job.arg.promised:
+        if isinstance(job.arg, StoredVersion) and step.promised != job.arg.promised:
             self._spend(thread.process, job.arg, step.promised)
         if step.round is None:
             self._end(number, step)
@@ -267,15 +267,15 @@ class World:
                 self._propose(place, job, request.cell)
         self.threads[number] = thread._replace(job=job._replace(answers=(SILENT,) * len(requests)))
         if self.eager:
-            # Reads of earlier rounds change nothing any more.
+            # Reads from earlier rounds can no longer have any effect.
             for message in [m for m in self.messages if m.place[0] == number and m.place != (*place, turn)]:
                 if isinstance(message.request, Read):
                     del self.messages[message]
         if not any(requests):
             self.go(number)
 
-    def _spend(self, process: int, used: Kept, left: tuple[Ballot, ...]) -> None:
-        """A version's promised ballot was taken: it is gone for all threads of the process."""
+    def _spend(self, process: int, used: StoredVersion, left: tuple[Ballot, ...]) -> None:
+        """Remove a used ballot from every copy of the version in this process."""
         memory = self.memory[process]
         gone = set(used.promised) - set(left)
         versions = tuple(
@@ -288,7 +288,7 @@ class World:
         self.memory[process] = memory._replace(versions=versions, spent=spent)
 
     def go(self, number: int) -> None:
-        """Let a thread go on with the answers that it has."""
+        """End the thread's round with the responses received so far."""
         thread = self.threads[number]
         assert thread.job
         job = thread.job._replace(log=(*thread.job.log, ("go", thread.job.answers)))
@@ -296,7 +296,7 @@ class World:
         self._step(number)
 
     def is_enough(self, number: int) -> bool:
-        """Return whether this thread need not wait any longer."""
+        """Return whether the thread's round has enough responses."""
         thread = self.threads[number]
         assert thread.job
         job = thread.job
@@ -315,7 +315,7 @@ class World:
             if isinstance(state, Choice) and not found:
                 memory = memory._replace(sights=((*place, 0), job.log[-1][1]))
             if found and state.value != self.proposals[found.lineage, found.ballot].value:
-                raise Broken(f"{place} read {state.value!r}, which is not what {found} proposed")
+                raise InvariantViolation(f"{place} read {state.value!r}, which is not what {found} proposed")
         elif isinstance(result, Version):
             found, name = result, job.kind
         else:
@@ -324,10 +324,10 @@ class World:
                 self.refused |= {place}
                 voted = [p for key, p in self.proposals.items() if p.place == place and self.votes.get(key)]
                 if voted:
-                    raise Broken(f"{place} was refused, but a server has accepted it")
+                    raise InvariantViolation(f"{place} was refused, but a server has accepted it")
         self.outcomes[name] = self.outcomes.get(name, 0) + 1 if not self.eager else 1
         if found:
-            self._held_to_the_truth(place, job, found)
+            self._verify_result(place, job, found)
             kept = keep(found, step.source)
             left = tuple(ballot for ballot in kept.promised if (kept.lineage, ballot) not in memory.spent)
             memory = memory._replace(versions=(*memory.versions, kept._replace(promised=left))[-2:])
@@ -341,7 +341,7 @@ class World:
     # Moves.
 
     def land(self, message: Message, *, silently: bool = False, overtaken: bool = False) -> None:
-        """A request reaches its server; its answer comes at once, or may come later. A write may be overtaken."""
+        """Deliver a request. Its response is immediate unless `silently`, and a write may be `overtaken`."""
         del self.messages[message]
         number, op, turn = message.place
         thread = self.threads[number]
@@ -359,7 +359,7 @@ class World:
             self.deliver(Reply(message.place, message.server, answer))
 
     def deliver(self, reply: Reply) -> None:
-        """An answer reaches its thread, in time or late."""
+        """Deliver a response, on time or late."""
         if reply in self.replies:
             del self.replies[reply]
             reply = self._as_of_now(reply)
@@ -394,7 +394,7 @@ class World:
                 self.threads[other] = each._replace(job=each.job._replace(log=log))
 
     def _as_of_now(self, reply: Reply) -> Reply:
-        """Return what a server answers that is asked for the version of a write only now."""
+        """Return the reply as it would be if the write's version were only read now."""
         version = self.servers[reply.server].sight.version
         if isinstance(reply.answer, Sight) or reply.answer in (REFUSED, version):
             return reply
@@ -425,28 +425,28 @@ class World:
         return version
 
     def _must_be_new(self, before: Acceptor | None, cell: Acceptor) -> None:
-        """No two writes have the same data. By these, whoever has written finds out which version is its own."""
+        """Verify that no two writes have the same data, since a writer identifies its version by the data."""
         span, numbers = (cell.lineage, cell.incarnation), (cell.promised, cell.accepted)
         if before and (before.lineage, before.incarnation) == span and (before.promised, before.accepted) >= numbers:
-            raise Broken(f"{cell} is written over {before}, and may have been written before")
+            raise InvariantViolation(f"{cell} is written over {before}, and may have been written before")
 
     def forget(self, number: int, *, restart: bool = False) -> None:
-        """A server drops its cell; or restarts, so that it counts its versions from the beginning."""
+        """Wipe a server's cell. A restart also resets its version counter."""
         server = self.servers[number]
         self.touched |= {key for key, votes in self.votes.items() if number in votes}
         self.servers[number] = Server(server.start + 1) if restart else server._replace(sight=Sight(None, None))
 
-    # The truth.
+    # The ground truth.
 
     def _propose(self, place: tuple[int, int], job: Job, cell: Acceptor) -> None:
-        """Note what a write proposes, if it does; what it carries along must have been proposed with that value."""
+        """Record a write's proposal, and verify that its ballot has only one value."""
         if cell.accepted == NEVER:
             return
         key = (cell.lineage, cell.accepted)
         known = self.proposals.get(key)
         if known is None:
             parent = None
-            if isinstance(job.arg, Kept):
+            if isinstance(job.arg, StoredVersion):
                 parent = job.arg.ballot
             elif job.kind == "settle":
                 state = quorum_rules.judge(job.arg[1], CONFIGURATION)
@@ -454,7 +454,7 @@ class World:
                 parent = state.ballot
             self.proposals[key] = Proposal(cell.value, job.kind, parent, place)
         elif known.value != cell.value:
-            raise Broken(f"{key} has two values: {known.value!r}, and {cell.value!r} of {place}")
+            raise InvariantViolation(f"{key} has two values: {known.value!r}, and {cell.value!r} of {place}")
 
     def _accepted(self, message: Message, cell: Acceptor) -> None:
         if cell.accepted == NEVER:
@@ -464,20 +464,20 @@ class World:
         if proposal.place != message.place[:2]:
             return
         if proposal.place in self.refused:
-            raise Broken(f"{proposal} was refused, and is accepted later")
+            raise InvariantViolation(f"{proposal} was refused, and is accepted later")
         before = self.votes.get(key, frozenset())
         self.votes[key] = before | {message.server}
         if len(before) < self.needed == len(self.votes[key]):
             self._choose(*key)
 
     def _choose(self, lineage: str, ballot: Ballot) -> None:
-        """A majority has accepted this ballot: it must follow from the one that was chosen before."""
+        """Record that a majority accepted this ballot, and verify that it follows the previously chosen one."""
         chosen = list(self.chosen.get(lineage, ()))
         insort(chosen, ballot)
         where = bisect_left(chosen, ballot)
         for before, after in itertools.pairwise([None, *chosen][where : where + 3]):
             if after and self._predecessor(lineage, after, chosen) != before:
-                raise Broken(f"{after} of {lineage} was chosen over {before}, which it had not seen")
+                raise InvariantViolation(f"{after} of {lineage} was chosen over {before}, which it had not seen")
         self.chosen[lineage] = tuple(chosen)
         self.tops = frozenset({**dict(self.tops), lineage: chosen[-1]}.items())
 
@@ -488,36 +488,38 @@ class World:
             proposal = self.proposals[lineage, proposal.parent]
         return proposal.parent
 
-    def _held_to_the_truth(self, place: tuple[int, int], job: Job, found: Version) -> None:
-        """What an operation found or wrote is chosen, and not older than what others were told before it began."""
+    def _verify_result(self, place: tuple[int, int], job: Job, found: Version) -> None:
+        """Verify that a returned version is chosen, and no older than what was chosen before the operation started."""
         lineage, ballot = found.lineage, found.ballot
         if ballot not in self.chosen.get(lineage, ()):
-            raise Broken(f"{place} {job.kind}: {ballot} of {lineage} was not accepted by a majority")
+            raise InvariantViolation(f"{place} {job.kind}: {ballot} of {lineage} was not accepted by a majority")
         if job.begun is None or job.kind == "repair":
-            return  # it says nothing of now
+            return  # it makes no claim to be current
         ended, tops = job.begun[0], dict(job.begun[1])
         if ballot < tops.get(lineage, ballot):
-            raise Broken(f"{place} {job.kind}: {ballot} of {lineage} is shown after {tops[lineage]}")
+            raise InvariantViolation(f"{place} {job.kind}: {ballot} of {lineage} is shown after {tops[lineage]}")
         for other in ended - {lineage}:
             if (lineage, other) in self.later:
-                raise Broken(f"{place} {job.kind}: {lineage} was lost to {other}, and is back")
+                raise InvariantViolation(f"{place} {job.kind}: {lineage} was lost to {other}, and is back")
             self.later |= {(other, lineage)}
         self.ended |= {lineage}
         whole = [key for key in job.begun[2] - self.touched if key[0] != lineage]
         if whole and is_first(lineage):
-            raise Broken(f"{place} {job.kind}: {lineage} follows {whole}, though no server has forgotten anything")
+            raise InvariantViolation(
+                f"{place} {job.kind}: {lineage} follows {whole}, though no server has forgotten anything"
+            )
 
-    # In quiet.
+    # Without faults.
 
     def state(self) -> quorum_rules.State:
-        """Return what a look would find if all servers answered at once."""
+        """Return what an atomic read of all servers would find."""
         sights = [server.sight for server in self.servers]
         if sights != self.judged[0]:
             self.judged = sights, quorum_rules.judge(sights, CONFIGURATION)
         return self.judged[1]
 
     def run_alone(self, process: int, *script: str) -> None:
-        """Let a process do this while all servers answer and nothing else is under way."""
+        """Run a script in one process, with no faults and no other messages in flight."""
         self.messages.clear()
         self.replies.clear()
         eager, self.eager = self.eager, False
@@ -529,20 +531,20 @@ class World:
                 self.land(next(iter(self.messages)))
         self.eager = eager
         memory = self.memory[process]
-        # What it holds of its own is held by nobody else's thread: late answers are no more.
+        # The helper thread is finished, so no late response can update these versions.
         versions = tuple(kept._replace(source=None) for kept in memory.versions)
         self.memory[process] = memory._replace(versions=versions, sights=None)
 
     def moves(
-        self, *, timeouts: int, hushes: int, forgets: int, overtakes: int, servers: tuple[int, ...]
+        self, *, timeouts: int, lost_responses: int, forgets: int, overtakes: int, servers: tuple[int, ...]
     ) -> Iterator[tuple[Any, ...]]:
-        """Return all moves that may come next."""
+        """Yield every possible next move."""
         for message in self.messages:
             yield "land", message
             if self.overtakes < overtakes and isinstance(message.request, Write):
                 yield "overtake", message
-            if self.hushes < hushes:
-                yield "hush", message
+            if self.lost_responses < lost_responses:
+                yield "lose response", message
         for number, thread in enumerate(self.threads):
             if thread.job and (self.timeouts < timeouts or self.is_enough(number)):
                 yield "go", number
@@ -552,15 +554,15 @@ class World:
                     yield "forget", number
 
     def do(self, move: tuple[Any, ...]) -> None:
-        """Do one of `moves`."""
+        """Apply one of `moves`."""
         match move:
             case "land", message:
                 self.land(message)
             case "overtake", message:
                 self.overtakes += 1
                 self.land(message, overtaken=True)
-            case "hush", message:
-                self.hushes += 1
+            case "lose response", message:
+                self.lost_responses += 1
                 self.land(message, silently=True)
             case "go", number:
                 self.timeouts += not self.is_enough(number)
@@ -575,9 +577,9 @@ def _with(answers: tuple[Any, ...], reply: Reply) -> tuple[Any, ...]:
 
 
 def _source(arg: Any) -> Place | None:
-    if isinstance(arg, Kept):
+    if isinstance(arg, StoredVersion):
         return arg.source
     return arg[0] if arg else None
 
 
-__all__ = ["SILENT", "Broken", "NoChoice", "World"]
+__all__ = ["SILENT", "InvariantViolation", "NoChoice", "World"]

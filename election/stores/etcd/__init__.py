@@ -3,7 +3,7 @@
 from dataclasses import replace
 from urllib.parse import SplitResult
 
-from election.stores.ensemble import settings_of
+from election.stores.ensemble import parse_settings
 from election.stores.etcd.register import EtcdRegister
 
 __all__ = ["EtcdRegister", "connect"]
@@ -17,7 +17,7 @@ def connect(parts: SplitResult, options: dict[str, str]) -> EtcdRegister:
     Raises:
         ValueError: An address or option is invalid.
     """
-    settings, secure = settings_of(parts, options, DEFAULT_PORT), parts.scheme == "etcds"
+    settings, secure = parse_settings(parts, options, DEFAULT_PORT), parts.scheme == "etcds"
     if settings.tls and not secure:
         raise ValueError("ca, cert and key require TLS. Use etcds://")
     return EtcdRegister(replace(settings, tls=secure))

@@ -26,18 +26,18 @@ with warnings.catch_warnings():
     from etcd3gw.client import Etcd3Client
     from etcd3gw.exceptions import Etcd3Exception
 
-SILENCE = 60.0
+WATCH_IDLE_SECONDS = 60.0
 """Time without a change after which a watch reconnects, in case its connection died silently."""
-PERMANENT = re.compile("authentication failed|permission denied|user name is empty")
-GATEWAY = " (its HTTP gateway is off: set enable-grpc-gateway: true in its configuration)"
+PERMANENT_ERRORS = re.compile("authentication failed|permission denied|user name is empty")
+GATEWAY_HINT = " (its HTTP gateway is off: set enable-grpc-gateway: true in its configuration)"
 """Advice for a 404. etcd 3.4 disables the gateway by default when started with a configuration file."""
-HUNG_UP = re.compile("Remote end closed|UNEXPECTED_EOF|WRONG_VERSION|reset by peer")
+TLS_MISMATCH = re.compile("Remote end closed|UNEXPECTED_EOF|WRONG_VERSION|reset by peer")
 """Symptoms of a TLS mismatch between client and member. Which one appears depends on timing."""
 UNAUTHENTICATED = 16
 """gRPC status for a token that has expired or was lost in a server restart."""
 
 
-class NotDone(StoreUnavailable):
+class NotApplied(StoreUnavailable):
     """The request definitely had no effect, so even a swap is safe to retry.
 
     Either the connection closed before anything was sent, or the server rejected our token, which it checks before
@@ -56,7 +56,7 @@ class EtcdConnection:
         self.socket: socket.socket | None = None
         self.dropped = self.closed = False
         self.generation = Generation("", "", 0)
-        self.since = math.inf
+        self.connected_at = math.inf
         self._headers = {"Content-Type": "application/json"}
         self._settings = settings
         session = Session()
@@ -66,9 +66,11 @@ class EtcdConnection:
         session.cert = (settings.cert, settings.key) if settings.cert and settings.key else settings.cert
         adapter = HTTPAdapter(pool_connections=1, pool_maxsize=1, max_retries=0)
         classes = adapter.poolmanager.pool_classes_by_scheme
-        adapter.poolmanager.pool_classes_by_scheme = {scheme: self._once(pool) for scheme, pool in classes.items()}
+        adapter.poolmanager.pool_classes_by_scheme = {
+            scheme: self._without_reconnect(pool) for scheme, pool in classes.items()
+        }
         if settings.tls:
-            # A bare context has no strict X.509 checks; see `election.stores.access.trusting`.
+            # A bare context has no strict X.509 checks; see `election.stores.access.tls_context`.
             with no_fork:
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             adapter.poolmanager.connection_pool_kw["ssl_context"] = context
@@ -77,7 +79,7 @@ class EtcdConnection:
         self._session = session
         self._client = Etcd3Client(host, port, scheme, timeout=settings.timeout, api_path="/v3/", session=session)
 
-    def _once(self, pool: Any) -> Any:
+    def _without_reconnect(self, pool: Any) -> Any:
         connection = self
 
         class Connection(pool.ConnectionCls):  # type: ignore[misc]
@@ -95,7 +97,7 @@ class EtcdConnection:
         queue = staticmethod(lambda _: SimpleQueue[Any]())
         return type("Pool", (pool,), {"ConnectionCls": Connection, "QueueCls": queue})
 
-    def ask(self, path: str, body: Json) -> Json:
+    def request(self, path: str, body: Json) -> Json:
         """Send one request and return its response.
 
         Raises:
@@ -104,10 +106,10 @@ class EtcdConnection:
         """
         with self.errors():
             url = self._client.get_url(path)
-            answer = self._client.post(url, data=json.dumps(body), headers=self._headers, allow_redirects=False)
-            if not isinstance(answer, dict):
+            response = self._client.post(url, data=json.dumps(body), headers=self._headers, allow_redirects=False)
+            if not isinstance(response, dict):
                 raise ValueError("the response is not a JSON object")
-            return answer
+            return response
 
     @contextlib.contextmanager
     def errors(self) -> Iterator[None]:
@@ -115,47 +117,47 @@ class EtcdConnection:
         try:
             yield
         except (Etcd3Exception, OSError, LookupError, ValueError, TypeError, AttributeError) as exc:
-            said, code = _refusal(exc)
-            kind = NotDone if self.dropped or code == UNAUTHENTICATED else StoreUnavailable
-            off, first = said.startswith("404"), math.isinf(self.since)
-            advice = GATEWAY if first and off else ""
-            if first and HUNG_UP.search(said):
+            message, code = _describe_error(exc)
+            error_class = NotApplied if self.dropped or code == UNAUTHENTICATED else StoreUnavailable
+            gateway_off, connecting = message.startswith("404"), math.isinf(self.connected_at)
+            advice = GATEWAY_HINT if connecting and gateway_off else ""
+            if connecting and TLS_MISMATCH.search(message):
                 tls = self._settings.tls
                 advice = " (if it does not use TLS, use etcd://)" if tls else " (if it requires TLS, use etcds://)"
-            lasts = off or is_untrusted(exc) or bool(code and PERMANENT.search(said))
-            raise kind(f"etcd at {self.address}: {said}{advice}", permanent=lasts) from exc
+            permanent = gateway_off or is_untrusted(exc) or bool(code and PERMANENT_ERRORS.search(message))
+            raise error_class(f"etcd at {self.address}: {message}{advice}", permanent=permanent) from exc
 
     def transact(self, compare: Sequence[Json], success: Sequence[Json], failure: Sequence[Json] = ()) -> Json:
         """Run one transaction."""
-        return self.ask("/kv/txn", {"compare": list(compare), "success": list(success), "failure": list(failure)})
+        return self.request("/kv/txn", {"compare": list(compare), "success": list(success), "failure": list(failure)})
 
-    def sign_in(self) -> None:
+    def log_in(self) -> None:
         """Fetch an auth token if a user is configured."""
         if self._settings.user:
             user = {"name": self._settings.user, "password": self._settings.password}
             try:
-                self._headers["Authorization"] = self.ask("/auth/authenticate", user)["token"]
+                self._headers["Authorization"] = self.request("/auth/authenticate", user)["token"]
             except StoreUnavailable as exc:
                 if "authentication is not enabled" not in str(exc):
                     raise
 
-    def look(self) -> MemberState:
+    def sample_state(self) -> MemberState:
         """Return the state of the member."""
         try:
-            said = self.ask("/maintenance/status", {})
+            message = self.request("/maintenance/status", {})
         except StoreUnavailable as exc:
             if "permission denied" not in str(exc):
                 raise
             # Some etcd versions restrict the status endpoint to the `root` role.
-            said = self.transact([], [])
+            message = self.transact([], [])
         with self.errors():
-            applied = int(said["raftAppliedIndex"]) if "raftAppliedIndex" in said else None
-            return MemberState(said["header"]["cluster_id"], int(said["header"]["revision"]), applied)
+            applied = int(message["raftAppliedIndex"]) if "raftAppliedIndex" in message else None
+            return MemberState(message["header"]["cluster_id"], int(message["header"]["revision"]), applied)
 
     def stream(self, path: str, body: Json) -> Iterator[Json]:
         """Send one request and yield the JSON lines of its streaming response."""
         with self.errors():
-            timeouts = (self._settings.timeout, SILENCE)
+            timeouts = (self._settings.timeout, WATCH_IDLE_SECONDS)
             url, session = self._client.get_url(path), self._session
             with session.post(
                 url, data=json.dumps(body), headers=self._headers, timeout=timeouts, stream=True, allow_redirects=False
@@ -164,7 +166,7 @@ class EtcdConnection:
                 for text in filter(None, response.iter_lines()):
                     yield json.loads(text)
 
-    def cut(self) -> None:
+    def interrupt(self) -> None:
         """Interrupt any blocked read. Thread-safe."""
         if self.socket is not None:
             with contextlib.suppress(OSError):
@@ -178,12 +180,12 @@ class EtcdConnection:
             self.socket.close()
 
 
-def _refusal(exc: BaseException) -> tuple[str, int | None]:
+def _describe_error(exc: BaseException) -> tuple[str, int | None]:
     """Return an error's message, and its gRPC status if it came from etcd."""
     text = (exc.detail_text if isinstance(exc, Etcd3Exception) else None) or str(exc) or type(exc).__name__
     with contextlib.suppress(ValueError, TypeError, AttributeError):
-        said = json.loads(text)
-        return str(said.get("error") or said.get("message")), said.get("code")
+        message = json.loads(text)
+        return str(message.get("error") or message.get("message")), message.get("code")
     # The libraries wrap network errors in several verbose layers. Use the innermost message.
     cause = exc.__context__
     while cause is not None:

@@ -13,7 +13,7 @@ The key's format must never change, because an unreadable value starts a new gen
 import re
 from typing import NamedTuple
 
-UNKNOWN = -(1 << 62)
+UNKNOWN_BOUND = -(1 << 62)
 """A bound lower than any real difference."""
 
 
@@ -43,8 +43,8 @@ class MemberState(NamedTuple):
     applied: int | None
 
 
-def restored(kept: Generation | None, first: MemberState, second: MemberState, seen: float) -> bool:
-    """Return whether the cluster may have been rolled back since `kept` was written.
+def was_restored(stored: Generation | None, first: MemberState, second: MemberState, seen: float) -> bool:
+    """Return whether the cluster may have been rolled back since `stored` was written.
 
     Args:
         kept: The stored generation. It must be read linearizably from the same member before the two samples, so that
@@ -52,12 +52,12 @@ def restored(kept: Generation | None, first: MemberState, second: MemberState, s
         first, second: Two consecutive samples of that member's state.
         seen: The highest revision this process has seen in the generation, or infinity if it has seen a later one.
     """
-    if kept is None or kept.cluster != second.cluster or second.revision < seen:
+    if stored is None or stored.cluster != second.cluster or second.revision < seen:
         return True
     # The two numbers in a sample are not read atomically. Combining two samples gives an upper bound on the difference.
-    return second.applied is not None and second.applied + 1 - first.revision < kept.bound
+    return second.applied is not None and second.applied + 1 - first.revision < stored.bound
 
 
-def bound(first: MemberState, second: MemberState) -> int:
+def lower_bound(first: MemberState, second: MemberState) -> int:
     """Return a lower bound on `applied - revision` at the second sample."""
-    return UNKNOWN if first.applied is None else first.applied - second.revision
+    return UNKNOWN_BOUND if first.applied is None else first.applied - second.revision

@@ -7,9 +7,9 @@ from typing import Any
 Json = dict[str, Any]
 
 
-def revision(answer: Json) -> int:
+def revision(response: Json) -> int:
     """Return the cluster revision in a response."""
-    return int(answer["header"]["revision"])
+    return int(response["header"]["revision"])
 
 
 def base64(value: str | bytes) -> str:
@@ -34,12 +34,12 @@ def delete(key: str) -> Json:
     return {"request_delete_range": {"key": base64(key)}}
 
 
-def key_range(key: str, *, keys_only: bool = False, below: bool = False) -> Json:
-    """Read a key, or with `below` all keys that have it as a prefix."""
-    return {"request_range": (all_below(key) if below else {"key": base64(key)}) | {"keys_only": keys_only}}
+def key_range(key: str, *, keys_only: bool = False, prefix_match: bool = False) -> Json:
+    """Read a key, or with `prefix_match` all keys that have it as a prefix."""
+    return {"request_range": (prefix_range(key) if prefix_match else {"key": base64(key)}) | {"keys_only": keys_only}}
 
 
-def all_below(prefix: str) -> Json:
+def prefix_range(prefix: str) -> Json:
     """Return the range of all keys that start with `prefix`."""
     end = prefix.encode()
     return {"key": base64(prefix), "range_end": base64(end[:-1] + bytes([end[-1] + 1]))}
@@ -50,8 +50,8 @@ def transaction(compare: Sequence[Json], success: Sequence[Json], failure: Seque
     return {"request_txn": {"compare": list(compare), "success": list(success), "failure": list(failure)}}
 
 
-def found(said: Json) -> tuple[bytes, int] | None:
+def first_entry(response: Json) -> tuple[bytes, int] | None:
     """Return the value and `mod_revision` of the first key in a range response, or None if it is empty."""
-    for entry in said.get("kvs", ()):
+    for entry in response.get("kvs", ()):
         return b64decode(entry.get("value", "")), int(entry["mod_revision"])
     return None

@@ -10,16 +10,16 @@ from election.clock import SystemClock
 from election.errors import StoreUnavailable
 from election.register import Cell, Swap, lease_names, store_identity
 from election.stores.ensemble import EnsembleRegister, EnsembleSettings
-from election.stores.etcd.connection import EtcdConnection, NotDone
-from election.stores.etcd.generation import Generation, bound, parse_generation, restored
+from election.stores.etcd.connection import EtcdConnection, NotApplied
+from election.stores.etcd.generation import Generation, lower_bound, parse_generation, was_restored
 from election.stores.etcd.operations import (
     Json,
-    all_below,
     base64,
     compare,
     delete,
-    found,
+    first_entry,
     key_range,
+    prefix_range,
     put,
     revision,
     transaction,
@@ -27,7 +27,7 @@ from election.stores.etcd.operations import (
 from election.stores.idle_connection import LastUse
 from election.stores.notifications import HintStream
 
-NEVER = -1
+NO_REVISION = -1
 """A revision that no key has, so a comparison with it fails."""
 
 Version = tuple[str, int]
@@ -48,19 +48,19 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
     batch_size = 100  # operations in one transaction: etcd rejects more than 128
 
     def __init__(self, settings: EnsembleSettings) -> None:
-        self._cells, self._kept = f"{settings.prefix}/cells/", f"{settings.prefix}/generation"
+        self._cells, self._generation_key = f"{settings.prefix}/cells/", f"{settings.prefix}/generation"
         self._last_use = LastUse()
         super().__init__(settings)
 
-    def _new(self, host: str, port: int) -> EtcdConnection:
+    def _new_connection(self, host: str, port: int) -> EtcdConnection:
         return EtcdConnection(host, port, self.settings)
 
-    def _do(
+    def _execute(
         self,
         operations: Callable[[str], Sequence[Json]],
         parse: Callable[[EtcdConnection, Json], T],
         *,
-        repeat: bool = True,
+        retry: bool = True,
     ) -> T:
         """Run a transaction in the current generation and return its parsed response.
 
@@ -71,61 +71,65 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         """
         if self._forked():
             # The connection belongs to the parent, and the inherited lock may never be released.
-            self._begin()
+            self._init_process_state()
         with self._lock:
-            if self._last_use.is_over(lambda: False):  # urllib3 detects a closed connection itself
-                self._drop()
+            if self._last_use.must_reconnect(lambda: False):  # urllib3 detects a closed connection itself
+                self._disconnect()
             for remaining in reversed(range(len(self.endpoints) + 1)):
                 connection = self._connection or self._connect()
                 name, value = connection.generation.name, connection.generation.dump()
                 try:
-                    answer = connection.transact([compare(self._kept, value=value)], operations(name))
+                    response = connection.transact([compare(self._generation_key, value=value)], operations(name))
                     with connection.errors():
-                        if answer.get("succeeded"):
-                            self._seen[name] = max(self._seen[name], revision(answer))
-                            return parse(connection, answer)
-                    self._drop()  # another client started a new generation, so the transaction had no effect
+                        if response.get("succeeded"):
+                            self._highest_seen[name] = max(self._highest_seen[name], revision(response))
+                            return parse(connection, response)
+                    self._disconnect()  # another client started a new generation, so the transaction had no effect
                 except StoreUnavailable as exc:
-                    self._drop()
-                    if isinstance(exc, NotDone) and remaining and not exc.permanent:
+                    self._disconnect()
+                    if isinstance(exc, NotApplied) and remaining and not exc.permanent:
                         continue
-                    self._turn += 1
-                    if remaining <= 1 or exc.permanent or not repeat:  # at most one timeout per member
+                    self._endpoint_index += 1
+                    if remaining <= 1 or exc.permanent or not retry:  # at most one timeout per member
                         raise
                 except BaseException:
                     # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
-                    self._drop()
+                    self._disconnect()
                     raise
         raise StoreUnavailable("etcd cannot be used: other clients keep replacing this store's `generation` key")
 
     def _prepare(self, connection: EtcdConnection) -> None:
-        connection.sign_in()
+        connection.log_in()
         while True:
-            answer = connection.transact([], [key_range(self._kept)])
+            response = connection.transact([], [key_range(self._generation_key)])
             with connection.errors():
-                value, mod = found(answer["responses"][0]["response_range"]) or (None, 0)
-            kept, first, second = parse_generation(value), connection.look(), connection.look()
-            if kept and not restored(kept, first, second, self._seen.get(kept.name, 0)):
+                value, mod = first_entry(response["responses"][0]["response_range"]) or (None, 0)
+            stored, first, second = parse_generation(value), connection.sample_state(), connection.sample_state()
+            if stored and not was_restored(stored, first, second, self._highest_seen.get(stored.name, 0)):
                 break
-            kept = Generation(uuid.uuid4().hex, second.cluster, bound(first, second))
-            if connection.transact([compare(self._kept, mod=mod)], [put(self._kept, kept.dump())]).get("succeeded"):
+            stored = Generation(uuid.uuid4().hex, second.cluster, lower_bound(first, second))
+            if connection.transact(
+                [compare(self._generation_key, mod=mod)], [put(self._generation_key, stored.dump())]
+            ).get("succeeded"):
                 break
-        if kept.name not in self._seen:
-            self._seen = dict.fromkeys(self._seen, math.inf)  # seeing one of these again means a restore
-        self._seen.setdefault(kept.name, second.revision)
-        connection.generation, connection.since = kept, SystemClock().now()
+        if stored.name not in self._highest_seen:
+            self._highest_seen = dict.fromkeys(
+                self._highest_seen, math.inf
+            )  # seeing one of these again means a restore
+        self._highest_seen.setdefault(stored.name, second.revision)
+        connection.generation, connection.connected_at = stored, SystemClock().now()
 
     def identity(self) -> str:
         """Return a random ID stored under the prefix."""
         key, name = f"{self.settings.prefix}/identity", uuid.uuid4().hex.encode()
-        make = transaction([compare(key, mod=0)], [put(key, name)], [key_range(key)])
+        create_if_missing = transaction([compare(key, mod=0)], [put(key, name)], [key_range(key)])
 
-        def parse(_: EtcdConnection, answer: Json) -> bytes:
-            done = answer["responses"][0]["response_txn"]
-            there = None if done.get("succeeded") else found(done["responses"][0]["response_range"])
-            return there[0] if there else name
+        def parse(_: EtcdConnection, response: Json) -> bytes:
+            done = response["responses"][0]["response_txn"]
+            existing = None if done.get("succeeded") else first_entry(done["responses"][0]["response_range"])
+            return existing[0] if existing else name
 
-        return store_identity("etcd", self._do(lambda _: [make], parse))
+        return store_identity("etcd", self._execute(lambda _: [create_if_missing], parse))
 
     def read(self, name: str) -> Cell | None:
         """Return the cell, or None if it does not exist. The read is linearizable."""
@@ -134,80 +138,83 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells in one transaction."""
         cells, generation = self._ranges(names, keys_only=False)
-        return [Cell(each[0], (generation, each[1])) if each else None for each in cells]
+        return [Cell(item[0], (generation, item[1])) if item else None for item in cells]
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
         """Read the versions in one transaction."""
         cells, generation = self._ranges(names, keys_only=True)
-        return [(generation, each[1]) if each else None for each in cells]
+        return [(generation, item[1]) if item else None for item in cells]
 
     def _ranges(self, names: Sequence[str], *, keys_only: bool) -> tuple[list[tuple[bytes, int] | None], str]:
-        def parse(connection: EtcdConnection, answer: Json) -> tuple[list[tuple[bytes, int] | None], str]:
-            return [found(each["response_range"]) for each in answer["responses"]], connection.generation.name
+        def parse(connection: EtcdConnection, response: Json) -> tuple[list[tuple[bytes, int] | None], str]:
+            return [first_entry(item["response_range"]) for item in response["responses"]], connection.generation.name
 
-        return self._do(lambda _: [key_range(self._cells + name, keys_only=keys_only) for name in names], parse)
+        return self._execute(lambda _: [key_range(self._cells + name, keys_only=keys_only) for name in names], parse)
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
         """Run the swaps as independent nested transactions, which cost one log entry and one disk sync in total."""
-        some: dict[str, Swap] = {}
-        for each in swaps:
-            if each.name in some:
+        batch: dict[str, Swap] = {}
+        for item in swaps:
+            if item.name in batch:
                 break  # a transaction may write a key only once
-            some[each.name] = each
+            batch[item.name] = item
 
         def operation(generation: str, swap: Swap) -> Json:
             key = self._cells + swap.name
-            return transaction([_unchanged(key, swap.expected or (generation, 0), generation)], [put(key, swap.data)])
+            return transaction([_at_version(key, swap.expected or (generation, 0), generation)], [put(key, swap.data)])
 
-        def parse(connection: EtcdConnection, answer: Json) -> list[Version | None]:
-            version = connection.generation.name, revision(answer)
-            done = [each["response_txn"].get("succeeded") for each in answer["responses"]]
-            return [version if each else None for each in done]
+        def parse(connection: EtcdConnection, response: Json) -> list[Version | None]:
+            version = connection.generation.name, revision(response)
+            done = [item["response_txn"].get("succeeded") for item in response["responses"]]
+            return [version if item else None for item in done]
 
-        answers += self._do(lambda name: [operation(name, swap) for swap in some.values()], parse, repeat=False)
+        answers += self._execute(lambda name: [operation(name, swap) for swap in batch.values()], parse, retry=False)
 
     def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
         """Run the deletions as independent nested transactions."""
 
         def operation(generation: str, name: str, version: Version) -> Json:
             key = self._cells + name
-            return transaction([_unchanged(key, version, generation)], [delete(key)])
+            return transaction([_at_version(key, version, generation)], [delete(key)])
 
-        def parse(_: EtcdConnection, answer: Json) -> int:
-            return sum(bool(each["response_txn"].get("succeeded")) for each in answer.get("responses", ()))
+        def parse(_: EtcdConnection, response: Json) -> int:
+            return sum(bool(item["response_txn"].get("succeeded")) for item in response.get("responses", ()))
 
-        return self._do(lambda now: [operation(now, *each) for each in cells], parse, repeat=False)
+        return self._execute(lambda generation: [operation(generation, *item) for item in cells], parse, retry=False)
 
     def remembers(self, seconds: float) -> bool:
         """Return whether the connection is `seconds` old. A restore would have broken it."""
         now = SystemClock().now()
-        return now - self._do(lambda _: [key_range(self._kept)], lambda connection, _: connection.since) >= seconds
+        connected_at = self._execute(
+            lambda _: [key_range(self._generation_key)], lambda connection, _: connection.connected_at
+        )
+        return now - connected_at >= seconds
 
     def names(self) -> Iterable[str]:
         """Return all lease names, sorted."""
 
-        def parse(_: EtcdConnection, answer: Json) -> list[bytes]:
-            return [b64decode(each["key"]) for each in answer["responses"][0]["response_range"].get("kvs", ())]
+        def parse(_: EtcdConnection, response: Json) -> list[bytes]:
+            return [b64decode(item["key"]) for item in response["responses"][0]["response_range"].get("kvs", ())]
 
-        keys = self._do(lambda _: [key_range(self._cells, keys_only=True, below=True)], parse)
+        keys = self._execute(lambda _: [key_range(self._cells, keys_only=True, prefix_match=True)], parse)
         return lease_names(key.removeprefix(self._cells.encode()) for key in keys)
 
-    def _stream(self) -> "_Changes":
-        connection = self._next()
+    def _stream(self) -> "_WatchStream":
+        connection = self._next_connection()
         try:
-            connection.sign_in()
+            connection.log_in()
         except BaseException:
             connection.close()
             raise
-        return _Changes(connection, self._cells)
+        return _WatchStream(connection, self._cells)
 
 
-def _unchanged(key: str, version: Version, generation: str) -> Json:
+def _at_version(key: str, version: Version, generation: str) -> Json:
     """Return the condition that a key still has `version` in the current `generation`."""
-    return compare(key, mod=version[1] if version[0] == generation else NEVER)
+    return compare(key, mod=version[1] if version[0] == generation else NO_REVISION)
 
 
-class _Changes(HintStream):
+class _WatchStream(HintStream):
     """Streams the names of changed cells from a watch on `prefix`.
 
     Names that start with a tab are excluded, because `discovery.board` writes those cells constantly.
@@ -217,10 +224,10 @@ class _Changes(HintStream):
         self._connection, self._prefix = connection, prefix
 
     def __iter__(self) -> Iterator[set[str] | None]:
-        request = {"create_request": all_below(self._prefix) | {"key": base64(self._prefix + "\n")}}
-        for said in self._connection.stream("/watch", request):
+        request = {"create_request": prefix_range(self._prefix) | {"key": base64(self._prefix + "\n")}}
+        for message in self._connection.stream("/watch", request):
             with self._connection.errors():
-                result = said["result"]
+                result = message["result"]
                 if result.get("canceled"):
                     return
                 keys = [b64decode(event["kv"]["key"]) for event in result.get("events", ())]
@@ -228,5 +235,5 @@ class _Changes(HintStream):
 
     def close(self) -> None:
         """End the watch."""
-        self._connection.cut()
+        self._connection.interrupt()
         self._connection.close()

@@ -34,32 +34,32 @@ from election.register import Cell, Swap, lease_names, store_identity
 from election.stores.access import ServerAccess, StoreRefused
 from election.stores.memcached import name_index
 from election.stores.memcached.protocol import (
-    EXPIRY,
+    ITEM_TTL_SECONDS,
     NO_CAS,
     CachedItem,
     Items,
     format_item_response,
     gets,
-    items_in,
     key,
+    parse_items,
+    parse_swap,
     swap,
-    swapped_in,
 )
 
 IDENTITY_KEY = b"politics-identity"
-MANY = 48
+BATCH_SIZE = 48
 """Cells per request. Each swap's response contains the whole record."""
-LARGE = 1 << 16  # a larger buffer may cost malloc a system call on every read
+RECV_BYTES = 1 << 16  # a larger buffer may cost malloc a system call on every read
 
 
 class ClosedAtStats(ConnectionError):
     """The server closed the connection in response to `stats`: it has just exited, or it is a proxy like twemproxy."""
 
 
-class LifeVersion(NamedTuple):
+class EpochVersion(NamedTuple):
     """An item's CAS ID, and the server epoch in which that ID is valid."""
 
-    life: str
+    epoch: str
     cas: bytes
 
 
@@ -73,9 +73,9 @@ class ServerConnection:
     def __init__(self, access: ServerAccess, host: str, port: int, timeout: float) -> None:
         self._client = access.connect(host, port, timeout)
         self.socket: Any = self._client.sock
-        self.life, self._number, self._identity, self._end = "", 0, b"", b""
+        self.epoch, self._flags, self._identity, self._identity_response = "", 0, b"", b""
         try:
-            self._look()
+            self._fetch()
         except BaseException as exc:
             self.close()
             if isinstance(exc, ConnectionError) and not access.tls:
@@ -92,7 +92,7 @@ class ServerConnection:
         if hasattr(self, "socket"):
             self.close()
 
-    def refuse_many_servers(self) -> None:
+    def reject_sharding_proxy(self) -> None:
         """Reject a proxy that shards keys, since one identity key cannot cover several servers.
 
         A single server has one CAS counter, so consecutive writes get increasing IDs. A two-server proxy passes this
@@ -103,15 +103,15 @@ class ServerConnection:
         """
         names = [b"one-server-" + uuid.uuid4().hex.encode() for _ in range(20)]
         self._client.set_many(dict.fromkeys(names, b""), expire=10, noreply=False)
-        items = self._look(*names)
+        items = self._fetch(*names)
         ids = [int(items[name].cas) for name in names if name in items]
         if ids != sorted(set(ids)) or b"mcrouter" in self.stats().get(b"version", b""):
             raise StoreRefused("it is a proxy for several servers. Connect directly to one memcached, or list them all")
 
     def identity(self) -> str:
         """Return the server's current epoch."""
-        self._look()
-        return self.life
+        self._fetch()
+        return self.epoch
 
     def stats(self) -> dict[bytes, Any]:
         """Return the server's `stats` counters."""
@@ -126,16 +126,16 @@ class ServerConnection:
 
     def keep(self, name: str, data: bytes, seconds: float) -> None:
         """Write an item unconditionally. It expires after `seconds`, or 30 days at most."""
-        expiry = max(1, math.ceil(min(seconds, EXPIRY)))
+        expiry = max(1, math.ceil(min(seconds, ITEM_TTL_SECONDS)))
         self._client.set(key(name), data, expiry, noreply=False)
 
     def names(self) -> list[str]:
         """Return the indexed names whose cells exist."""
         listed = lease_names(name_index.read(self._client))
         found = list[str]()
-        for begin in range(0, len(listed), MANY):
-            some = listed[begin : begin + MANY]
-            found += [name for name, version in zip(some, self.versions(some), strict=True) if version]
+        for start in range(0, len(listed), BATCH_SIZE):
+            batch = listed[start : start + BATCH_SIZE]
+            found += [name for name, version in zip(batch, self.versions(batch), strict=True) if version]
         return found
 
     def add_names(self, names: Iterable[str]) -> bool:
@@ -148,69 +148,72 @@ class ServerConnection:
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Read several cells in one request."""
-        items = self._look(*map(key, names))
+        items = self._fetch(*map(key, names))
         found = [(name, items.get(key(name))) for name in names]
         return [item and self._cell(name, item) for name, item in found]
 
     def _cell(self, name: str, item: CachedItem) -> Cell:
-        return Cell(believed(name, item.data, item.flags, self.life), LifeVersion(self.life, item.cas))
+        return Cell(believed(name, item.data, item.flags, self.epoch), EpochVersion(self.epoch, item.cas))
 
-    def versions(self, names: Sequence[str]) -> list[LifeVersion | None]:
+    def versions(self, names: Sequence[str]) -> list[EpochVersion | None]:
         """Read several versions in one request."""
         keys = [key(name) for name in names]
-        items = self._look(*keys)
-        return [LifeVersion(self.life, items[key].cas) if key in items else None for key in keys]
+        items = self._fetch(*keys)
+        return [EpochVersion(self.epoch, items[key].cas) if key in items else None for key in keys]
 
-    def swap(self, swaps: Sequence[Swap], answers: list[LifeVersion | None]) -> None:
+    def swap(self, swaps: Sequence[Swap], answers: list[EpochVersion | None]) -> None:
         """Pipeline the swaps up to the first stale version, and append each result to `answers`.
 
         If the first swap has a stale version, it fails without being sent.
         """
-        sent = list(takewhile(lambda each: each.expected is None or self._has(each.expected), swaps))
+        sent = list(takewhile(lambda item: item.expected is None or self._is_current(item.expected), swaps))
         if not sent:
             answers.append(None)
             return
-        cells = [key(each.name) for each in sent]
+        cells = [key(item.name) for item in sent]
         commands = [
             # A missing cell is only ever created as a vacant record, which is valid in any epoch.
             swap(cell, data, None, IDENTITY_KEY)
             if expected is None
-            else swap(cell, data, expected.cas, IDENTITY_KEY, flags=self._number)
+            else swap(cell, data, expected.cas, IDENTITY_KEY, flags=self._flags)
             for cell, (_, data, expected) in zip(cells, sent, strict=True)
         ]
-        readers = [functools.partial(self._swapped, cell, each.data) for cell, each in zip(cells, sent, strict=True)]
-        for cas, _ in self._ask(b"".join(commands), readers):
-            answers.append(None if cas is None else LifeVersion(self.life, cas))
+        parsers = [functools.partial(self._parse_swap, cell, item.data) for cell, item in zip(cells, sent, strict=True)]
+        for cas, _ in self._pipeline(b"".join(commands), parsers):
+            answers.append(None if cas is None else EpochVersion(self.epoch, cas))
 
-    def swap_one(self, name: str, data: bytes, expected: LifeVersion | None) -> LifeVersion | None:
+    def swap_one(self, name: str, data: bytes, expected: EpochVersion | None) -> EpochVersion | None:
         """Fast path of `swap` for a single cell."""
-        if expected is None or not self._has(expected):
-            answers: list[LifeVersion | None] = []
+        if expected is None or not self._is_current(expected):
+            answers: list[EpochVersion | None] = []
             self.swap([Swap(name, data, expected)], answers)
             return answers[0]
         cell = key(name)
-        self.socket.sendall(swap(cell, data, expected.cas, IDENTITY_KEY, flags=self._number))
-        received = self.socket.recv(LARGE)
-        found = self._swapped(cell, data, received, 0)
+        self.socket.sendall(swap(cell, data, expected.cas, IDENTITY_KEY, flags=self._flags))
+        received = self.socket.recv(RECV_BYTES)
+        found = self._parse_swap(cell, data, received, 0)
         if found is None or found[1] != len(received):  # a partial or malformed response
-            (found,) = self._read(received, [functools.partial(self._swapped, cell, data)])
+            (found,) = self._parse_responses(received, [functools.partial(self._parse_swap, cell, data)])
         cas = found[0]
-        return None if cas is None else LifeVersion(self.life, cas)
+        return None if cas is None else EpochVersion(self.epoch, cas)
 
-    def _swapped(self, cell: bytes, data: bytes, received: bytes, begin: int) -> tuple[bytes | None, int] | None:
+    def _parse_swap(self, cell: bytes, data: bytes, received: bytes, start: int) -> tuple[bytes | None, int] | None:
         """Parse a swap response into (CAS ID or None if rejected, end offset). Return None if it is incomplete.
 
         Raises:
             ValueError: The server restarted, so the outcome of the swap is unknown.
         """
         # On success everything but the CAS ID is predictable, and comparing is faster than parsing.
-        head, tail = b"STORED\r\nVALUE %b %d %d " % (cell, self._number, len(data)), b"\r\n%b\r\n%b" % (data, self._end)
-        if received.startswith(head, begin):
-            end = received.find(b"\r\n", begin + len(head))
-            written = received[begin + len(head) : end]
+        head, tail = (
+            b"STORED\r\nVALUE %b %d %d " % (cell, self._flags, len(data)),
+            b"\r\n%b\r\n%b" % (data, self._identity_response),
+        )
+        if received.startswith(head, start):
+            end = received.find(b"\r\n", start + len(head))
+            written = received[start + len(head) : end]
             if received.startswith(tail, end) and written.isdigit():
                 return written, end + len(tail)
-        found = swapped_in(received, begin, cell, data)
+        found = parse_swap(received, start, cell, data)
         if found is None:
             return None
         cas, items, end = found
@@ -218,20 +221,20 @@ class ServerConnection:
             raise ValueError("it restarted during a write")
         return cas, end
 
-    def _has(self, version: LifeVersion) -> bool:
-        return version.life == self.life and version.cas != NO_CAS
+    def _is_current(self, version: EpochVersion) -> bool:
+        return version.epoch == self.epoch and version.cas != NO_CAS
 
-    def _look(self, *keys: bytes) -> Items:
-        """Return the items as read within a single epoch, updating `life` if the server has restarted."""
+    def _fetch(self, *keys: bytes) -> Items:
+        """Return the items as read within a single epoch, updating `epoch` if the server has restarted."""
         for _ in range(5):
-            (answer,) = self._ask(gets(*keys, IDENTITY_KEY), [items_in])
+            (answer,) = self._pipeline(gets(*keys, IDENTITY_KEY), [parse_items])
             items: Items = answer[0]
             if found := items.get(IDENTITY_KEY):
-                known = self.life and self._identity == found.data
+                known = self.epoch and self._identity == found.data
                 if not known:
-                    self.life, self._identity = store_identity("memcached", found.data), found.data
-                    self._number, self._end = (
-                        epoch_flags(self.life),
+                    self.epoch, self._identity = store_identity("memcached", found.data), found.data
+                    self._flags, self._identity_response = (
+                        epoch_flags(self.epoch),
                         format_item_response(IDENTITY_KEY, found) + b"END\r\n",
                     )
                 if known or not keys:
@@ -241,33 +244,33 @@ class ServerConnection:
                 self._client.add(IDENTITY_KEY, uuid.uuid4().hex, noreply=False)
         raise ValueError("it keeps losing its identity key")
 
-    def _ask(self, commands: bytes, readers: Iterable[Callable[[bytes, int], Any]]) -> Iterator[Any]:
+    def _pipeline(self, commands: bytes, parsers: Iterable[Callable[[bytes, int], Any]]) -> Iterator[Any]:
         """Pipeline the commands, and yield each parsed response as it arrives."""
         self.socket.sendall(commands)
-        return self._read(self.socket.recv(LARGE), readers)
+        return self._parse_responses(self.socket.recv(RECV_BYTES), parsers)
 
-    def _read(self, received: bytes, readers: Iterable[Callable[[bytes, int], Any]]) -> Iterator[Any]:
-        begin = 0
-        for read in readers:
-            while (found := read(received, begin)) is None:
-                received, begin = received[begin:] + self.socket.recv(LARGE), 0
+    def _parse_responses(self, received: bytes, parsers: Iterable[Callable[[bytes, int], Any]]) -> Iterator[Any]:
+        start = 0
+        for read in parsers:
+            while (found := read(received, start)) is None:
+                received, start = received[start:] + self.socket.recv(RECV_BYTES), 0
             yield found
-            begin = found[-1]
-        if begin != len(received):
+            start = found[-1]
+        if start != len(received):
             raise ValueError("it sent more responses than requested")
 
 
-def epoch_flags(life: str) -> int:
+def epoch_flags(epoch: str) -> int:
     """Return an epoch's hash for item flags. It is never 0, the value that older releases write."""
-    return zlib.crc32(life.encode()) | 1
+    return zlib.crc32(epoch.encode()) | 1
 
 
-def believed(name: str, data: bytes, flags: int, life: str) -> bytes:
+def believed(name: str, data: bytes, flags: int, epoch: str) -> bytes:
     """Return a cell's data, or a vacant record if the data was written against a version from another epoch.
 
     Such a write may have replaced the record of a leader that is still active, so it is also marked as forgotten.
     """
-    if flags in (0, epoch_flags(life)):
+    if flags in (0, epoch_flags(epoch)):
         return data
     try:
         # Dropping the informational fields makes room for the `forgotten` flag.

@@ -3,9 +3,9 @@
 import time
 from collections.abc import Iterable, Sequence
 
-LISTED_FOR = 3600.0
+INDEX_RECHECK_SECONDS = 3600.0
 """How long a name is assumed to stay in the index."""
-MOST = 20_000
+MAX_CACHED_NAMES = 20_000
 SMALL_PAGE_BYTES = 1 << 10
 PAGE_BYTES = 1 << 13
 
@@ -27,21 +27,21 @@ def unpack_page(page: bytes) -> list[bytes]:
     return [name for name in page.rstrip(b"\n").splitlines() if name]
 
 
-class Listed:
+class IndexedNames:
     """The names that this process recently found in the index or added to it."""
 
     def __init__(self) -> None:
         self._until: dict[str, float] = {}
 
     def due(self, names: Iterable[str]) -> list[str]:
-        """Return the names to check against the index, and treat them as indexed for `LISTED_FOR`."""
+        """Return the names to check against the index, and treat them as indexed for `INDEX_RECHECK_SECONDS`."""
         now = time.monotonic()
         if due := [name for name in names if now >= self._until.get(name, now)]:
-            if len(self._until) > MOST:
+            if len(self._until) > MAX_CACHED_NAMES:
                 self._until.clear()
-            self._until |= dict.fromkeys(due, now + LISTED_FOR)
+            self._until |= dict.fromkeys(due, now + INDEX_RECHECK_SECONDS)
         return due
 
-    def try_again(self, names: Iterable[str], pause: float = 0.0) -> None:
+    def retry_later(self, names: Iterable[str], pause: float = 0.0) -> None:
         """Make names that could not be added due again after `pause` seconds."""
         self._until |= dict.fromkeys(names, time.monotonic() + pause)

@@ -16,9 +16,9 @@ from urllib.parse import quote
 
 from election.stores.access import AT_CONNECTION_LIMIT, LIMIT_RESPONSE, StoreRefused
 
-EXPIRY = 30 * 24 * 3600
+ITEM_TTL_SECONDS = 30 * 24 * 3600
 """Item TTL, for cleanup only. Leases do not rely on it, because memcached's clock has one-second resolution."""
-LONGEST_KEY = 250
+MAX_KEY_BYTES = 250
 NO_CAS = b"0"
 """A CAS id that no item has."""
 
@@ -41,31 +41,31 @@ def key(name: str, prefix: bytes = b"politics:") -> bytes:
     """Return the memcached key for a cell, hashing the name if the key would be too long."""
     # `quote` would not change a plain name, and is five times slower than this check.
     found = prefix + (name if _PLAIN(name) else quote(name, safe="")).encode()
-    return found if len(found) <= LONGEST_KEY else prefix + b"#" + hashlib.sha256(found).hexdigest().encode()
+    return found if len(found) <= MAX_KEY_BYTES else prefix + b"#" + hashlib.sha256(found).hexdigest().encode()
 
 
 def gets(*keys: bytes) -> bytes:
-    """Build a `gets` command. Parse its response with `items_in`."""
+    """Build a `gets` command. Parse its response with `parse_items`."""
     return b"gets %b\r\n" % b" ".join(keys)
 
 
 def swap(key: bytes, data: bytes, cas: bytes | None, *others: bytes, flags: int = 0) -> bytes:
     """Build a write conditional on `cas` (None: the item must not exist), then a `gets` for `key` and `others`.
 
-    Parse the response with `swapped_in`.
+    Parse the response with `parse_swap`.
     """
-    asked = b" ".join((key, *others))
+    keys = b" ".join((key, *others))
     if cas is None:
-        return b"add %b %d %d %d\r\n%b\r\ngets %b\r\n" % (key, flags, EXPIRY, len(data), data, asked)
-    return b"cas %b %d %d %d %b\r\n%b\r\ngets %b\r\n" % (key, flags, EXPIRY, len(data), cas, data, asked)
+        return b"add %b %d %d %d\r\n%b\r\ngets %b\r\n" % (key, flags, ITEM_TTL_SECONDS, len(data), data, keys)
+    return b"cas %b %d %d %d %b\r\n%b\r\ngets %b\r\n" % (key, flags, ITEM_TTL_SECONDS, len(data), cas, data, keys)
 
 
-_HEAD = re.compile(rb"VALUE ([!-~]{1,250}) (\d{1,10}) (\d{1,9}) (\d{1,20})\r\n").match
-_LONGEST_LINE = 400
+_VALUE_HEADER = re.compile(rb"VALUE ([!-~]{1,250}) (\d{1,10}) (\d{1,9}) (\d{1,20})\r\n").match
+_MAX_LINE_BYTES = 400
 _STORED = {b"STORED\r\n": True, b"EXISTS\r\n": False, b"NOT_FOUND\r\n": False, b"NOT_STORED\r\n": False}
 
 
-def items_in(received: bytes, begin: int = 0) -> tuple[Items, int] | None:
+def parse_items(received: bytes, start: int = 0) -> tuple[Items, int] | None:
     """Parse a `gets` response into (items, end offset). Return None if it is incomplete.
 
     Raises:
@@ -73,11 +73,11 @@ def items_in(received: bytes, begin: int = 0) -> tuple[Items, int] | None:
         ValueError: The server reported an error.
     """
     items = dict[bytes, CachedItem]()
-    while not received.startswith(b"END\r\n", begin):
-        head = _HEAD(received, begin)
+    while not received.startswith(b"END\r\n", start):
+        head = _VALUE_HEADER(received, start)
         if head is None:
-            if line := _line_in(received, begin):
-                raise unexpected(line)
+            if line := _line_at(received, start):
+                raise response_error(line)
             return None
         key, flags, size, cas = head.groups()
         if cas == NO_CAS:
@@ -86,8 +86,8 @@ def items_in(received: bytes, begin: int = 0) -> tuple[Items, int] | None:
         if len(received) < end + 2:
             return None
         items[key] = CachedItem(received[data:end], cas, int(flags))
-        begin = end + 2
-    return items, begin + 5
+        start = end + 2
+    return items, start + 5
 
 
 def format_item_response(key: bytes, item: CachedItem) -> bytes:
@@ -95,18 +95,18 @@ def format_item_response(key: bytes, item: CachedItem) -> bytes:
     return b"VALUE %b %d %d %b\r\n%b\r\n" % (key, item.flags, len(item.data), item.cas, item.data)
 
 
-def swapped_in(received: bytes, begin: int, key: bytes, data: bytes) -> tuple[bytes | None, Items, int] | None:
+def parse_swap(received: bytes, start: int, key: bytes, data: bytes) -> tuple[bytes | None, Items, int] | None:
     """Parse a `swap` response into (CAS ID, items, end offset). Return None if it is incomplete.
 
     The CAS ID is None if the write was rejected, and `NO_CAS` if it succeeded but was already overwritten.
 
     Raises:
-        StoreRefused, ValueError: As for `items_in`. The outcome of the swap is then unknown.
+        StoreRefused, ValueError: As for `parse_items`. The outcome of the swap is then unknown.
     """
-    line = _line_in(received, begin)
+    line = _line_at(received, start)
     if line and line not in _STORED:
-        raise unexpected(line)
-    found = items_in(received, begin + len(line)) if line else None
+        raise response_error(line)
+    found = parse_items(received, start + len(line)) if line else None
     if found is None:
         return None
     items, end = found
@@ -116,15 +116,15 @@ def swapped_in(received: bytes, begin: int, key: bytes, data: bytes) -> tuple[by
     return item.cas if item and item.data == data else NO_CAS, items, end
 
 
-def _line_in(received: bytes, begin: int) -> bytes:
+def _line_at(received: bytes, start: int) -> bytes:
     """Return the line at this offset, or empty bytes if it is incomplete."""
-    end = received.find(b"\r\n", begin, begin + _LONGEST_LINE) + 2
-    if end < 2 and len(received) - begin >= _LONGEST_LINE:
-        raise unexpected(received[begin:])
-    return received[begin:end] if end >= 2 else b""
+    end = received.find(b"\r\n", start, start + _MAX_LINE_BYTES) + 2
+    if end < 2 and len(received) - start >= _MAX_LINE_BYTES:
+        raise response_error(received[start:])
+    return received[start:end] if end >= 2 else b""
 
 
-def unexpected(line: bytes) -> ValueError:
+def response_error(line: bytes) -> ValueError:
     """Return the exception for an unexpected response line."""
     if line.startswith(b"CLIENT_ERROR unauthenticated"):
         return StoreRefused("it requires a password. Use memcached://user:password@host")

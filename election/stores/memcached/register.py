@@ -17,28 +17,28 @@ from pymemcache.exceptions import MemcacheError, MemcacheServerError
 from election.errors import StoreUnavailable
 from election.register import BatchRegister, Cell, FullRegister, Register, Swap
 from election.runtime.forks import call_after_fork, fork_detector
-from election.stores.access import Files, ServerAccess, StoreRefused
+from election.stores.access import ServerAccess, StoreRefused, TLSFiles
 from election.stores.idle_connection import LastUse, is_readable
-from election.stores.memcached.connection import MANY, ClosedAtStats, LifeVersion, ServerConnection
-from election.stores.memcached.listed_names import Listed
-from election.stores.memcached.protocol import unexpected
-from election.stores.urls import address, check_local_sockets, pop_timeout
+from election.stores.memcached.connection import BATCH_SIZE, ClosedAtStats, EpochVersion, ServerConnection
+from election.stores.memcached.listed_names import IndexedNames
+from election.stores.memcached.protocol import response_error
+from election.stores.urls import address, check_unix_sockets, pop_timeout
 
 log = logging.getLogger("election")
 
 DEFAULT_PORT = 11211
-LONGEST_LOGIN = 255
+MAX_LOGIN_BYTES = 255
 # The counters in `stats` that grow when memcached may have dropped a cell. Besides evictions and flushes, memcached
 # deletes an item if there is no memory for its new value (with -M, say), or if it is in use while its page is moved.
 DATA_LOSS_STATS = {b"cmd_flush", b"evictions", b"store_no_memory", b"store_too_large", b"slab_reassign_busy_deletes"}
 
-AHEAD = 3
+UPTIME_SLACK_SECONDS = 3
 """Upper bound on how far the `uptime` counter overstates the server's age.
 
 The counter starts at 2, and is computed from times truncated to whole seconds, so a late tick can add one more.
 """
 
-TRIES = 6
+MIN_BALANCER_PROBES = 6
 """Connections to open when checking for several servers behind one address."""
 MAX_BALANCER_PROBES = 24
 """Connections to open in total once two servers have responded, to tell a load balancer from a restart."""
@@ -48,26 +48,26 @@ STATS_ATTEMPTS = 3
 T = TypeVar("T")
 
 
-def has_returned(lives: Sequence[str]) -> bool:
+def epoch_recurs(epochs: Sequence[str]) -> bool:
     """Return whether an epoch recurs after a different one, which a single restarting server never causes."""
-    return len([*itertools.groupby(lives)]) > len({*lives})
+    return len([*itertools.groupby(epochs)]) > len({*epochs})
 
 
 class MemcachedRegister(BatchRegister):
     """Stores cells in one memcached server, over one connection shared by all threads."""
 
-    batch_size = MANY
+    batch_size = BATCH_SIZE
 
     def __init__(self, host: str, port: int, timeout: float, access: ServerAccess | None = None) -> None:
         self.host, self.port, self.timeout, self.access = host, port, timeout, access or ServerAccess()
-        self._begin()
-        call_after_fork(self._begin)
+        self._init_process_state()
+        call_after_fork(self._init_process_state)
 
-    def _begin(self) -> None:
+    def _init_process_state(self) -> None:
         self._forked, self._lock, self._last_use = fork_detector(), threading.Lock(), LastUse()
         self._connection: ServerConnection | None = None
         self._checked = False
-        self._listed = Listed()
+        self._indexed = IndexedNames()
         self._loss_reason = ""
         self._wait_logged_until = 0.0
 
@@ -85,23 +85,23 @@ class MemcachedRegister(BatchRegister):
         """Return `work(connection, *args)` under the lock, connecting if needed. Raises `StoreUnavailable`."""
         if self._forked():
             # The socket belongs to the parent, and the inherited lock may never be released.
-            self._begin()
+            self._init_process_state()
         with self._lock:
             try:
-                if self._last_use.is_over(self._has_news):
-                    self._drop()
+                if self._last_use.must_reconnect(self._is_readable):
+                    self._disconnect()
                 connection = self._connection = self._connection or self._connect(self.host)
                 if not self._checked:
-                    connection = self._refuse_balancer(self._reject_unsupported_proxy(connection))
+                    connection = self._reject_load_balancer(self._reject_unsupported_proxy(connection))
                     self._checked = True
                 return work(connection, *args)
             except BaseException as exc:
                 # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
-                self._drop()
+                self._disconnect()
                 if not isinstance(exc, OSError | ValueError | MemcacheError):
                     raise
                 detail = isinstance(exc, MemcacheServerError) and exc.args  # pymemcache strips the SERVER_ERROR prefix
-                error = unexpected(b"SERVER_ERROR %b" % detail[0]) if detail else exc
+                error = response_error(b"SERVER_ERROR %b" % detail[0]) if detail else exc
                 refused = isinstance(error, StoreRefused)
                 problem = "cannot be used" if refused else "is unavailable"
                 reason = str(error) or type(error).__name__
@@ -112,20 +112,20 @@ class MemcachedRegister(BatchRegister):
 
     def _reject_unsupported_proxy(self, connection: ServerConnection) -> ServerConnection:
         """Raise `StoreRefused` for a proxy that shards keys or lacks `stats`. Return the connection to use."""
-        life = connection.life
+        epoch = connection.epoch
         for _ in range(STATS_ATTEMPTS):
             try:
-                connection.refuse_many_servers()
+                connection.reject_sharding_proxy()
             except ClosedAtStats:
-                self._drop()
+                self._disconnect()
                 connection = self._connection = self._connect(self.host)
-                if connection.life != life:
+                if connection.epoch != epoch:
                     raise
             else:
                 return connection
         raise StoreRefused("proxies without `stats`, such as twemproxy, are unsupported. Connect to memcached directly")
 
-    def _refuse_balancer(self, connection: ServerConnection) -> ServerConnection:
+    def _reject_load_balancer(self, connection: ServerConnection) -> ServerConnection:
         """Reject an address that load-balances across servers, since each server would elect its own leader.
 
         A Kubernetes service with several pods is the usual case. Probes use one connection at a time, because many
@@ -134,33 +134,33 @@ class MemcachedRegister(BatchRegister):
         Raises:
             StoreRefused: Several servers responded. With two servers picked at random, 1 process in 64 misses this.
         """
-        lives = [connection.life]
-        self._drop()
+        epochs = [connection.epoch]
+        self._disconnect()
         hosts = [self.host]
         # A certificate may only be valid for the host name, and we always map `localhost` to 127.0.0.1.
         if not (self.access.tls or self.access.path or self.host == "localhost"):
             hosts = sorted(
                 {str(info[4][0]) for info in socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)}
             )
-        silent = set[str]()
+        unreachable = set[str]()
         for probes, host in enumerate(itertools.islice(itertools.cycle(hosts), MAX_BALANCER_PROBES)):
-            if has_returned(lives) or (probes >= TRIES - 1 and len({*lives}) == 1):
+            if epoch_recurs(epochs) or (probes >= MIN_BALANCER_PROBES - 1 and len({*epochs}) == 1):
                 break
-            if host not in silent:
+            if host not in unreachable:
                 try:
                     with contextlib.closing(self._connect(host)) as other:
-                        lives.append(other.life)
+                        epochs.append(other.epoch)
                 except (OSError, ValueError, MemcacheError):
-                    silent.add(host)
+                    unreachable.add(host)
         connection = self._connection = self._connect(self.host)
-        if has_returned([*lives, connection.life]):
+        if epoch_recurs([*epochs, connection.epoch]):
             raise StoreRefused("several memcacheds share this address and would each elect a leader. List each server")
         return connection
 
-    def _has_news(self) -> bool:
+    def _is_readable(self) -> bool:
         return self._connection is not None and is_readable(self._connection.socket)
 
-    def _drop(self) -> None:
+    def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
@@ -177,29 +177,29 @@ class MemcachedRegister(BatchRegister):
         """Read the cells in one request."""
         return self._use(ServerConnection.read_batch, names)
 
-    def versions_batch(self, names: Sequence[str]) -> list[LifeVersion | None]:
+    def versions_batch(self, names: Sequence[str]) -> list[EpochVersion | None]:
         """Read the versions in one request."""
         return self._use(ServerConnection.versions, names)
 
-    def swap_batch(self, swaps: Sequence[Swap], answers: list[LifeVersion | None]) -> None:
+    def swap_batch(self, swaps: Sequence[Swap], answers: list[EpochVersion | None]) -> None:
         """Pipeline the swaps in one round trip."""
-        begin = len(answers)
+        start = len(answers)
         self._use(ServerConnection.swap, swaps, answers)
-        self._list([swap.name for swap, answer in zip(swaps, answers[begin:], strict=False) if answer])
+        self._add_to_index([swap.name for swap, answer in zip(swaps, answers[start:], strict=False) if answer])
 
-    def swap(self, name: str, data: bytes, expected: LifeVersion | None) -> LifeVersion | None:
+    def swap(self, name: str, data: bytes, expected: EpochVersion | None) -> EpochVersion | None:
         """Compare and swap one cell, without the overhead of a batch."""
         version = self._use(ServerConnection.swap_one, name, data, expected)
         if version:
-            self._list([name])
+            self._add_to_index([name])
         return version
 
-    def _list(self, names: Iterable[str]) -> None:
+    def _add_to_index(self, names: Iterable[str]) -> None:
         """Add names to the server's index, which backs `names`."""
-        if due := self._listed.due(name for name in names if name.isprintable()):
+        if due := self._indexed.due(name for name in names if name.isprintable()):
             with contextlib.suppress(StoreUnavailable):  # the swap itself has succeeded
                 if not self._use(ServerConnection.add_names, due):
-                    self._listed.try_again(due)
+                    self._indexed.retry_later(due)
 
     def keep(self, name: str, data: bytes, seconds: float) -> None:
         """Unconditionally store data that is not a lease, expiring after `seconds`."""
@@ -233,19 +233,19 @@ class MemcachedRegister(BatchRegister):
         """Close the socket, if this process opened it."""
         if not self._forked():
             with self._lock:
-                self._drop()
+                self._disconnect()
 
 
 def _loss_reason(stats: dict[bytes, Any], seconds: float) -> str:
     """Return why a server with these counters may have lost a lease in the last `seconds`; "" if it cannot have."""
     if any(name.startswith(b"proxy_") for name in stats):
-        return "is a proxy"  # the uptime is that of the proxy
+        return "is a proxy"  # it reports the proxy's uptime
     if any(value for name, value in stats.items() if name in DATA_LOSS_STATS or b"evict" in name):
         return "has evicted or flushed items"
     uptime = stats.get(b"uptime")
     if not (stats.keys() >= DATA_LOSS_STATS and isinstance(uptime, int)):
         return "does not count the items that it drops (1.6.13 and later do)"
-    return "has just started" if uptime < seconds + AHEAD else ""
+    return "has just started" if uptime < seconds + UPTIME_SLACK_SECONDS else ""
 
 
 class ShardedRegister(FullRegister):
@@ -275,17 +275,17 @@ class ShardedRegister(FullRegister):
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells, batched by server."""
-        return self._ask_each(names, MemcachedRegister.read_many)
+        return self._map_servers(names, MemcachedRegister.read_many)
 
     def versions(self, names: Sequence[str]) -> list[Any | None]:
         """Read the versions, batched by server."""
-        return self._ask_each(names, MemcachedRegister.versions)
+        return self._map_servers(names, MemcachedRegister.versions)
 
-    def _ask_each(self, names: Sequence[str], ask: Callable[[MemcachedRegister, list[str]], list[T]]) -> list[T]:
+    def _map_servers(self, names: Sequence[str], call: Callable[[MemcachedRegister, list[str]], list[T]]) -> list[T]:
         found: dict[str, T] = {}
         for server in self.servers:
-            mine = [name for name in names if self.shard(name) is server]
-            found |= zip(mine, ask(server, mine), strict=True)
+            owned = [name for name in names if self.shard(name) is server]
+            found |= zip(owned, call(server, owned), strict=True)
         return [found[name] for name in names]
 
     def swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
@@ -296,8 +296,8 @@ class ShardedRegister(FullRegister):
         """Swap the cells, batched by server. An unavailable server fails only its own swaps."""
         answers: dict[int, Any] = {}
         for server in self.servers:
-            mine = [number for number, swap in enumerate(swaps) if self.shard(swap.name) is server]
-            answers |= zip(mine, server.swap_many([swaps[number] for number in mine]), strict=True)
+            owned = [number for number, swap in enumerate(swaps) if self.shard(swap.name) is server]
+            answers |= zip(owned, server.swap_many([swaps[number] for number in owned]), strict=True)
         return [answers[number] for number in range(len(swaps))]
 
     def remembers(self, seconds: float) -> bool:
@@ -322,29 +322,29 @@ def connect(parts: SplitResult, options: dict[str, str]) -> Register:
     Raises:
         ValueError: An address or option is invalid. The message never contains the password.
     """
-    timeout = timeout_of(options)
+    timeout = pop_memcached_timeout(options)
     login, hosts = _login(parts)
     tls = None
     if parts.scheme == "memcacheds":
-        tls = Files(*(options.pop(name, "") for name in ("ca", "cert", "key")))
+        tls = TLSFiles(*(options.pop(name, "") for name in ("ca", "cert", "key")))
         if tls.key and not tls.cert:
             raise ValueError("key= requires cert=")
     if not hosts and parts.path.strip("/"):
         if tls:
             raise ValueError("TLS is not supported on a Unix socket. Use memcached://")
-        check_local_sockets()
+        check_unix_sockets()
         return MemcachedRegister("", 0, timeout, ServerAccess(unquote(parts.path), login))
     access = ServerAccess("", login, tls)
-    servers = [MemcachedRegister(*each, timeout, access) for each in addresses_of(hosts)]
+    servers = [MemcachedRegister(*item, timeout, access) for item in parse_addresses(hosts)]
     return servers[0] if len(servers) == 1 else ShardedRegister(servers)
 
 
-def timeout_of(options: dict[str, str]) -> float:
+def pop_memcached_timeout(options: dict[str, str]) -> float:
     """Remove the `timeout` option and return it in seconds. Raises ValueError."""
     return pop_timeout(options, 0.5)
 
 
-def addresses_of(hosts: str) -> list[tuple[str, int]]:
+def parse_addresses(hosts: str) -> list[tuple[str, int]]:
     """Parse a comma-separated list of `host[:port]`. Raises ValueError."""
     return [address(part, DEFAULT_PORT) for part in hosts.split(",")]
 
@@ -359,8 +359,8 @@ def _login(parts: SplitResult) -> tuple[bytes, str]:
     if not at:
         return b"", hosts
     login = f"{user} {password}".encode()
-    if not all(each and each.isprintable() and " " not in each for each in (user, password)):
+    if not all(item and item.isprintable() and " " not in item for item in (user, password)):
         raise ValueError("expected a user and a password without spaces, as in memcached://user:password@host")
-    if len(login) > LONGEST_LOGIN:
-        raise ValueError(f"the user and password together exceed {LONGEST_LOGIN - 1} bytes")
+    if len(login) > MAX_LOGIN_BYTES:
+        raise ValueError(f"the user and password together exceed {MAX_LOGIN_BYTES - 1} bytes")
     return login, hosts

@@ -2,16 +2,16 @@
 
 from urllib.parse import SplitResult
 
-from election.stores.ensemble import EnsembleSettings, settings_of
+from election.stores.ensemble import EnsembleSettings, parse_settings
 from election.stores.mysql.register import MySQLRegister
-from election.stores.urls import check_local_sockets
+from election.stores.urls import check_unix_sockets
 
 __all__ = ["MySQLRegister", "access", "connect"]
 
 DEFAULT_PORT = 3306
-MODES = ("DISABLED", "PREFERRED", "REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY")
+SSL_MODES = ("DISABLED", "PREFERRED", "REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY")
 """Values of `ssl-mode`, with the same meanings as in the `mysql` client."""
-NAMES = {"ssl_ca": "ca", "ssl_cert": "cert", "ssl_key": "key", "ssl_mode": "ssl-mode"}
+OPTION_ALIASES = {"ssl_ca": "ca", "ssl_cert": "cert", "ssl_key": "key", "ssl_mode": "ssl-mode"}
 """SQLAlchemy's and PyMySQL's names for our options."""
 
 
@@ -27,20 +27,20 @@ def access(parts: SplitResult, options: dict[str, str]) -> tuple[EnsembleSetting
         ValueError: An address or option is invalid.
     """
     options.pop("charset", None)  # common in URLs, and irrelevant to binary columns
-    for name in NAMES.keys() & options.keys():
-        options[NAMES[name]] = options.pop(name)
+    for name in OPTION_ALIASES.keys() & options.keys():
+        options[OPTION_ALIASES[name]] = options.pop(name)
     path, tls, mode = options.pop("socket", ""), options.pop("ssl", "false"), options.pop("ssl-mode", "").upper()
     if path:
-        check_local_sockets()
-        who, at, host = parts.netloc.rpartition("@")
+        check_unix_sockets()
+        userinfo, at, host = parts.netloc.rpartition("@")
         if host not in ("", "localhost"):
             raise ValueError(f"socket={path} is local. Remove the host {host}")
-        parts = parts._replace(netloc=f"{who}{at}localhost")
+        parts = parts._replace(netloc=f"{userinfo}{at}localhost")
     if tls not in ("true", "false"):
         raise ValueError(f"ssl={tls} is invalid. Use true or false")
-    if mode and mode not in MODES:
-        raise ValueError(f"ssl-mode={mode} is invalid. Use one of {', '.join(MODES)}")
-    settings = settings_of(parts, options, DEFAULT_PORT)
+    if mode and mode not in SSL_MODES:
+        raise ValueError(f"ssl-mode={mode} is invalid. Use one of {', '.join(SSL_MODES)}")
+    settings = parse_settings(parts, options, DEFAULT_PORT)
     if "/" in settings.prefix:
         raise ValueError(f"{settings.prefix!r} is not a database name")
     if mode == "REQUIRED" and settings.ca:

@@ -24,14 +24,14 @@ _pending: dict[tuple[int, tuple[str, int]], dict[socket.socket, float]] = {}
 """The monotonic time at which each pending handshake timed out, by process ID and server."""
 
 
-def wait_for_turn(place: tuple[str, int], timeout: float) -> None:
+def wait_for_turn(endpoint: tuple[str, int], timeout: float) -> None:
     """Delay a new connection while many handshakes with this server are pending.
 
     Raises:
         TimeoutError: the delay exceeds `timeout` seconds.
     """
     deadline = time.monotonic() + timeout
-    while times := list(_pending_with(place).values()):
+    while times := list(_pending_with(endpoint).values()):
         now = time.monotonic()
         if now >= max(times) + (len(times) - FREE_HANDSHAKES) * DELAY_PER_HANDSHAKE_SECONDS:
             return
@@ -40,7 +40,7 @@ def wait_for_turn(place: tuple[str, int], timeout: float) -> None:
         time.sleep(POLL_SECONDS)
 
 
-def wait_for_greeting(connection: Any, sock: socket.socket, place: tuple[str, int], timeout: float) -> None:
+def wait_for_greeting(connection: Any, sock: socket.socket, endpoint: tuple[str, int], timeout: float) -> None:
     """Wait until the server greets on `sock`, which `connection` is about to use. On failure, take ownership of both.
 
     Raises:
@@ -50,7 +50,7 @@ def wait_for_greeting(connection: Any, sock: socket.socket, place: tuple[str, in
         sock.settimeout(timeout)
         sock.recv(1, socket.MSG_PEEK)
     except TimeoutError:
-        pending = _pending_with(place)
+        pending = _pending_with(endpoint)
         pending[sock] = time.monotonic()
         try:
             threading.Thread(target=_finish, args=(connection, sock, pending), name="handshake", daemon=True).start()
@@ -75,5 +75,5 @@ def _finish(connection: Any, sock: socket.socket, pending: dict[socket.socket, f
         del pending[sock]
 
 
-def _pending_with(place: tuple[str, int]) -> dict[socket.socket, float]:
-    return _pending.setdefault((os.getpid(), place), {})
+def _pending_with(endpoint: tuple[str, int]) -> dict[socket.socket, float]:
+    return _pending.setdefault((os.getpid(), endpoint), {})

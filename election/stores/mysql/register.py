@@ -24,19 +24,19 @@ from election.stores.ensemble import EnsembleSettings
 from election.stores.mysql.session import MySQLSession, RolledBack, Row
 from election.stores.sql_session import SessionRegister, Version
 
-TABLE = (
+CREATE_TABLE = (
     "CREATE TABLE IF NOT EXISTS politics_cells "
     "(name VARBINARY(255) PRIMARY KEY, data BLOB NOT NULL, version BINARY(8) NOT NULL) ENGINE=InnoDB"
 )
 COLUMNS = {("name", "varbinary(255)", "PRI"), ("data", "blob", ""), ("version", "binary(8)", "")}
 T = TypeVar("T")
-OLDEST = {"MySQL": (8, 0), "MariaDB": (10, 5)}
+MIN_SERVER_VERSION = {"MySQL": (8, 0), "MariaDB": (10, 5)}
 
 # The metadata row has an empty name, which no lease has. It holds the store's identity and the last known primary, and
 # is rewritten with a new version whenever the primary changes.
-_MAIN = "SELECT data, version FROM politics_cells WHERE name = x''"
-_SERVER = "CONCAT_WS('/', @@server_id, @@hostname, @@port)"
-_OURS = "WHERE table_schema = DATABASE() AND table_name = 'politics_cells'"
+_READ_METADATA = "SELECT data, version FROM politics_cells WHERE name = x''"
+_SERVER_NAME = "CONCAT_WS('/', @@server_id, @@hostname, @@port)"
+_WHERE_OUR_TABLE = "WHERE table_schema = DATABASE() AND table_name = 'politics_cells'"
 # A hash of everything that changes when the data may have been rolled back:
 #
 # - The server and its start. UUID_SHORT() begins with the start time in seconds, and this part of UUID() is chosen at
@@ -48,12 +48,13 @@ _OURS = "WHERE table_schema = DATABASE() AND table_name = 'politics_cells'"
 # The statement opens the table, so it cannot be replaced before the transaction ends. It uses SELECT INTO because SET
 # would lock the row.
 _GENERATION = (
-    f"SELECT LEFT(SHA2(CONCAT_WS('/', {_SERVER}, UUID_SHORT() >> 24, SUBSTR(UUID(), 20, 4), "
+    f"SELECT LEFT(SHA2(CONCAT_WS('/', {_SERVER_NAME}, UUID_SHORT() >> 24, SUBSTR(UUID(), 20, 4), "
     "@@read_only, (SELECT HEX(version) FROM politics_cells WHERE name = x''), "
-    f"(SELECT UNIX_TIMESTAMP(create_time) FROM information_schema.tables {_OURS})), 256), 16) INTO @politics_generation"
+    f"(SELECT UNIX_TIMESTAMP(create_time) FROM information_schema.tables {_WHERE_OUR_TABLE})), 256), 16) "
+    "INTO @politics_generation"
 )
 # Detects multi-primary clusters: Galera and MySQL Group Replication.
-_SEVERAL = (
+_MULTI_PRIMARY = (
     "SHOW VARIABLES WHERE (variable_name = 'wsrep_on' AND value = 'ON') "
     "OR (variable_name = 'group_replication_single_primary_mode' AND value = 'OFF')"
 )
@@ -70,55 +71,58 @@ class MySQLRegister(SessionRegister[MySQLSession]):
 
     def __init__(self, settings: EnsembleSettings, path: str = "", tls: str = "PREFERRED") -> None:
         super().__init__()
-        call_after_fork(self._begin)
+        call_after_fork(self._init_process_state)
         self._settings, self._path, self._tls = settings, path, tls
 
     def __repr__(self) -> str:
         places = self._path or ",".join(f"{host}:{port}" for host, port in self._settings.endpoints)
         return f"<MySQLRegister at {places}/{self._settings.prefix}>"
 
-    def _places(self) -> Iterable[tuple[str, int]]:
+    def _endpoints(self) -> Iterable[tuple[str, int]]:
         return self._settings.endpoints
 
-    def _connect(self, place: tuple[str, int]) -> MySQLSession:
-        return MySQLSession(self._settings, place, self._path, self._tls)
+    def _connect(self, endpoint: tuple[str, int]) -> MySQLSession:
+        return MySQLSession(self._settings, endpoint, self._path, self._tls)
 
-    def _check(self, session: MySQLSession, place: object) -> None:
+    def _validate(self, session: MySQLSession, endpoint: object) -> None:
         """Create the table and metadata row if missing. Raise `StoreUnavailable` for an unsuitable server or table."""
         number, read_only, server, engine, columns = _state(session)
         if engine is None and not read_only:
-            session.ask(TABLE)
+            session.execute(CREATE_TABLE)
             number, read_only, server, engine, columns = _state(session)
-        kind = "MariaDB" if "MariaDB" in number else "MySQL"
+        product = "MariaDB" if "MariaDB" in number else "MySQL"
         version = tuple(map(int, re.findall(r"\d+", number)[:2]))
-        oldest = ".".join(map(str, OLDEST[kind]))
+        oldest = ".".join(map(str, MIN_SERVER_VERSION[product]))
         reasons = [
-            (version < OLDEST[kind], f"is {kind} {number}. Use {oldest} or later"),
+            (version < MIN_SERVER_VERSION[product], f"is {product} {number}. Use {oldest} or later"),
             (read_only, "is read-only, probably a replica. Connect to the primary, or list all servers"),
-            (columns != COLUMNS, f"has an incompatible politics_cells table. Drop or rename it. Expected: {TABLE}"),
+            (
+                columns != COLUMNS,
+                f"has an incompatible politics_cells table. Drop or rename it. Expected: {CREATE_TABLE}",
+            ),
             (engine != "InnoDB", f"stores politics_cells in {engine}, which has no transactions. Use InnoDB"),
         ]
-        for wrong, text in reasons:
-            if wrong:
-                raise StoreUnavailable(f"MySQL at {session.place} {text}", permanent=not read_only)
-        rows = session.ask(_MAIN)[0][1]
+        for failed, text in reasons:
+            if failed:
+                raise StoreUnavailable(f"MySQL at {session.endpoint} {text}", permanent=not read_only)
+        rows = session.execute(_READ_METADATA)[0][1]
         identity, _, last = rows[0][0].partition(b" ") if rows else (uuid.uuid4().hex.encode(), b"", b"")
-        if last != server.encode() and not (rows and session.ask(_SEVERAL)[0][1]):
+        if last != server.encode() and not (rows and session.execute(_MULTI_PRIMARY)[0][1]):
             data = b"%b %b" % (identity, server.encode())
-            session.ask(_write(b"", data, secrets.token_bytes(8), rows[0][1] if rows else None))
+            session.execute(_write(b"", data, secrets.token_bytes(8), rows[0][1] if rows else None))
 
-    def _ask(self, *statements: str) -> list[tuple[int, Sequence[Row]]]:
+    def _execute(self, *statements: str) -> list[tuple[int, Sequence[Row]]]:
         """Run the statements in one transaction that first sets `@politics_generation`, and return their results."""
         with self._use() as session:
-            return session.ask(_GENERATION, *statements)[1:]
+            return session.execute(_GENERATION, *statements)[1:]
 
-    def _look(self) -> str:
-        ((_, ((generation,),)),) = self._ask("SELECT @politics_generation")
-        return self._found(generation, b"")[0]
+    def _current_generation(self) -> str:
+        ((_, ((generation,),)),) = self._execute("SELECT @politics_generation")
+        return self._record_generation(generation, b"")[0]
 
     def identity(self) -> str:
         """Return a random ID stored in the table."""
-        ((_, rows),) = self._ask(_MAIN)
+        ((_, rows),) = self._execute(_READ_METADATA)
         return store_identity("mysql", rows[0][0].partition(b" ")[0] if rows else b"")
 
     def read(self, name: str) -> Cell | None:
@@ -128,19 +132,21 @@ class MySQLRegister(SessionRegister[MySQLSession]):
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells in one statement."""
         # One byte over the limit is enough to detect an oversized cell.
-        return self._rows(names, f"SUBSTR(data, 1, {MAX_CELL_BYTES + 1})", lambda version, data: Cell(data, version))
+        return self._select(names, f"SUBSTR(data, 1, {MAX_CELL_BYTES + 1})", lambda version, data: Cell(data, version))
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
         """Read the versions in one statement."""
-        return self._rows(names, "NULL", lambda version, _: version)
+        return self._select(names, "NULL", lambda version, _: version)
 
-    def _rows(self, names: Sequence[str], column: str, made: Callable[[Version, Any], T]) -> list[T | None]:
+    def _select(self, names: Sequence[str], column: str, build: Callable[[Version, Any], T]) -> list[T | None]:
         """Return `build(version, column)` for each name, or None where the row is missing."""
         keys = ", ".join(_bytes(name.encode()) for name in names)
-        ((_, rows),) = self._ask(
+        ((_, rows),) = self._execute(
             f"SELECT name, @politics_generation, version, {column} FROM politics_cells WHERE name IN ({keys})"
         )
-        found = {name: made(self._found(generation, version), data) for name, generation, version, data in rows}
+        found = {
+            name: build(self._record_generation(generation, version), data) for name, generation, version, data in rows
+        }
         return [found.get(name.encode()) for name in names]
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
@@ -150,36 +156,37 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         versions = [secrets.token_bytes(8) for _ in swaps]
         found: list[Version | None] = [None] * len(swaps)
         try:
-            ((_, ((generation,),)), *done) = self._ask(
+            ((_, ((generation,),)), *done) = self._execute(
                 "SELECT @politics_generation", *(_statement(swaps[number], versions[number]) for number in order)
             )
         except RolledBack:
             done = []
         for number, (changed, _) in zip(order, done, strict=False):
             if changed:
-                found[number] = self._found(generation, versions[number])
+                found[number] = self._record_generation(generation, versions[number])
         answers += found
 
     def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
         """Delete the unchanged rows in one transaction, locking them in name order."""
         order = sorted((name.encode(), version) for name, version in cells)
         try:
-            done = self._ask(*(f"DELETE FROM politics_cells {_unchanged(*each)}" for each in order))
+            done = self._execute(*(f"DELETE FROM politics_cells {_at_version(*item)}" for item in order))
         except RolledBack:
             return 0
         return sum(changed for changed, _ in done)
 
     def names(self) -> Iterable[str]:
         """Return all lease names, sorted."""
-        ((_, rows),) = self._ask("SELECT name FROM politics_cells")
+        ((_, rows),) = self._execute("SELECT name FROM politics_cells")
         return lease_names(row[0] for row in rows)
 
 
 def _state(session: MySQLSession) -> tuple[str, bool, str, str | None, set[Row]]:
     """Return the server's version, read-only flag and name, and the table's engine and columns."""
-    (_, ((number, read_only, server, engine),)), (_, columns) = session.ask(
-        f"SELECT VERSION(), @@read_only, {_SERVER}, (SELECT engine FROM information_schema.tables {_OURS})",
-        f"SELECT column_name, column_type, column_key FROM information_schema.columns {_OURS}",
+    (_, ((number, read_only, server, engine),)), (_, columns) = session.execute(
+        f"SELECT VERSION(), @@read_only, {_SERVER_NAME}, "
+        f"(SELECT engine FROM information_schema.tables {_WHERE_OUR_TABLE})",
+        f"SELECT column_name, column_type, column_key FROM information_schema.columns {_WHERE_OUR_TABLE}",
     )
     return number, str(read_only) not in ("0", "OFF"), server, engine, set(columns)
 
@@ -203,7 +210,7 @@ def _where(key: bytes, version: bytes) -> str:
     return f"WHERE name = {_bytes(key)} AND version = {_bytes(version)}"
 
 
-def _unchanged(key: bytes, expected: Version) -> str:
+def _at_version(key: bytes, expected: Version) -> str:
     """Return a WHERE clause that matches the row only at version `expected`. Needs `@politics_generation`."""
     generation, version = expected
     return f"{_where(key, version)} AND @politics_generation = '{generation}'"

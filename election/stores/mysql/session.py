@@ -10,7 +10,7 @@ from pymysql.constants import CLIENT, CR  # type: ignore[import-untyped]
 
 from election.errors import StoreUnavailable
 from election.runtime.forks import no_fork
-from election.stores.access import Files, StoreRefused
+from election.stores.access import StoreRefused, TLSFiles
 from election.stores.ensemble import EnsembleSettings
 from election.stores.mysql.handshakes import wait_for_greeting, wait_for_turn
 from election.stores.urls import HOSTNAME_MISMATCH_HINT
@@ -19,7 +19,7 @@ Row = tuple[Any, ...]
 
 # Permanent errors: a wrong user, password, host, database or auth plugin, a missing privilege, an incompatible table or
 # binlog format, or a server that requires TLS.
-_PERMANENT = {
+_PERMANENT_CODES = {
     1044, 1045, 1049, 1054, 1130, 1142, 1143, 1251, 1524, 1665, 1698, 1820, 1862, 2026, 2059, 3118, 3159, 4151,
 }  # fmt: skip
 _LOCKED = "another session has locked politics_cells, as mysqldump does without --single-transaction"
@@ -45,19 +45,19 @@ class MySQLSession:
     Args:
         settings: Credentials, database (`prefix`), timeout and TLS files.
         place: Host and port.
-        path: A Unix socket to use instead of `place`.
+        path: A Unix socket to use instead of `endpoint`.
         tls: The `ssl-mode`.
 
     Raises:
         StoreUnavailable: Also raised by every method, after which the session must be closed.
     """
 
-    def __init__(self, settings: EnsembleSettings, place: tuple[str, int], path: str, tls: str) -> None:
-        self.place = f"{path or f'{place[0]}:{place[1]}'}/{settings.prefix}"
+    def __init__(self, settings: EnsembleSettings, endpoint: tuple[str, int], path: str, tls: str) -> None:
+        self.endpoint = f"{path or f'{endpoint[0]}:{endpoint[1]}'}/{settings.prefix}"
         timeout = settings.timeout
         try:
             self._mysql, self._fileno = open_connection(
-                settings, place, path, tls, conv={}, client_flag=CLIENT.MULTI_STATEMENTS, autocommit=None
+                settings, endpoint, path, tls, conv={}, client_flag=CLIENT.MULTI_STATEMENTS, autocommit=None
             )
             # The server times out at about the same time as we do, so abandoned sessions do not wait for locks.
             wait = max(1, int(timeout * 0.9))
@@ -70,7 +70,7 @@ class MySQLSession:
         """Return the socket."""
         return self._fileno
 
-    def ask(self, *statements: str) -> list[tuple[int, Sequence[Row]]]:
+    def execute(self, *statements: str) -> list[tuple[int, Sequence[Row]]]:
         """Run the statements as one transaction in a single message. Return (rows changed, rows found) for each.
 
         After an error the server skips the remaining statements, and `close` rolls back the earlier ones.
@@ -99,19 +99,22 @@ class MySQLSession:
     def _unavailable(self, exc: Exception) -> StoreUnavailable:
         code = exc.args[0] if isinstance(exc, pymysql.MySQLError) and len(exc.args) > 1 else 0
         text = " ".join(str(exc.args[1] if code else exc).split()) or type(exc).__name__
-        lasts = code in _PERMANENT or isinstance(exc, StoreRefused) or "certificate verify failed" in text
+        permanent = code in _PERMANENT_CODES or isinstance(exc, StoreRefused) or "certificate verify failed" in text
         advice = HOSTNAME_MISMATCH_HINT if "mismatch, certificate" in text else _ADVICE.get(code, "")
         if code == CR.CR_SERVER_LOST and "timed out" in text:
             advice = f"the server is overloaded or unreachable, or {_LOCKED}"
         if isinstance(exc, RuntimeError):  # PyMySQL needs a library to encrypt the password
-            lasts, advice = True, "install it with pip, or enable TLS with ssl=true or ca=, which needs no cryptography"
-        kind = RolledBack if code in _ROLLED_BACK else StoreUnavailable
-        said = f"MySQL at {self.place} cannot be used: {text}{advice and f' ({advice})'}"
-        return kind(said, permanent=lasts)
+            permanent, advice = (
+                True,
+                "install it with pip, or enable TLS with ssl=true or ca=, which needs no cryptography",
+            )
+        error_class = RolledBack if code in _ROLLED_BACK else StoreUnavailable
+        message = f"MySQL at {self.endpoint} cannot be used: {text}{advice and f' ({advice})'}"
+        return error_class(message, permanent=permanent)
 
 
 def open_connection(
-    settings: EnsembleSettings, place: tuple[str, int], path: str, tls: str, **options: Any
+    settings: EnsembleSettings, endpoint: tuple[str, int], path: str, tls: str, **options: Any
 ) -> tuple[Any, int]:
     """Return a new PyMySQL connection and its file descriptor. `options` are passed to PyMySQL.
 
@@ -122,7 +125,7 @@ def open_connection(
     """
     context = None
     if tls not in ("DISABLED", "PREFERRED"):
-        context = Files(settings.ca or "", settings.cert or "", settings.key or "").context()
+        context = TLSFiles(settings.ca or "", settings.cert or "", settings.key or "").context()
         context.check_hostname = tls == "VERIFY_IDENTITY"
         context.verify_mode = ssl.CERT_NONE if tls == "REQUIRED" else ssl.CERT_REQUIRED
     # PyMySQL encodes string passwords as Latin-1, so pass bytes.
@@ -130,31 +133,31 @@ def open_connection(
     options = {"read_timeout": settings.timeout, "write_timeout": settings.timeout, **options}
     with no_fork:  # PyMySQL creates a TLS context
         connection = pymysql.connect(
-            host=place[0], port=place[1], **login, ssl=context, ssl_disabled=tls == "DISABLED",
+            host=endpoint[0], port=endpoint[1], **login, ssl=context, ssl_disabled=tls == "DISABLED",
             program_name="politics", defer_connect=True, **options,
         )  # fmt: skip
-    wait_for_turn(place, settings.timeout)
-    made = _connected(place, path, settings.timeout)
+    wait_for_turn(endpoint, settings.timeout)
+    sock = _open_socket(endpoint, path, settings.timeout)
     if not path:  # MySQL does not count errors on a Unix socket
-        wait_for_greeting(connection, made, place, options["read_timeout"])
-    fileno = made.fileno()  # unchanged by the TLS upgrade
-    connection.connect(made)
-    if context and made.fileno() >= 0:  # PyMySQL before 1.2 falls back to plain text, leaving this socket unwrapped
+        wait_for_greeting(connection, sock, endpoint, options["read_timeout"])
+    fileno = sock.fileno()  # unchanged by the TLS upgrade
+    connection.connect(sock)
+    if context and sock.fileno() >= 0:  # PyMySQL before 1.2 falls back to plain text, leaving this socket unwrapped
         connection.close()
         raise StoreRefused("it does not support TLS")
     return connection, fileno
 
 
-def _connected(place: tuple[str, int], path: str, timeout: float) -> socket.socket:
+def _open_socket(endpoint: tuple[str, int], path: str, timeout: float) -> socket.socket:
     if path:
-        made = socket.socket(socket.AF_UNIX)
+        sock = socket.socket(socket.AF_UNIX)
         try:
-            made.settimeout(timeout)
-            made.connect(path)
+            sock.settimeout(timeout)
+            sock.connect(path)
         except BaseException:
-            made.close()
+            sock.close()
             raise
     else:
-        made = socket.create_connection(place, timeout)
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return made
+        sock = socket.create_connection(endpoint, timeout)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return sock

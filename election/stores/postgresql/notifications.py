@@ -10,7 +10,7 @@ from election.errors import StoreUnavailable
 from election.stores.idle_connection import new_selector
 from election.stores.postgresql.session import PostgreSQLSession
 
-BEAT = 5.0
+HEARTBEAT_SECONDS = 5.0
 """Time without a notification after which the session is checked."""
 
 
@@ -35,25 +35,25 @@ class Notifications:
         with wakeups, waker, contextlib.closing(self._connect()) as session:
             waker.setblocking(False)
             self._waker = waker
-            heard = dict[str, str]()
+            listening = dict[str, str]()
             while not self._closed:
                 wanted = self._wanted.copy()
-                changes = [f"LISTEN {each}" for each in sorted(wanted.keys() - heard.keys())]
-                changes += [f"UNLISTEN {each}" for each in sorted(heard.keys() - wanted.keys())]
-                (row,) = session.ask("SELECT pg_backend_pid(), pg_is_in_recovery()")[-1]
+                changes = [f"LISTEN {item}" for item in sorted(wanted.keys() - listening.keys())]
+                changes += [f"UNLISTEN {item}" for item in sorted(listening.keys() - wanted.keys())]
+                (row,) = session.execute("SELECT pg_backend_pid(), pg_is_in_recovery()")[-1]
                 # A pooler multiplexes its sessions and does not forward notifications. Check before LISTEN, or the
                 # subscription would leak to the session's next user.
                 if row != [b"%d" % session.pid, b"f"]:
                     raise StoreUnavailable("Notifications do not work through a connection pooler")
                 if changes:
-                    session.ask(*changes)
+                    session.execute(*changes)
                 # A cell may have changed before the subscription took effect.
-                news, heard = wanted.keys() - heard.keys(), wanted
+                added, listening = wanted.keys() - listening.keys(), wanted
                 while True:
-                    yield [heard[each] for each in news | session.heard() if each in heard]
-                    if _pause(wakeups, session.fileno()):
+                    yield [listening[item] for item in added | session.notified_channels() if item in listening]
+                    if _wait_for_activity(wakeups, session.fileno()):
                         break
-                    news = set()
+                    added = set()
 
     def want(self, name: str) -> None:
         """Subscribe to this cell's channel."""
@@ -76,12 +76,12 @@ class Notifications:
                 self._waker.send(b"!")
 
 
-def _pause(wakeups: socket.socket, session: int) -> bool:
+def _wait_for_activity(wakeups: socket.socket, session: int) -> bool:
     """Wait for a notification (return False), or for a subscription change or the heartbeat (return True)."""
     with new_selector() as selector:
         selector.register(wakeups, EVENT_READ)
         selector.register(session, EVENT_READ)
-        ready = [key.fileobj for key, _ in selector.select(BEAT)]
+        ready = [key.fileobj for key, _ in selector.select(HEARTBEAT_SECONDS)]
     if wakeups in ready:
         wakeups.recv(4096)
         return True

@@ -22,16 +22,16 @@ from election.record import MAX_CELL_BYTES
 from election.register import Cell, Hints, Swap, lease_names, store_identity
 from election.stores.notifications import HintListener
 from election.stores.postgresql.notifications import Notifications, channel_of
-from election.stores.postgresql.session import PostgreSQLSession, Row, Settings, attempts, parse, place
+from election.stores.postgresql.session import PostgreSQLSession, Row, Settings, attempts, describe_endpoint, parse
 from election.stores.sql_session import SessionRegister, Version
 
-TABLE = (
+CREATE_TABLE = (
     "CREATE TABLE IF NOT EXISTS politics_cells (name bytea PRIMARY KEY, data bytea NOT NULL, version bytea NOT NULL)"
 )
 T = TypeVar("T")
-OLDEST = 13
+MIN_SERVER_VERSION = 13
 """Earlier versions apply `statement_timeout` to a whole message instead of each statement."""
-IDENTITY = ""
+IDENTITY_ROW = ""
 """Name of the row that holds the store's identity. Lease names are never empty."""
 
 # A hash of the server's start time and the table's file path. The start time changes on a restart, restore or failover.
@@ -44,12 +44,12 @@ _GENERATION = (
 )
 # Notifies on commit, and forces a synchronous commit whatever the database's default. With fsync off, durability comes
 # from remote storage, which `local` would not wait for.
-_NOTE = (
+_NOTIFY = (
     "SELECT generation, pg_notify('{channel}', ''), CASE WHEN current_setting('synchronous_commit') = 'off' OR "
     "current_setting('synchronous_commit') = 'local' AND current_setting('fsync') = 'off' "
     "THEN set_config('synchronous_commit', 'on', true) END FROM swapped"
 )
-_SERVER = (
+_SERVER_STATE = (
     "SELECT pg_is_in_recovery(), current_setting('fsync'), current_setting('server_version_num'), version(), "
     "relpersistence, "
     f"relkind, {_GENERATION} FROM (SELECT to_regclass('politics_cells') AS tableoid) AS t "
@@ -69,28 +69,28 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         self._listener = HintListener(lambda: Notifications(self._open))
 
     def __repr__(self) -> str:
-        return f"<PostgreSQLRegister at {place(self._settings)}>"
+        return f"<PostgreSQLRegister at {describe_endpoint(self._settings)}>"
 
-    def _places(self) -> Iterable[Settings]:
+    def _endpoints(self) -> Iterable[Settings]:
         """Return the settings for each address of each host."""
         return attempts(self._settings)
 
-    def _connect(self, place: Settings) -> PostgreSQLSession:
-        return PostgreSQLSession(place, self._connect_timeout, self.timeout)
+    def _connect(self, endpoint: Settings) -> PostgreSQLSession:
+        return PostgreSQLSession(endpoint, self._connect_timeout, self.timeout)
 
-    def _check(self, session: PostgreSQLSession, settings: Settings) -> None:
+    def _validate(self, session: PostgreSQLSession, settings: Settings) -> None:
         """Create the table if it is missing. Raise `StoreUnavailable` if the server may lose acknowledged writes."""
-        (found,) = session.ask(_SERVER)[0]
+        (found,) = session.execute(_SERVER_STATE)[0]
         if found[0] == b"f" and found[4] is None:
             try:
-                session.ask(TABLE)
-                (found,) = session.ask(_SERVER)[0]
+                session.execute(CREATE_TABLE)
+                (found,) = session.execute(_SERVER_STATE)[0]
             except StoreUnavailable:
                 # Concurrent CREATE TABLE statements can fail even with IF NOT EXISTS.
-                (found,) = session.ask(_SERVER)[0]
+                (found,) = session.execute(_SERVER_STATE)[0]
                 if found[4] is None:
                     raise
-        recovery, fsync, number, product, persistence, kind, generation = [each and each.decode() for each in found]
+        recovery, fsync, number, product, persistence, relkind, generation = [item and item.decode() for item in found]
         version = int(number or 0) // 10000
         reasons = [
             (
@@ -99,37 +99,37 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
                 "Use PostgreSQL itself",
             ),
             (recovery != "f", "is a read-only standby. Connect to the primary, or list all hosts of the cluster"),
-            (version < OLDEST, f"is version {version}. Use {OLDEST} or later"),
+            (version < MIN_SERVER_VERSION, f"is version {version}. Use {MIN_SERVER_VERSION} or later"),
             (
                 fsync != "on" and not self._durable,
                 "has fsync = off, so a power failure can undo commits. Set fsync = on, or add ?durable=yes to the URL "
                 "if its storage is durable without fsync, as on Neon",
             ),
             (persistence != "p", "has an unlogged or temporary politics_cells table, which a crash empties. Drop it"),
-            (kind != "r" or not generation, "has a politics_cells that is not an ordinary table. Drop or rename it"),
+            (relkind != "r" or not generation, "has a politics_cells that is not an ordinary table. Drop or rename it"),
         ]
-        for wrong, text in reasons:
-            if wrong:
-                lasts = recovery == "f"  # a standby may be promoted
-                raise StoreUnavailable(f"PostgreSQL at {place(settings)} {text}", permanent=lasts)
+        for failed, text in reasons:
+            if failed:
+                permanent = recovery == "f"  # a standby may be promoted
+                raise StoreUnavailable(f"PostgreSQL at {describe_endpoint(settings)} {text}", permanent=permanent)
 
-    def _ask(self, *statements: str) -> list[list[Row]]:
+    def _execute(self, *statements: str) -> list[list[Row]]:
         with self._use() as session:
-            return session.ask(*statements)
+            return session.execute(*statements)
 
-    def _look(self) -> str:
-        ((row,),) = self._ask(f"SELECT {_GENERATION} FROM (SELECT to_regclass('politics_cells') AS tableoid) AS t")
+    def _current_generation(self) -> str:
+        ((row,),) = self._execute(f"SELECT {_GENERATION} FROM (SELECT to_regclass('politics_cells') AS tableoid) AS t")
         return self._version(row[0], None)[0]
 
     def _version(self, generation: bytes | None, version: bytes | None) -> Version:
-        return self._found((generation or b"").decode(), version or b"")
+        return self._record_generation((generation or b"").decode(), version or b"")
 
     def identity(self) -> str:
         """Return a random ID stored in the table."""
-        cell = self.read(IDENTITY)
+        cell = self.read(IDENTITY_ROW)
         if cell is None:
-            self._ask(f"{_insert(IDENTITY.encode(), uuid.uuid4().hex.encode(), b'1')} SELECT 1")
-            cell = self.read(IDENTITY)
+            self._execute(f"{_insert(IDENTITY_ROW.encode(), uuid.uuid4().hex.encode(), b'1')} SELECT 1")
+            cell = self.read(IDENTITY_ROW)
         return store_identity("postgresql", cell.data if cell else b"")
 
     def read(self, name: str) -> Cell | None:
@@ -140,20 +140,20 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         """Read the cells in one statement."""
         # One byte over the limit is enough to detect an oversized cell.
         data = f"encode(substr(data, 1, {MAX_CELL_BYTES + 1}), 'hex')"
-        return self._rows(names, data, lambda version, raw: Cell(bytes.fromhex(raw.decode()), version))
+        return self._select(names, data, lambda version, raw: Cell(bytes.fromhex(raw.decode()), version))
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
         """Read the versions in one statement."""
-        return self._rows(names, "''", lambda version, _: version)
+        return self._select(names, "''", lambda version, _: version)
 
-    def _rows(self, names: Sequence[str], column: str, made: Callable[[Version, bytes], T]) -> list[T | None]:
+    def _select(self, names: Sequence[str], column: str, build: Callable[[Version, bytes], T]) -> list[T | None]:
         """Return `build(version, column)` for each name, or None where the row is missing."""
         keys = ", ".join(_bytes(name.encode()) for name in names)
-        rows = self._ask(
+        rows = self._execute(
             f"SELECT encode(name, 'hex'), {_GENERATION}, encode(version, 'hex'), {column} FROM politics_cells "
             f"WHERE name = ANY (ARRAY[{keys}])"
         )[0]
-        found = {row[0]: made(self._version(row[1], row[2]), row[3] or b"") for row in rows}
+        found = {row[0]: build(self._version(row[1], row[2]), row[3] or b"") for row in rows}
         return [found.get(name.encode().hex().encode()) for name in names]
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
@@ -162,7 +162,7 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         order = sorted(range(len(swaps)), key=lambda number: swaps[number].name.encode())
         versions = [secrets.token_hex(8).encode() for _ in swaps]
         found: list[Version | None] = [None] * len(swaps)
-        for number, rows in zip(order, self._ask(*(_statement(swaps[n], versions[n]) for n in order)), strict=True):
+        for number, rows in zip(order, self._execute(*(_statement(swaps[n], versions[n]) for n in order)), strict=True):
             if rows:
                 found[number] = self._version(rows[0][0], versions[number])
         answers += found
@@ -170,7 +170,7 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
     def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
         """Delete the unchanged rows in one transaction, locking them in name order."""
         order = sorted((name.encode(), version) for name, version in cells)
-        rows = self._ask(*(f"DELETE FROM politics_cells {_unchanged(*each)} RETURNING 1" for each in order))
+        rows = self._execute(*(f"DELETE FROM politics_cells {_at_version(*item)} RETURNING 1" for item in order))
         return sum(map(len, rows))
 
     def watch(self, name: str, news: Callable[[], object]) -> Hints:
@@ -179,7 +179,7 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
 
     def names(self) -> Iterable[str]:
         """Return all lease names, sorted."""
-        rows = self._ask("SELECT encode(name, 'hex') FROM politics_cells")[0]
+        rows = self._execute("SELECT encode(name, 'hex') FROM politics_cells")[0]
         return lease_names(bytes.fromhex((row[0] or b"").decode()) for row in rows)
 
     def close(self) -> None:
@@ -202,17 +202,17 @@ def _insert(key: bytes, data: bytes, version: bytes) -> str:
 
 def _statement(swap: Swap, version: bytes) -> str:
     """Return the statement for a swap. It returns a row if the swap succeeds."""
-    key, note = swap.name.encode(), _NOTE.format(channel=channel_of(swap.name))
+    key, notify = swap.name.encode(), _NOTIFY.format(channel=channel_of(swap.name))
     raw = bytes.fromhex(version.decode())
     if swap.expected is None:
-        return f"{_insert(key, swap.data, raw)} {note}"
+        return f"{_insert(key, swap.data, raw)} {notify}"
     return (
         f"WITH swapped AS (UPDATE politics_cells SET data = {_bytes(swap.data)}, version = {_bytes(raw)} "
-        f"{_unchanged(key, swap.expected)} RETURNING {_GENERATION} AS generation) {note}"
+        f"{_at_version(key, swap.expected)} RETURNING {_GENERATION} AS generation) {notify}"
     )
 
 
-def _unchanged(key: bytes, expected: Version) -> str:
+def _at_version(key: bytes, expected: Version) -> str:
     """Return a WHERE clause that matches the row only at version `expected`."""
     generation, version = expected
     return (

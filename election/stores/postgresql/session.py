@@ -16,23 +16,23 @@ from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo
 
 from election.errors import StoreUnavailable
 from election.stores.idle_connection import new_selector
-from election.stores.urls import POOLER_OPTIONS_HINT, UNESCAPED
+from election.stores.urls import POOLER_OPTIONS_HINT, UNESCAPED_PASSWORD_HINT
 
 Row = list[bytes | None]
 Settings = dict[str, Any]
 
 # SQLSTATEs of permanent errors: a missing privilege, database, schema or column, or an incompatible table.
-_PERMANENT = ("28", "3D", "3F", "42501", "42P10", "42703", "42804")
+_PERMANENT_STATES = ("28", "3D", "3F", "42501", "42P10", "42703", "42804")
 # A feature, setting or function that every real PostgreSQL has is missing.
 _NOT_POSTGRESQL = ("0A", "42704", "42883")
 # Permanent connection errors from libpq, Supabase and Neon, which have no SQLSTATE. Translated messages do not match,
 # so they are retried.
-_TEXTS = ("authentication failed", "does not exist", "no pg_hba.conf entry", "no password supplied",
+_PERMANENT_MESSAGES = ("authentication failed", "does not exist", "no pg_hba.conf entry", "no password supplied",
           "certificate verify failed", "does not match host name", "does not support SSL", "Tenant or user not found",
           "Endpoint ID is not specified", "unsupported startup parameter")  # fmt: skip
 
 
-def more_settings(given: Iterable[str]) -> Settings:
+def default_settings(given: Iterable[str]) -> Settings:
     """Return default settings, given the names of those already set.
 
     On macOS, libpq may crash in a forked process when it negotiates GSS encryption. psycopg[binary] 3.3 and later
@@ -52,7 +52,7 @@ def parse(url: str) -> Settings:
         settings: Settings = {"fallback_application_name": "politics", **conninfo_to_dict(url)}
     except (psycopg.Error, UnicodeError) as exc:
         text, _, quoted = str(exc).partition(': "')
-        text = UNESCAPED if text == "invalid percent-encoded token" else text
+        text = UNESCAPED_PASSWORD_HINT if text == "invalid percent-encoded token" else text
         option = quoted.rstrip().rstrip('"') if text == "invalid URI query parameter" else ""
         raise ValueError(f"unknown option {option}" if option.isidentifier() else text) from None
     ports = str(settings.get("port", "")).split(",")
@@ -61,11 +61,11 @@ def parse(url: str) -> Settings:
         or "@" in f"{settings.get('host')}{settings.get('dbname')}"
     ):
         # libpq mistook part of the password for a port, host or database name, which its errors would reveal.
-        raise ValueError(UNESCAPED)
+        raise ValueError(UNESCAPED_PASSWORD_HINT)
     return settings
 
 
-def place(settings: Settings) -> str:
+def describe_endpoint(settings: Settings) -> str:
     """Return `host:port/database` for messages."""
     host = settings.get("host") or settings.get("hostaddr") or "localhost"
     return f"{host}:{settings.get('port') or 5432}/{settings.get('dbname') or ''}"
@@ -98,21 +98,21 @@ class PostgreSQLSession:
     def __init__(self, settings: Settings, connect: float, timeout: float) -> None:
         self._settings, self._timeout = settings, timeout
         # The server times out first, even while waiting for a lock, so abandoned sessions do not pile up.
-        self._before = (
+        self._preamble = (
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "
             f"SET LOCAL statement_timeout = {max(1, int(timeout * 900))}; "
         )
         try:
-            steps = generators.connect(make_conninfo("", **settings, **more_settings(settings)))
+            steps = generators.connect(make_conninfo("", **settings, **default_settings(settings)))
             self._pg: pq.abc.PGconn = _wait(steps, -1, time.monotonic() + connect)
         except (psycopg.Error, OSError) as exc:
             raise _unavailable(exc, settings) from exc
-        self._heard = set[str]()
+        self._notified = set[str]()
         # Notifications may also arrive with a statement's response.
-        self._pg.notify_handler = self._hear
+        self._pg.notify_handler = self._on_notify
 
-    def _hear(self, note: pq.PGnotify) -> None:
-        self._heard.add(note.relname.decode())
+    def _on_notify(self, note: pq.PGnotify) -> None:
+        self._notified.add(note.relname.decode())
 
     @property
     def pid(self) -> int:
@@ -123,10 +123,10 @@ class PostgreSQLSession:
         """Return the socket, which becomes readable when a notification arrives."""
         return self._pg.socket
 
-    def ask(self, *statements: str) -> list[list[Row]]:
+    def execute(self, *statements: str) -> list[list[Row]]:
         """Run the statements as one transaction in a single simple-protocol message, and return the rows of each."""
         try:
-            self._pg.send_query((self._before + "; ".join(statements)).encode())
+            self._pg.send_query((self._preamble + "; ".join(statements)).encode())
             results = _wait(generators.execute(self._pg), self._pg.socket, time.monotonic() + self._timeout)
         except (psycopg.Error, OSError) as exc:
             raise _unavailable(exc, self._settings) from exc
@@ -139,15 +139,15 @@ class PostgreSQLSession:
             for result in results[2:]
         ]
 
-    def heard(self) -> set[str]:
+    def notified_channels(self) -> set[str]:
         """Return the channels notified since the last call, without blocking."""
         try:
             self._pg.consume_input()
             while note := self._pg.notifies():
-                self._hear(note)
+                self._on_notify(note)
         except (psycopg.Error, OSError) as exc:
             raise _unavailable(exc, self._settings) from exc
-        found, self._heard = self._heard, set()
+        found, self._notified = self._notified, set()
         return found
 
     def close(self) -> None:
@@ -167,7 +167,7 @@ class PatientConnection(psycopg.Connection[Any]):
     @classmethod
     def open(cls, url: str, seconds: float, given: Iterable[str], **more: str) -> "PatientConnection":
         """Connect within `seconds` (2 at least). `given` names the URL's settings, and `more` adds to them."""
-        options = {"connect_timeout": max(2, round(seconds)), **more_settings(given), **more}
+        options = {"connect_timeout": max(2, round(seconds)), **default_settings(given), **more}
         cursors = psycopg.ClientCursor[Any]
         return cls.connect(url, autocommit=True, prepare_threshold=None, cursor_factory=cursors, **options)
 
@@ -179,7 +179,7 @@ class PatientConnection(psycopg.Connection[Any]):
             raise TimeoutError(f"no response within {self.patience:.3g} s") from None
 
 
-def _wait(steps: Generator[Any, Any, Any], fileno: int, until: float) -> Any:
+def _wait(steps: Generator[Any, Any, Any], fileno: int, deadline: float) -> Any:
     """Drive a psycopg generator and return its result. Raises TimeoutError at the deadline."""
     try:
         step = next(steps)
@@ -188,7 +188,7 @@ def _wait(steps: Generator[Any, Any, Any], fileno: int, until: float) -> Any:
             fileno, wanted = step if isinstance(step, tuple) else (fileno, step)
             with new_selector() as selector:
                 selector.register(fileno, wanted)  # psycopg's wait flags equal the `selectors` events
-                found = selector.select(max(0.0, until - time.monotonic()))
+                found = selector.select(max(0.0, deadline - time.monotonic()))
             if not found:
                 raise TimeoutError("timed out")
             step = steps.send(found[0][1])
@@ -197,10 +197,14 @@ def _wait(steps: Generator[Any, Any, Any], fileno: int, until: float) -> Any:
 
 
 def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
-    said = exc.diag.message_primary if isinstance(exc, psycopg.Error) else None  # without the statement
-    text = " ".join((said or str(exc)).split()) or type(exc).__name__
+    message = exc.diag.message_primary if isinstance(exc, psycopg.Error) else None  # without the statement
+    text = " ".join((message or str(exc)).split()) or type(exc).__name__
     state = getattr(exc, "sqlstate", None)
-    lasts = state.startswith((*_PERMANENT, *_NOT_POSTGRESQL)) if state else any(each in text for each in _TEXTS)
+    permanent = (
+        state.startswith((*_PERMANENT_STATES, *_NOT_POSTGRESQL))
+        if state
+        else any(item in text for item in _PERMANENT_MESSAGES)
+    )
     if state == "42501":
         text += " (grant SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE on its schema to create it)"
     elif state and state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # that means wrong column types
@@ -209,4 +213,4 @@ def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
         text += f" ({POOLER_OPTIONS_HINT})"
     elif state == "57014":
         text += " (the server is overloaded, or another transaction has locked politics_cells)"
-    return StoreUnavailable(f"PostgreSQL at {place(settings)} cannot be used: {text}", permanent=lasts)
+    return StoreUnavailable(f"PostgreSQL at {describe_endpoint(settings)} cannot be used: {text}", permanent=permanent)

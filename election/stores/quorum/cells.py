@@ -58,9 +58,9 @@ class Acceptor(NamedTuple):
         return head.encode() + self.value
 
 
-_WORD = rb"([0-9a-z]{1,40})"
+_TOKEN = rb"([0-9a-z]{1,40})"
 _CELL = re.compile(
-    rb"q1 %b %b %b (\d{1,18})\.%b (\d{1,18})\.%b ([0-9a-z,]{1,400})\n" % (_WORD, _WORD, _WORD, _WORD, _WORD)
+    rb"q1 %b %b %b (\d{1,18})\.%b (\d{1,18})\.%b ([0-9a-z,]{1,400})\n" % (_TOKEN, _TOKEN, _TOKEN, _TOKEN, _TOKEN)
 )
 _NEWER_CELL = re.compile(rb"q([2-9]|[1-9][0-9]{1,8}) ")
 NEWER = ""
@@ -105,12 +105,12 @@ that nothing was or will be written, because other clients may have read it.
 """
 
 
-class _Mark(enum.Enum):
+class _NoValue(enum.Enum):
     REFUSED = "refused"
     SILENT = "silent"
 
 
-REFUSED, SILENT = _Mark.REFUSED, _Mark.SILENT
+REFUSED, SILENT = _NoValue.REFUSED, _NoValue.SILENT
 
 
 class NoChoice(NamedTuple):

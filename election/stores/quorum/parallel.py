@@ -16,21 +16,21 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from election.retries import backoff
-from election.stores.access import LONGEST, StoreRefused
+from election.stores.access import MAX_RESPONSE_BYTES, StoreRefused
 from election.stores.idle_connection import LastUse, is_readable
 from election.stores.memcached import protocol as commands
 from election.stores.quorum.cells import REFUSED, SILENT, Answer, Read, Sight, Write, decode
 from election.stores.quorum.rules import Round
 
-PATIENCE = 0.005
+STRAGGLER_WAIT_SECONDS = 0.005
 """The minimum time a round waits for stragglers once it has enough responses."""
-LATE = 0.001
+DRAIN_SECONDS = 0.001
 """How long a write waits for late responses to the previous write.
 
 A server can only be included in a write if its last response, and so its cell's version, is known.
 """
-connections = itertools.count(1)
-UNDER_WAY = (errno.EINPROGRESS, errno.EWOULDBLOCK, errno.EINTR)
+_connection_ids = itertools.count(1)
+CONNECT_IN_PROGRESS = (errno.EINPROGRESS, errno.EWOULDBLOCK, errno.EINTR)
 
 T = TypeVar("T")
 
@@ -58,7 +58,7 @@ class Operation(Generic[T]):
         return True
 
 
-class Owed(NamedTuple):
+class PendingResponse(NamedTuple):
     """An outstanding response: its operation, the list to store it in, its parser and its deadline."""
 
     operation: Operation[Any]
@@ -78,217 +78,217 @@ class Link:
     """
 
     def __init__(self, number: int, host: str, port: int, timeout: float) -> None:
-        self.place, self.address, self.timeout = number, f"{host}:{port}", timeout
-        self.prefix = prefix_of(self.address)
+        self.index, self.address, self.timeout = number, f"{host}:{port}", timeout
+        self.prefix = key_prefix(self.address)
         self.number = 0
         """Identifies the connection. Versions from earlier connections are invalid."""
         self.socket: socket.socket | None = None
         self.connected = False
-        self.trouble = ""
+        self.error = ""
         """The last error, cleared by the next response."""
         self.refused = False
         """Whether that error is permanent."""
-        self.owed: deque[Owed] = deque()
-        self._greeted = False
+        self.pending: deque[PendingResponse] = deque()
+        self._handshake_sent = False
         self._host, self._port = host, port
         self._unsent = self._received = b""
-        self._failures, self._again = 0, 0.0
-        self._found: list[tuple[int, tuple[str, int]]] = []
-        self._others: list[tuple[int, tuple[str, int]]] = []
-        self._lookup: threading.Thread | None = None
-        self._is_name = not _is_number(host)
+        self._failures, self._retry_at = 0, 0.0
+        self._addresses: list[tuple[int, tuple[str, int]]] = []
+        self._untried: list[tuple[int, tuple[str, int]]] = []
+        self._resolver: threading.Thread | None = None
+        self._needs_dns = not _is_ip_address(host)
         self._last_use = LastUse()
 
     @property
     def idle(self) -> bool:
         """Whether the link is connected and has no pending responses."""
-        return self.connected and not self.owed
+        return self.connected and not self.pending
 
     @property
     def connecting(self) -> bool:
         return self.socket is not None and not self.connected
 
     @property
-    def waits_to_send(self) -> bool:
+    def wants_write(self) -> bool:
         """Whether to poll the socket for writability."""
-        return bool(self._unsent) if self.connected else not self._greeted
+        return bool(self._unsent) if self.connected else not self._handshake_sent
 
-    def begin_use(self) -> None:
+    def check_idle(self) -> None:
         """Close the connection if it may have died while idle. A link with pending responses is not idle."""
         # Late responses to an earlier round may be queued in front of the server's EOF.
-        while self.connected and self.owed and self._has_news():
+        while self.connected and self.pending and self._is_readable():
             self.receive()
-        if self._last_use.is_over(self._has_news) and not self.owed:
+        if self._last_use.must_reconnect(self._is_readable) and not self.pending:
             self.close()
 
-    def _has_news(self) -> bool:
+    def _is_readable(self) -> bool:
         return self.socket is not None and is_readable(self.socket)
 
-    def begin(self, now: float, urgent: bool) -> None:
+    def start(self, now: float, urgent: bool) -> None:
         """Start connecting, unless backing off and not `urgent`. Blocks on DNS only if there was no recent failure."""
-        if self.socket is not None or (now < self._again and not urgent):
+        if self.socket is not None or (now < self._retry_at and not urgent):
             return
-        if not self._is_name:
-            self._look_up()
+        if not self._needs_dns:
+            self._resolve()
         else:
-            if self._lookup is None:
-                lookup = threading.Thread(target=self._look_up, name="election-look-up", daemon=True)
+            if self._resolver is None:
+                resolver = threading.Thread(target=self._resolve, name="election-look-up", daemon=True)
                 try:
-                    lookup.start()
+                    resolver.start()
                 except RuntimeError as exc:  # out of threads, or the interpreter is exiting
                     self.fail(exc)
                     return
-                self._lookup = lookup
-                lookup.join(0 if self._failures else self.timeout)
-            if self._lookup.is_alive():
+                self._resolver = resolver
+                resolver.join(0 if self._failures else self.timeout)
+            if self._resolver.is_alive():
                 return
-        self._lookup, self._others = None, list(self._found)
+        self._resolver, self._untried = None, list(self._addresses)
         self._connect()
 
-    def _look_up(self) -> None:
+    def _resolve(self) -> None:
         try:
             infos = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
-            self._found = [(info[0], info[4]) for info in infos]  # type: ignore[misc]
+            self._addresses = [(info[0], info[4]) for info in infos]  # type: ignore[misc]
         except (OSError, UnicodeError) as exc:  # UnicodeError: an invalid host name
-            self.trouble = getattr(exc, "strerror", None) or str(exc)  # keep the old addresses, which may still work
+            self.error = getattr(exc, "strerror", None) or str(exc)  # keep the old addresses, which may still work
 
     def _connect(self) -> None:
         """Start connecting to the next untried address."""
         error = 0
-        while self._others:
-            family, address = self._others.pop(0)
+        while self._untried:
+            family, address = self._untried.pop(0)
             try:
-                made = socket.socket(family, socket.SOCK_STREAM)
+                sock = socket.socket(family, socket.SOCK_STREAM)
             except OSError as exc:  # out of file descriptors
                 return self.fail(exc)
             try:
-                made.setblocking(False)
-                made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                error = made.connect_ex(address)
+                sock.setblocking(False)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                error = sock.connect_ex(address)
             except BaseException:
-                made.close()
+                sock.close()
                 raise
-            if error in (0, *UNDER_WAY):
-                self.number, self.socket = next(connections), made
+            if error in (0, *CONNECT_IN_PROGRESS):
+                self.number, self.socket = next(_connection_ids), sock
                 return None
-            made.close()
-        return self.fail(OSError(error, os.strerror(error)) if error else OSError(self.trouble or "it has no address"))
+            sock.close()
+        return self.fail(OSError(error, os.strerror(error)) if error else OSError(self.error or "it has no address"))
 
     def fail(self, exc: Exception) -> None:
         """Close the connection, abandon its pending responses and schedule a retry."""
         self.close()
         self.refused = isinstance(exc, StoreRefused)
-        self.trouble = getattr(exc, "strerror", None) or str(exc) or type(exc).__name__
+        self.error = getattr(exc, "strerror", None) or str(exc) or type(exc).__name__
         self._failures += 1
         # Retry immediately after the first failure: a restarted server is probably back already.
         wait = backoff(self._failures, random.random(), first=0.05, longest=5.0) if self._failures > 1 else 0.0
-        self._again = time.monotonic() + wait
+        self._retry_at = time.monotonic() + wait
 
     def expire(self, now: float) -> None:
         """Fail the link if a response is still overdue after reading everything that has arrived."""
-        while self.owed and self.owed[0].until <= now and self.receive():
+        while self.pending and self.pending[0].until <= now and self.receive():
             pass
-        if self.owed and self.owed[0].until <= now:
+        if self.pending and self.pending[0].until <= now:
             self.fail(TimeoutError("timed out"))
 
     def close(self) -> None:
         """Close the connection, if there is one."""
-        made, self.socket, self.connected, self._greeted = self.socket, None, False, False
+        sock, self.socket, self.connected, self._handshake_sent = self.socket, None, False, False
         self._unsent = self._received = b""
-        self.owed.clear()
-        if made is not None:
-            made.close()
+        self.pending.clear()
+        if sock is not None:
+            sock.close()
 
     def send(self, operations: Sequence[Operation[Any]], until: float) -> bool:
         """Pipeline the operations' requests for this server. Return whether a response to them is pending."""
         sent = []
         for operation in operations:
-            request = operation.round.requests[self.place]
+            request = operation.round.requests[self.index]
             if request is None:
                 continue
-            question = self._question(operation.name, request) if self.socket is not None else None
-            if question is None:  # never sent, so a write definitely has no effect
-                operation.answers[self.place] = REFUSED if isinstance(request, Write) else SILENT
+            encoded = self._encode(operation.name, request) if self.socket is not None else None
+            if encoded is None:  # never sent, so a write definitely has no effect
+                operation.answers[self.index] = REFUSED if isinstance(request, Write) else SILENT
             else:
-                sent.append(question[0])
-                self.owed.append(Owed(operation, operation.answers, question[1], until))
+                sent.append(encoded[0])
+                self.pending.append(PendingResponse(operation, operation.answers, encoded[1], until))
         if sent:
             self._unsent += b"".join(sent)
             if self.connected:
                 self.flush()
-        return bool(sent) and bool(self.owed)
+        return bool(sent) and bool(self.pending)
 
-    def _question(self, name: str, request: Read | Write) -> tuple[bytes, Callable[..., Any]] | None:
+    def _encode(self, name: str, request: Read | Write) -> tuple[bytes, Callable[..., Any]] | None:
         """Return a request's command and response parser, or None for a write that cannot succeed."""
         key, number = commands.key(name, self.prefix), self.number
         if isinstance(request, Read):
-            return commands.gets(key), functools.partial(_sight, key=key, number=number)
+            return commands.gets(key), functools.partial(_parse_read, key=key, number=number)
         data, expected = request.cell.encode(), request.expected
         if expected is not None and (expected[0] != number or expected[1] == commands.NO_CAS):
             return None
         command = commands.swap(key, data, expected and expected[1])
-        return command, functools.partial(_written, key=key, data=data, number=number)
+        return command, functools.partial(_parse_write, key=key, data=data, number=number)
 
     def flush(self) -> None:
         """Send as much as the socket accepts. A new connection sends only the `stats` handshake."""
         if self.socket is None:
             return
         try:
-            if not self._greeted:
+            if not self._handshake_sent:
                 if error := self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                     raise OSError(error, os.strerror(error))
                 self.socket.sendall(b"stats\r\n")
-                self._greeted = True
+                self._handshake_sent = True
             if self.connected and self._unsent:
                 self._unsent = self._unsent[self.socket.send(self._unsent) :]
         except BlockingIOError:
             pass
         except OSError as exc:
-            if self._greeted or not self._others:
+            if self._handshake_sent or not self._untried:
                 self.fail(exc)
             else:
-                self._next()
+                self._try_next_address()
 
-    def _next(self) -> None:
+    def _try_next_address(self) -> None:
         """Move the unsent requests to the host's next address."""
-        owed, unsent = list(self.owed), self._unsent
+        pending, unsent = list(self.pending), self._unsent
         self.close()
         self._connect()
         if self.socket is not None:
-            self.owed.extend(owed)
+            self.pending.extend(pending)
             self._unsent = unsent
 
     def receive(self) -> list[Operation[Any]]:
         """Read available data, and return the operations that received a response."""
         if self.socket is None:
             return []
-        told: list[Operation[Any]] = []
+        completed: list[Operation[Any]] = []
         try:
             more = self.socket.recv(1 << 16)  # a larger buffer may cost malloc a system call on every read
             if not more:
                 detail = "" if self.connected else " at `stats`, as some proxies do"
                 raise ConnectionError(f"it closed the connection{detail}")
-            received, begin = self._received + more, 0
-            if not self.connected and (begin := end_of_greeting(received)):
+            received, start = self._received + more, 0
+            if not self.connected and (start := end_of_handshake(received)):
                 self.connected = True
                 self.flush()
-            while self.connected and self.owed and (found := self.owed[0].read(received, begin)):
-                operation, answers, _, _ = self.owed.popleft()
-                answers[self.place], begin = found
-                told.append(operation)
-            self._received = received[begin:]
-            if len(self._received) > (LONGEST if self.owed or not self.connected else 0):
+            while self.connected and self.pending and (found := self.pending[0].read(received, start)):
+                operation, answers, _, _ = self.pending.popleft()
+                answers[self.index], start = found
+                completed.append(operation)
+            self._received = received[start:]
+            if len(self._received) > (MAX_RESPONSE_BYTES if self.pending or not self.connected else 0):
                 raise ValueError("it sent more data than requested")
-            if told:
-                self._failures, self.trouble, self.refused = 0, "", False
+            if completed:
+                self._failures, self.error, self.refused = 0, "", False
         except BlockingIOError:
             pass
         except (OSError, ValueError) as exc:
             self.fail(exc)
-        return told
+        return completed
 
 
-def end_of_greeting(received: bytes) -> int:
+def end_of_handshake(received: bytes) -> int:
     """Return the end offset of the `stats` handshake response, or 0 if it is incomplete.
 
     A proxy may keep our connection open while its server restarts and reuses CAS IDs, which would let a delayed write
@@ -310,9 +310,9 @@ def end_of_greeting(received: bytes) -> int:
     return len(received)
 
 
-def _sight(received: bytes, begin: int, key: bytes, number: int) -> tuple[Answer, int] | None:
+def _parse_read(received: bytes, start: int, key: bytes, number: int) -> tuple[Answer, int] | None:
     """Parse the response to a `Read` into (response, end offset). Return None if it is incomplete."""
-    found = commands.items_in(received, begin)
+    found = commands.parse_items(received, start)
     if found is None:
         return None
     items, end = found
@@ -320,12 +320,12 @@ def _sight(received: bytes, begin: int, key: bytes, number: int) -> tuple[Answer
     return (Sight((number, item.cas), decode(item.data)) if item else Sight(None, None)), end
 
 
-def _written(received: bytes, begin: int, key: bytes, data: bytes, number: int) -> tuple[Answer, int] | None:
+def _parse_write(received: bytes, start: int, key: bytes, data: bytes, number: int) -> tuple[Answer, int] | None:
     """Parse the response to a `Write` into (response, end offset). Return None if it is incomplete.
 
     If the write was already overwritten, its version is `NO_CAS`, which fails a swap just as a stale version would.
     """
-    found = commands.swapped_in(received, begin, key, data)
+    found = commands.parse_swap(received, start, key, data)
     if found is None:
         return None
     cas, _, end = found
@@ -336,7 +336,7 @@ class Links:
     """The connections of one quorum. Thread-safe, with one round in flight at a time."""
 
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
-        self.each = [Link(number, *address, timeout) for number, address in enumerate(addresses)]
+        self.members = [Link(number, *address, timeout) for number, address in enumerate(addresses)]
         self.timeout = timeout
         self._lock = threading.Lock()
 
@@ -345,89 +345,89 @@ class Links:
             self._close_all()
 
     def drain(self) -> None:
-        """Read responses that arrived after their round ended, waiting `LATE` for any others."""
+        """Read responses that arrived after their round ended, waiting `DRAIN_SECONDS` for any others."""
         with self._lock:
             try:
-                for seconds in (0.0, LATE):
-                    owing = [link for link in self.each if link.owed]
-                    if owing and seconds:
+                for seconds in (0.0, DRAIN_SECONDS):
+                    busy = [link for link in self.members if link.pending]
+                    if busy and seconds:
                         self._poll(seconds)
-                    for link in owing:
+                    for link in busy:
                         link.receive()
             except BaseException:
                 self._close_all()
                 raise
 
-    def ask(self, operations: Sequence[Operation[Any]], limit: float | None = None) -> None:
+    def run_round(self, operations: Sequence[Operation[Any]], limit: float | None = None) -> None:
         """Send the current round of every operation, with one write per server, and wait for enough responses.
 
         The wait ends after `limit` seconds, which defaults to the timeout.
         """
         with self._lock:
             try:
-                self._ask(operations, self.timeout if limit is None else limit)
+                self._run_round(operations, self.timeout if limit is None else limit)
             except BaseException:
                 # Includes Ctrl-C: it is unknown what was sent and received.
                 self._close_all()
                 raise
 
     def _close_all(self) -> None:
-        for link in self.each:
+        for link in self.members:
             link.close()
 
-    def _ask(self, operations: Sequence[Operation[Any]], limit: float) -> None:
-        for link in self.each:
-            link.begin_use()
-        begun = time.monotonic()
-        latest = begun + limit
+    def _run_round(self, operations: Sequence[Operation[Any]], limit: float) -> None:
+        for link in self.members:
+            link.check_idle()
+        started = time.monotonic()
+        latest = started + limit
         urgent = not self._has_majority()
         waiting = []
-        for link in self.each:
-            link.expire(begun)
+        for link in self.members:
+            link.expire(started)
             if link.socket is None:
-                link.begin(begun, urgent)
-            if link.send(operations, begun + self.timeout) or (urgent and link.connecting):
+                link.start(started, urgent)
+            if link.send(operations, started + self.timeout) or (urgent and link.connecting):
                 waiting.append(link)
         missing = {each for each in operations if REFUSED not in each.answers or not each.round.enough(each.answers)}
         # Nothing can succeed without a majority of connections, so wait for them even if nothing was sent.
         connects = urgent and not missing
-        end = latest if missing or connects else begun
+        end = latest if missing or connects else started
         while (now := time.monotonic()) < end and waiting and not (connects and self._has_majority()):
             for link, event in self._poll(end - now):
                 if event & select.POLLOUT or not link.connected:
                     link.flush()
                 if event & ~select.POLLOUT:
-                    told = missing.intersection(link.receive())
-                    missing.difference_update([each for each in told if each.round.enough(each.answers)])
-                    if told and not missing:
+                    completed = missing.intersection(link.receive())
+                    missing.difference_update([each for each in completed if each.round.enough(each.answers)])
+                    if completed and not missing:
                         now = time.monotonic()
                         patient = any(each.round.patient for each in operations)
-                        end = end_of_round(begun, now, latest) if patient else now
-            waiting = [link for link in waiting if link.owed or link.connecting]
+                        end = end_of_round(started, now, latest) if patient else now
+            waiting = [link for link in waiting if link.pending or link.connecting]
         for link in waiting:
             link.expire(now)
 
     def _has_majority(self) -> bool:
-        return 2 * [link.connected for link in self.each].count(True) > len(self.each)
+        return 2 * [link.connected for link in self.members].count(True) > len(self.members)
 
     def _poll(self, seconds: float) -> list[tuple[Link, int]]:
         """Wait up to `seconds` for socket events, and return (link, event) pairs."""
         poll = select.poll()
         polled: dict[int, Link] = {}
-        for link in self.each:
+        for link in self.members:
             if link.socket is not None:
                 descriptor = link.socket.fileno()
-                poll.register(descriptor, select.POLLIN | (select.POLLOUT if link.waits_to_send else 0))
+                poll.register(descriptor, select.POLLIN | (select.POLLOUT if link.wants_write else 0))
                 polled[descriptor] = link
         return [(polled[descriptor], event) for descriptor, event in poll.poll(seconds * 1000)]
 
 
-def end_of_round(begun: float, answered: float, latest: float) -> float:
+def end_of_round(started: float, answered: float, latest: float) -> float:
     """Return the deadline for stragglers: as long again as the round has taken so far."""
-    return min(answered + max(answered - begun, PATIENCE), latest)
+    return min(answered + max(answered - started, STRAGGLER_WAIT_SECONDS), latest)
 
 
-def prefix_of(address: str) -> bytes:
+def key_prefix(address: str) -> bytes:
     """Return the key prefix for a server, which contains a hash of its address.
 
     A server listed under two names thus holds two cells, and one cell never counts twice. The prefix does not depend on
@@ -436,7 +436,7 @@ def prefix_of(address: str) -> bytes:
     return b"politics/%b:" % hashlib.sha256(address.encode()).hexdigest()[:8].encode()
 
 
-def _is_number(host: str) -> bool:
+def _is_ip_address(host: str) -> bool:
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
             socket.inet_pton(family, host)

@@ -14,43 +14,43 @@ from election.errors import StoreUnavailable
 from election.register import BatchRegister, Cell, Register, Swap, lease_names, store_identity
 from election.retries import backoff
 from election.runtime.forks import call_after_fork, fork_detector
-from election.stores.memcached.listed_names import Listed, pack_page, unpack_page
-from election.stores.memcached.register import addresses_of, timeout_of
+from election.stores.memcached.listed_names import IndexedNames, pack_page, unpack_page
+from election.stores.memcached.register import parse_addresses, pop_memcached_timeout
 from election.stores.quorum import rules
 from election.stores.quorum.cells import REFUSED, SILENT, Answer, Ballot, Moved, NoChoice, TooFew
 from election.stores.quorum.parallel import Link, Links, Operation
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 
-SIZES = (3, 5, 7, 9)
+QUORUM_SIZES = (3, 5, 7, 9)
 IDENTITY_KEY = "\0identity"
 """The cell that holds the register's identity. This is not a valid lease name."""
-LISTS = [f"\0names {number}" for number in range(64)]
+INDEX_CELLS = [f"\0names {number}" for number in range(64)]
 """The cells that index all lease names, partitioned by hash."""
-LOOKS = 7
+READS_BEFORE_SETTLING = 7
 """How many times a reader sees the same unfinished write before completing it for its proposer."""
-REPAIR_LIMIT = 0.05
+REPAIR_TIMEOUT_SECONDS = 0.05
 """How long each of a repair's two rounds may delay a write."""
-REPAIR_AGAIN = 1.0
+REPAIR_RETRY_SECONDS = 1.0
 
 T = TypeVar("T")
 Steps = Generator[Round, Sequence[Answer], T]
 
 
-class _Process:
+class _ProcessState:
     """State that a forked child must not share with its parent, above all the sockets and the proposer name."""
 
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
         self.forked = fork_detector()
         self.links = Links(addresses, timeout)
-        listed = ",".join(link.address for link in self.links.each)
+        listed = ",".join(link.address for link in self.links.members)
         configuration = hashlib.sha256(listed.encode()).hexdigest()[:16]
         self.setup = Setup(len(addresses), configuration, secrets.token_hex(8), lambda: secrets.token_hex(8))
-        self.tried: dict[str, float] = {}
+        self.repair_failed_at: dict[str, float] = {}
         """The time of the last failed repair, by cell name."""
-        self.named = 0.0
-        self.nameless = False
+        self.identity_checked_at = 0.0
+        self.identity_missing = False
         """Whether a server may be missing the identity cell."""
-        self.listed = Listed()
+        self.listed = IndexedNames()
 
 
 class QuorumRegister(BatchRegister):
@@ -61,17 +61,17 @@ class QuorumRegister(BatchRegister):
 
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
         self.addresses, self.timeout = sorted(addresses), timeout
-        self._process = _Process(self.addresses, timeout)
-        call_after_fork(self._here)
+        self._process = _ProcessState(self.addresses, timeout)
+        call_after_fork(self._local_state)
 
     @property
     def configuration(self) -> str:
         """The hash of the server list, as stored in each cell."""
         return self._process.setup.configuration
 
-    def _here(self) -> _Process:
+    def _local_state(self) -> _ProcessState:
         if self._process.forked():
-            self._process = _Process(self.addresses, self.timeout)
+            self._process = _ProcessState(self.addresses, self.timeout)
         return self._process
 
     def identity(self) -> str:
@@ -88,75 +88,77 @@ class QuorumRegister(BatchRegister):
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells, with one pipelined write per server."""
-        return [Cell(*found) if found else None for found in self._look(names)]
+        return [Cell(*found) if found else None for found in self._read_settled(names)]
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:
         """Read the versions, with one pipelined write per server."""
-        return [found[1] if found else None for found in self._look(names)]
+        return [found[1] if found else None for found in self._read_settled(names)]
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | StoreUnavailable | None]) -> None:
         """Run the swaps concurrently, then repair servers that missed them."""
-        here = self._here()
-        here.links.drain()
-        done = _run(here.links, [(each.name, self._swap(here.setup, each)) for each in swaps])
-        written = [self._outcome(here, *each) for each in done]
+        local = self._local_state()
+        local.links.drain()
+        done = _run(local.links, [(each.name, self._swap(local.setup, each)) for each in swaps])
+        written = [self._outcome(local, *each) for each in done]
         if None in written:
-            self._create_again(here, swaps, written)
-        answers += self._repair(here, swaps, written)
-        self._list(here, [each.name for each, done in zip(swaps, written, strict=True) if isinstance(done, Version)])
+            self._retry_creates(local, swaps, written)
+        answers += self._repair(local, swaps, written)
+        self._add_to_index(
+            local, [each.name for each, done in zip(swaps, written, strict=True) if isinstance(done, Version)]
+        )
 
     def _swap(self, setup: Setup, swap: Swap) -> rules.Proposal:
         if swap.expected is None:
             return rules.create(setup, swap.data)
         return rules.swap(setup, swap.data, swap.expected)
 
-    def _create_again(
-        self, here: _Process, swaps: Sequence[Swap], written: list[Version | StoreUnavailable | None]
+    def _retry_creates(
+        self, local: _ProcessState, swaps: Sequence[Swap], written: list[Version | StoreUnavailable | None]
     ) -> None:
         """Retry creations that all failed because concurrent creators split the servers between them.
 
         A refused write is guaranteed to have no effect, so this never applies a write twice.
         """
-        refused = [place for place, each in enumerate(swaps) if each.expected is None and written[place] is None]
-        for attempt in range(1, LOOKS + 4):
+        refused = [index for index, each in enumerate(swaps) if each.expected is None and written[index] is None]
+        for attempt in range(1, READS_BEFORE_SETTLING + 4):
             if not refused:
                 return
-            looks = _run(here.links, [(swaps[place].name, rules.look(here.setup)) for place in refused])
+            reads = _run(local.links, [(swaps[index].name, rules.look(local.setup)) for index in refused])
             refused = [
-                place for place, ((state, _), _) in zip(refused, looks, strict=True) if isinstance(state, NoChoice)
+                index for index, ((state, _), _) in zip(refused, reads, strict=True) if isinstance(state, NoChoice)
             ]
             if refused:
                 time.sleep(backoff(attempt, random.random(), first=0.004, longest=0.05))
-            done = _run(here.links, [(swaps[place].name, self._swap(here.setup, swaps[place])) for place in refused])
-            for place, (outcome, last) in zip(refused, done, strict=True):
-                written[place] = self._outcome(here, outcome, last)
-            refused = [place for place in refused if written[place] is None]
-        for place in refused:
-            written[place] = StoreUnavailable(f"Cannot create {swaps[place].name!r}: other clients keep conflicting")
+            done = _run(local.links, [(swaps[index].name, self._swap(local.setup, swaps[index])) for index in refused])
+            for index, (outcome, last) in zip(refused, done, strict=True):
+                written[index] = self._outcome(local, outcome, last)
+            refused = [index for index in refused if written[index] is None]
+        for index in refused:
+            written[index] = StoreUnavailable(f"Cannot create {swaps[index].name!r}: other clients keep conflicting")
 
     def _outcome(
-        self, here: _Process, outcome: Version | Outcome, last: Sequence[Answer]
+        self, local: _ProcessState, outcome: Version | Outcome, last: Sequence[Answer]
     ) -> Version | StoreUnavailable | None:
         if isinstance(outcome, Version):
             return outcome
         # Without a majority of responses, it is unknown whether another client won.
-        silent = len(last) - len(_silent(here.links, last)) < here.setup.needed if last else False
-        return self._unavailable(here, last) if silent or outcome is Outcome.UNKNOWN else None
+        silent = len(last) - len(_unresponsive(local.links, last)) < local.setup.needed if last else False
+        return self._unavailable(local, last) if silent or outcome is Outcome.UNKNOWN else None
 
-    def _look(self, names: Sequence[str]) -> list[tuple[bytes, Version] | None]:
+    def _read_settled(self, names: Sequence[str]) -> list[tuple[bytes, Version] | None]:
         """Return (value, version) for each name, or None where the register is empty."""
-        here = self._here()
+        local = self._local_state()
         found: dict[str, tuple[bytes, Version] | None] = {}
         seen = Counter[tuple[str, Ballot]]()
-        for attempt in range(1, 4 * LOOKS):
+        for attempt in range(1, 4 * READS_BEFORE_SETTLING):
             contended = list[tuple[str, Ballot, Sequence[Answer]]]()
             rest = [name for name in names if name not in found]
-            looks = _run(here.links, [(name, rules.look(here.setup)) for name in rest])
-            for name, ((state, version), answers) in zip(rest, looks, strict=True):
+            reads = _run(local.links, [(name, rules.look(local.setup)) for name in rest])
+            for name, ((state, version), answers) in zip(rest, reads, strict=True):
                 if isinstance(state, TooFew):
-                    raise self._unavailable(here, answers)
+                    raise self._unavailable(local, answers)
                 if isinstance(state, Moved):
-                    raise self._moved(here, state)
+                    raise self._foreign_cell_error(local, state)
                 if not isinstance(state, Choice):
                     found[name] = None
                 elif version is not None:
@@ -167,15 +169,17 @@ class QuorumRegister(BatchRegister):
                 return [found[name] for name in names]
             # A write is in progress, probably the holder's. Settling the value now would make that write fail.
             seen.update((name, ballot) for name, ballot, _ in contended)
-            stuck = [(name, answers) for name, ballot, answers in contended if seen[name, ballot] >= LOOKS]
+            stuck = [
+                (name, answers) for name, ballot, answers in contended if seen[name, ballot] >= READS_BEFORE_SETTLING
+            ]
             if stuck:
-                _run(here.links, [(name, rules.settle(here.setup, answers)) for name, answers in stuck])
+                _run(local.links, [(name, rules.settle(local.setup, answers)) for name, answers in stuck])
             else:
                 time.sleep(backoff(attempt, random.random(), first=0.004, longest=0.1))
         raise StoreUnavailable(f"Cannot read {contended[0][0]!r}: other clients keep writing it")
 
     def _repair(
-        self, here: _Process, swaps: Sequence[Swap], written: list[Version | StoreUnavailable | None]
+        self, local: _ProcessState, swaps: Sequence[Swap], written: list[Version | StoreUnavailable | None]
     ) -> list[Version | StoreUnavailable | None]:
         """Copy the written values to reachable servers that lost or missed them.
 
@@ -184,74 +188,80 @@ class QuorumRegister(BatchRegister):
         """
         now = time.monotonic()
         due = {
-            place: version
-            for place, version in enumerate(written)
+            index: version
+            for index, version in enumerate(written)
             if isinstance(version, Version)
-            and _is_behind(here.links, version)
-            and now - here.tried.get(swaps[place].name, -REPAIR_AGAIN) >= REPAIR_AGAIN
+            and _is_behind(local.links, version)
+            and now - local.repair_failed_at.get(swaps[index].name, -REPAIR_RETRY_SECONDS) >= REPAIR_RETRY_SECONDS
         }
-        here.nameless |= bool(due)
-        if not here.nameless:
+        local.identity_missing |= bool(due)
+        if not local.identity_missing:
             return written
-        jobs = [(swaps[place].name, rules.repair(here.setup, version)) for place, version in due.items()]
-        for (place, before), (after, _) in zip(due.items(), _run(here.links, jobs, REPAIR_LIMIT), strict=True):
+        jobs = [(swaps[index].name, rules.repair(local.setup, version)) for index, version in due.items()]
+        for (index, before), (after, _) in zip(
+            due.items(), _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS), strict=True
+        ):
             if after.sights().count(SILENT) < before.sights().count(SILENT):
-                here.tried.pop(swaps[place].name, None)
-                written[place] = after
+                local.repair_failed_at.pop(swaps[index].name, None)
+                written[index] = after
             else:
-                here.tried[swaps[place].name] = now
-        if now - here.named >= REPAIR_AGAIN:
-            here.named = now
-            here.nameless = self._keep_identity(here)
+                local.repair_failed_at[swaps[index].name] = now
+        if now - local.identity_checked_at >= REPAIR_RETRY_SECONDS:
+            local.identity_checked_at = now
+            local.identity_missing = self._repair_identity(local)
         return written
 
-    def _keep_identity(self, here: _Process) -> bool:
+    def _repair_identity(self, local: _ProcessState) -> bool:
         """Repair the identity cell, which no renewal rewrites. Return whether a server may still be missing it."""
-        (((state, version), _),) = _run(here.links, [(IDENTITY_KEY, rules.look(here.setup))], REPAIR_LIMIT)
+        (((state, version), _),) = _run(local.links, [(IDENTITY_KEY, rules.look(local.setup))], REPAIR_TIMEOUT_SECONDS)
         if version is None or not isinstance(state, Choice):
             return not isinstance(state, NoChoice)
-        lacking = [link for link in here.links.each if link.connected and link.place not in state.cells]
-        if not any(link.idle for link in lacking):
-            return bool(lacking)
-        ((version, _),) = _run(here.links, [(IDENTITY_KEY, rules.repair(here.setup, version))], REPAIR_LIMIT)
-        ((done, _),) = _run(here.links, [(IDENTITY_KEY, rules.swap(here.setup, state.value, version))], REPAIR_LIMIT)
+        missing = [link for link in local.links.members if link.connected and link.index not in state.cells]
+        if not any(link.idle for link in missing):
+            return bool(missing)
+        ((version, _),) = _run(
+            local.links, [(IDENTITY_KEY, rules.repair(local.setup, version))], REPAIR_TIMEOUT_SECONDS
+        )
+        ((done, _),) = _run(
+            local.links, [(IDENTITY_KEY, rules.swap(local.setup, state.value, version))], REPAIR_TIMEOUT_SECONDS
+        )
         if isinstance(done, Version):
-            _run(here.links, [(IDENTITY_KEY, rules.repair(here.setup, done))], REPAIR_LIMIT)
+            _run(local.links, [(IDENTITY_KEY, rules.repair(local.setup, done))], REPAIR_TIMEOUT_SECONDS)
         return True  # the next call verifies the repair
 
-    def _list(self, here: _Process, names: Sequence[str]) -> None:
+    def _add_to_index(self, local: _ProcessState, names: Sequence[str]) -> None:
         """Add names to the index that backs `names`, under the same time limit as a repair."""
         lists: dict[str, set[bytes]] = {}
-        for name in here.listed.due(name for name in names if name.isprintable()):
-            lists.setdefault(_list_of(name), set()).add(name.encode())
+        for name in local.listed.due(name for name in names if name.isprintable()):
+            lists.setdefault(_index_cell(name), set()).add(name.encode())
         if not lists:
             return
         jobs = list[tuple[str, rules.Proposal]]()
         missing = set[str]()
-        looks = _run(here.links, [(each, rules.look(here.setup)) for each in lists], REPAIR_LIMIT)
-        for (each, ours), ((state, version), _) in zip(lists.items(), looks, strict=True):
+        reads = _run(local.links, [(each, rules.look(local.setup)) for each in lists], REPAIR_TIMEOUT_SECONDS)
+        for (each, ours), ((state, version), _) in zip(lists.items(), reads, strict=True):
             known = unpack_page(state.value) if isinstance(state, Choice) else []
             if ours.issubset(known):
                 continue
             missing.add(each)
             text = pack_page(known + sorted(ours.difference(known)))
             if version:
-                jobs.append((each, rules.swap(here.setup, text, version)))
+                jobs.append((each, rules.swap(local.setup, text, version)))
             elif isinstance(state, NoChoice):
-                jobs.append((each, rules.create(here.setup, text)))
-        done = _run(here.links, jobs, REPAIR_LIMIT)
+                jobs.append((each, rules.create(local.setup, text)))
+        done = _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS)
         missing -= {each for (each, _), (outcome, _) in zip(jobs, done, strict=True) if isinstance(outcome, Version)}
-        here.listed.try_again((name.decode() for each in missing for name in lists[each]), REPAIR_AGAIN)
+        local.listed.retry_later((name.decode() for each in missing for name in lists[each]), REPAIR_RETRY_SECONDS)
 
     def sights(self, name: str) -> list[Answer]:
         """Return each server's cell in the order of `addresses`, or `SILENT` for an unresponsive server."""
-        here = self._here()
-        ((sights, _),) = _run(here.links, [(name, rules.read_all(here.setup))])
+        local = self._local_state()
+        ((sights, _),) = _run(local.links, [(name, rules.read_all(local.setup))])
         return sights
 
     def refusals(self) -> list[str]:
         """Return each server's permanent error, or "" if it has none or was not reached recently."""
-        return [link.trouble if link.refused else "" for link in self._process.links.each]
+        return [link.error if link.refused else "" for link in self._process.links.members]
 
     def remembers(self, seconds: float) -> bool:
         """Return False: even if no server has lost data, a new lineage may have replaced the cell.
@@ -265,32 +275,32 @@ class QuorumRegister(BatchRegister):
 
         Older releases do not index their cells. If a majority loses the index, it takes up to an hour to refill.
         """
-        return lease_names(name for cell in self.read_many(LISTS) if cell for name in unpack_page(cell.data))
+        return lease_names(name for cell in self.read_many(INDEX_CELLS) if cell for name in unpack_page(cell.data))
 
     def close(self) -> None:
         """Close the sockets, if this process opened them."""
         if not self._process.forked():
             self._process.links.close()
 
-    def _unavailable(self, here: _Process, answers: Sequence[Answer]) -> StoreUnavailable:
-        links = here.links.each
+    def _unavailable(self, local: _ProcessState, answers: Sequence[Answer]) -> StoreUnavailable:
+        links = local.links.members
         # A link that failed may have reconnected, but was skipped if the version came from its old connection.
         silent = [
             link
             for link, answer in zip(links, answers, strict=False)
-            if answer is SILENT or not link.connected or link.trouble
+            if answer is SILENT or not link.connected or link.error
         ]
-        reasons = "; ".join(f"{link.address}: {link.trouble or 'timed out'}" for link in silent)
-        permanent = self.refusals().count("") < here.setup.needed
-        summary = f"No quorum: {here.setup.needed} of {len(links)} memcached servers must respond"
+        reasons = "; ".join(f"{link.address}: {link.error or 'timed out'}" for link in silent)
+        permanent = self.refusals().count("") < local.setup.needed
+        summary = f"No quorum: {local.setup.needed} of {len(links)} memcached servers must respond"
         return StoreUnavailable(f"{summary}. {reasons}" if reasons else summary, permanent=permanent)
 
-    def _moved(self, here: _Process, state: Moved) -> StoreUnavailable:
-        server = here.links.each[state.server].address
+    def _foreign_cell_error(self, local: _ProcessState, state: Moved) -> StoreUnavailable:
+        server = local.links.members[state.server].address
         if state.newer:
             reason = "a newer version of politics wrote this lease. Upgrade this process"
             return StoreUnavailable(f"{server} cannot be used: {reason}", permanent=True)
-        ours = ", ".join(link.address for link in here.links.each)
+        ours = ", ".join(link.address for link in local.links.members)
         return StoreUnavailable(
             f"{server} holds this lease for a different server list than {ours}. "
             "To replace a server, keep the list and put another host behind the same address. "
@@ -300,21 +310,21 @@ class QuorumRegister(BatchRegister):
         )
 
 
-def _list_of(name: str) -> str:
+def _index_cell(name: str) -> str:
     """Return the index cell for `name`."""
-    return LISTS[hashlib.sha256(name.encode()).digest()[0] % len(LISTS)]
+    return INDEX_CELLS[hashlib.sha256(name.encode()).digest()[0] % len(INDEX_CELLS)]
 
 
-def _silent(links: Links, answers: Sequence[Answer]) -> list[Link]:
+def _unresponsive(links: Links, answers: Sequence[Answer]) -> list[Link]:
     """Return the links that are disconnected or did not respond."""
-    return [link for link, answer in zip(links.each, answers, strict=True) if answer is SILENT or not link.connected]
+    return [link for link, answer in zip(links.members, answers, strict=True) if answer is SILENT or not link.connected]
 
 
 def _is_behind(links: Links, version: Version) -> bool:
     """Return whether an idle server is known to be missing this version."""
-    for link in links.each:
-        answer = version.answers[link.place]
-        missing = answer is REFUSED or (answer is SILENT and version.requests[link.place] is None)
+    for link in links.members:
+        answer = version.answers[link.index]
+        missing = answer is REFUSED or (answer is SILENT and version.requests[link.index] is None)
         if missing and link.idle:
             return True
     return False
@@ -327,7 +337,7 @@ def _run(
     operations = [Operation(name, steps) for name, steps in jobs]
     running = [each for each in operations if each.step()]
     while running:
-        links.ask(running, limit)
+        links.run_round(running, limit)
         running = [each for each in running if each.step()]
     return [(each.outcome, each.answers) for each in operations]
 
@@ -340,16 +350,16 @@ def connect(parts: SplitResult, options: dict[str, str]) -> Register:
     """
     if not hasattr(select, "poll"):
         raise ValueError("quorums require Linux or macOS. On Windows, use a single memcached")
-    timeout = timeout_of(options)
+    timeout = pop_memcached_timeout(options)
     if "@" in parts.netloc:
         raise ValueError("quorums do not support authentication. Start the servers without a password")
     addresses = [
         ("127.0.0.1" if host.lower() == "localhost" else host.lower(), port)
-        for host, port in addresses_of(parts.netloc)
+        for host, port in parse_addresses(parts.netloc)
     ]
-    for place, (host, port) in enumerate(addresses):
-        if (host, port) in addresses[:place]:
+    for index, (host, port) in enumerate(addresses):
+        if (host, port) in addresses[:index]:
             raise ValueError(f"{host}:{port} is listed twice")
-    if len(addresses) not in SIZES:
+    if len(addresses) not in QUORUM_SIZES:
         raise ValueError(f"a quorum needs 3, 5, 7 or 9 memcached servers, not {len(addresses)}")
     return QuorumRegister(addresses, timeout)

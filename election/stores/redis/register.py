@@ -25,14 +25,14 @@ from election.register import BatchRegister, Cell, Hints, Swap, lease_names, sto
 from election.runtime.forks import call_after_fork, fork_detector
 from election.stores.idle_connection import LastUse
 from election.stores.notifications import HintListener, HintStream
-from election.stores.redis.server_state import RedisState, UnfitRedis, state_of
-from election.stores.urls import check_local_sockets, pop_files, pop_timeout
+from election.stores.redis.server_state import RedisState, UnsuitableRedis, parse_state
+from election.stores.urls import check_unix_sockets, pop_timeout, pop_tls_files
 
 PREFIX = b"politics:"
 """Prefix of every key and channel. The bare prefix is the key that holds the store's identity."""
 VERSION_BYTES = 16
 """Length of the hexadecimal version at the start of each value."""
-IDLE = 1.0
+PING_SECONDS = 1.0
 """Time without a notification after which the subscriber pings the server."""
 
 # - A connection survives its server becoming a replica and then a master with different data, so every swap also
@@ -41,7 +41,7 @@ IDLE = 1.0
 # - Names that start with a tab are not published, because `discovery.board` writes those cells constantly.
 # - A missing value compares as empty, and writing an empty value deletes the key. If the ACL lacks DEL, the key is
 #   emptied and expires after a millisecond.
-SWAP = b"""
+SWAP_SCRIPT = b"""
 if not redis.call('INFO', 'replication'):find('master_replid:' .. ARGV[1], 1, true) then return -1 end
 if redis.call('GETRANGE', KEYS[1], 0, 15) ~= ARGV[2] then return 0 end
 if KEYS[1]:sub(10, 10) ~= '\t' then redis.call('PUBLISH', KEYS[1], '') end
@@ -49,15 +49,15 @@ if ARGV[3] ~= '' then redis.call('SET', KEYS[1], ARGV[3])
 elseif type(redis.pcall('DEL', KEYS[1])) ~= 'number' then redis.call('SET', KEYS[1], '', 'PX', 1) end
 return 1
 """
-SHA = hashlib.sha1(SWAP, usedforsecurity=False).hexdigest().encode()
+SWAP_SHA = hashlib.sha1(SWAP_SCRIPT, usedforsecurity=False).hexdigest().encode()
 
-FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+TLS_FILE_OPTIONS = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 OPTIONS = {"db", "ssl_ca_path", "ssl_cert_reqs", "ssl_check_hostname", "ssl_min_version", "ssl_ciphers"}
 """URL options passed to redis-py. None of them enables its automatic retries."""
 
 _ERRORS = (exceptions.RedisError, OSError, ValueError)
 _DENIED = (exceptions.AuthenticationError, exceptions.AuthorizationError, exceptions.NoPermissionError)
-_LASTING = {
+_PERMANENT_ERRORS = {
     "not allowed from script": " (INFO is needed to detect rollbacks. Use a Redis or Valkey that allows it in scripts, "
     "or a different store)",
     r"unknown( \w+)? command|no permissions|user executing the script|ACL failure in script": " (the user needs INFO, "
@@ -84,20 +84,20 @@ class _Server:
         self._last_use = LastUse()
         self.forked = fork_detector()
         self.lock = threading.Lock()
-        self.seen: tuple[RedisState, float] = known.seen if known else (RedisState("", b"", None), 0.0)
+        self.observed: tuple[RedisState, float] = known.observed if known else (RedisState("", b"", None), 0.0)
         """The server's state, and when it was first observed."""
 
     def use(self, work: Callable[..., T], *args: Any) -> T:
         """Return `work(*args)` under the lock, connecting if needed."""
         with self.lock:
             try:
-                if self._last_use.is_over(self._has_news):
+                if self._last_use.must_reconnect(self._is_readable):
                     self.close()
                 if self._connection is None:
-                    self._connection = connection_of(self._settings)
+                    self._connection = new_connection(self._settings)
                     self._connection.connect()
-                    self.look()
-                    self.ask([(b"SCRIPT", b"LOAD", SWAP)])
+                    self.refresh_state()
+                    self.pipeline([(b"SCRIPT", b"LOAD", SWAP_SCRIPT)])
                 return work(*args)
             except BaseException:
                 # Includes Ctrl-C, since a response still in flight must not be mistaken for the next one, and error
@@ -105,7 +105,7 @@ class _Server:
                 self.close()
                 raise
 
-    def _has_news(self) -> bool:
+    def _is_readable(self) -> bool:
         try:
             return self._connection is not None and self._connection.can_read(0)
         except _ERRORS:  # it was closed
@@ -113,30 +113,30 @@ class _Server:
 
     def close(self) -> None:
         """Close the connection. The next `use` reconnects."""
-        made, self._connection = self._connection, None
-        if made is not None:
-            made.disconnect()
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.disconnect()
 
-    def ask(self, commands: Sequence[tuple[bytes, ...]], answers: list[Any] | None = None) -> list[Any]:
+    def pipeline(self, commands: Sequence[tuple[bytes, ...]], answers: list[Any] | None = None) -> list[Any]:
         """Pipeline `commands` and return their responses, also appending each to `answers` as it arrives."""
         connection = self._connection
         assert connection is not None
         found: list[Any] = [] if answers is None else answers
         # The socket timeout applies to each response; this deadline bounds the whole pipeline.
-        until = time.monotonic() + 2 * self._timeout
+        deadline = time.monotonic() + 2 * self._timeout
         connection.send_packed_command(connection.pack_commands(commands))
         for _ in commands:
             found.append(connection.read_response())
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise TimeoutError("timed out")
         return found
 
     def remove(self, cells: Sequence[tuple[str, Version]]) -> int:
         """Delete the unchanged cells and return how many were deleted."""
-        state = self.seen[0]
-        answers = self.ask(
+        state = self.observed[0]
+        answers = self.pipeline(
             [
-                (b"EVALSHA", SHA, b"1", _key(name), state.replid, version, b"")
+                (b"EVALSHA", SWAP_SHA, b"1", _key(name), state.replid, version, b"")
                 for name, (generation, version) in cells
                 if generation == state.generation
             ]
@@ -145,20 +145,20 @@ class _Server:
             self.close()
         return answers.count(1)
 
-    def look(self) -> float:
+    def refresh_state(self) -> float:
         """Refresh the server's state. Return the minimum seconds it has been unchanged, or -inf if that is unknown."""
         before = self._clock.now()
-        (said,) = self.ask([(b"INFO", b"all")])
-        state = state_of(said if isinstance(said, bytes) else b"", self._settings["db"])
-        if self.seen[0] != state:
-            self.seen = state, self._clock.now()
-        return before - self.seen[1] if state.losses is not None else -math.inf
+        (message,) = self.pipeline([(b"INFO", b"all")])
+        state = parse_state(message if isinstance(message, bytes) else b"", self._settings["db"])
+        if self.observed[0] != state:
+            self.observed = state, self._clock.now()
+        return before - self.observed[1] if state.losses is not None else -math.inf
 
     def remembers(self) -> float:
-        """Like `look`, but return -inf and disconnect if the generation has changed."""
-        generation = self.seen[0].generation
-        known = self.look()
-        if generation == self.seen[0].generation:
+        """Like `refresh_state`, but return -inf and disconnect if the generation has changed."""
+        generation = self.observed[0].generation
+        known = self.refresh_state()
+        if generation == self.observed[0].generation:
             return known
         self.close()
         return -math.inf
@@ -166,19 +166,19 @@ class _Server:
     def ranges(self, names: Sequence[str], end: int) -> tuple[str, list[bytes]]:
         """Return the generation and the first `end` bytes of each value. Missing values are empty."""
         last = b"%d" % (end - 1)
-        return self.seen[0].generation, self.ask([(b"GETRANGE", _key(name), b"0", last) for name in names])
+        return self.observed[0].generation, self.pipeline([(b"GETRANGE", _key(name), b"0", last) for name in names])
 
     def swap(self, swaps: Sequence[Swap], known: list[Version | None]) -> None:
         """Pipeline the swaps and append their results to `known`, stopping at the first unknown outcome."""
-        state, versions = self.seen[0], [secrets.token_hex(VERSION_BYTES // 2).encode() for _ in swaps]
+        state, versions = self.observed[0], [secrets.token_hex(VERSION_BYTES // 2).encode() for _ in swaps]
         scripts = [
-            (b"EVALSHA", SHA, b"1", _key(name), state.replid, expected[1] if expected else b"", version + data)
+            (b"EVALSHA", SWAP_SHA, b"1", _key(name), state.replid, expected[1] if expected else b"", version + data)
             for (name, data, expected), version in zip(swaps, versions, strict=True)
             if expected is None or expected[0] == state.generation
         ]
         answers: list[int] = []
         try:
-            self.ask(scripts, answers)
+            self.pipeline(scripts, answers)
         finally:
             following = iter(answers)
             for (_, _, expected), version in zip(swaps, versions, strict=True):
@@ -192,10 +192,10 @@ class _Server:
             self.close()
 
 
-def connection_of(settings: dict[str, Any]) -> Connection:
+def new_connection(settings: dict[str, Any]) -> Connection:
     """Return an unopened connection that neither retries commands nor reconnects."""
-    kind: type[Connection] = settings.get("connection_class", Connection)
-    return kind(**{name: value for name, value in settings.items() if name != "connection_class"})
+    connection_class: type[Connection] = settings.get("connection_class", Connection)
+    return connection_class(**{name: value for name, value in settings.items() if name != "connection_class"})
 
 
 def _key(name: str) -> bytes:
@@ -215,37 +215,45 @@ class RedisRegister(BatchRegister):
         host, port = settings.get("host", "localhost"), settings.get("port", 6379)
         self.address: str = settings.get("path") or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
         self._server = _Server(self._settings)
-        call_after_fork(self._in_child)
-        self._listener = HintListener(lambda: _Messages(self._settings))
+        call_after_fork(self._reset_after_fork)
+        self._listener = HintListener(lambda: _Subscription(self._settings))
 
-    def _in_child(self) -> None:
+    def _reset_after_fork(self) -> None:
         """Replace the connection after a fork: the socket is the parent's, and the lock may never be released."""
         if self._server.forked():
             self._server = _Server(self._settings, self._server)
 
     def _use(self, work: Callable[..., T], *args: Any) -> T:
         """Return `work(server, *args)`, translating errors to `StoreUnavailable`."""
-        self._in_child()
+        self._reset_after_fork()
         server = self._server
         try:
             return server.use(work, server, *args)
-        except UnfitRedis as exc:
+        except UnsuitableRedis as exc:
             raise StoreUnavailable(f"Redis at {self.address} cannot be used: {exc}", permanent=True) from exc
         except _ERRORS as exc:
             # Strip the echoed arguments and the script hash from the message.
-            said = re.split(r",? (?:with args beginning|script: [0-9a-f]{40})", str(exc))[0] or type(exc).__name__
-            advice = next((hint for pattern, hint in _LASTING.items() if re.search(pattern, said, re.I)), None)
+            message = re.split(r",? (?:with args beginning|script: [0-9a-f]{40})", str(exc))[0] or type(exc).__name__
+            advice = next(
+                (hint for pattern, hint in _PERMANENT_ERRORS.items() if re.search(pattern, message, re.I)), None
+            )
             untrusted = isinstance(exc.__context__, ssl.SSLCertVerificationError)
-            lasts = untrusted or isinstance(exc, _DENIED) or advice is not None
-            if advice is None and not server.seen[0].generation and re.search("reset by peer|closed by server", said):
+            permanent = untrusted or isinstance(exc, _DENIED) or advice is not None
+            if (
+                advice is None
+                and not server.observed[0].generation
+                and re.search("reset by peer|closed by server", message)
+            ):
                 advice = " (if it requires TLS, use rediss://. Without a password, protected-mode rejects remote hosts)"
-            problem = "cannot be used" if lasts else "is unavailable"
-            raise StoreUnavailable(f"Redis at {self.address} {problem}: {said}{advice or ''}", permanent=lasts) from exc
+            problem = "cannot be used" if permanent else "is unavailable"
+            raise StoreUnavailable(
+                f"Redis at {self.address} {problem}: {message}{advice or ''}", permanent=permanent
+            ) from exc
 
     def identity(self) -> str:
         """Return a random ID stored in the database."""
         ours = secrets.token_hex(16).encode()
-        _, name = self._use(_Server.ask, [(b"SET", PREFIX, ours, b"NX"), (b"GET", PREFIX)])
+        _, name = self._use(_Server.pipeline, [(b"SET", PREFIX, ours, b"NX"), (b"GET", PREFIX)])
         return store_identity("redis", name or b"")
 
     def read(self, name: str) -> Cell | None:
@@ -288,7 +296,9 @@ class RedisRegister(BatchRegister):
         found: set[bytes] = set()
         cursor = b"0"
         while True:
-            ((cursor, keys),) = self._use(_Server.ask, [(b"SCAN", cursor, b"MATCH", PREFIX + b"*", b"COUNT", b"1000")])
+            ((cursor, keys),) = self._use(
+                _Server.pipeline, [(b"SCAN", cursor, b"MATCH", PREFIX + b"*", b"COUNT", b"1000")]
+            )
             found.update(keys)
             if cursor == b"0":
                 return lease_names(key.removeprefix(PREFIX) for key in found)
@@ -301,7 +311,7 @@ class RedisRegister(BatchRegister):
                 self._server.close()
 
 
-class _Messages(HintStream):
+class _Subscription(HintStream):
     """Streams the names of changed cells from a pub/sub subscription."""
 
     def __init__(self, settings: dict[str, Any]) -> None:
@@ -310,31 +320,31 @@ class _Messages(HintStream):
 
     def __iter__(self) -> Iterator[list[str] | None]:
         """Yield None once subscribed, then the name of each changed cell."""
-        connection = connection_of(self._settings)
+        connection = new_connection(self._settings)
         try:
             connection.connect()
             connection.send_command(b"PSUBSCRIBE", PREFIX + b"*")
-            asked = True
+            awaiting_reply = True
             while not self._closed:
-                if connection.can_read(IDLE):
-                    said = connection.read_response()
-                    asked = False
-                    if said[0] == b"psubscribe":
+                if connection.can_read(PING_SECONDS):
+                    message = connection.read_response()
+                    awaiting_reply = False
+                    if message[0] == b"psubscribe":
                         yield None
-                    elif said[0] == b"pmessage":
-                        yield [said[2].removeprefix(PREFIX).decode(errors="replace")]
-                elif asked:
+                    elif message[0] == b"pmessage":
+                        yield [message[2].removeprefix(PREFIX).decode(errors="replace")]
+                elif awaiting_reply:
                     raise TimeoutError("timed out")
                 else:
                     connection.send_command(b"PING")
-                    asked = True
+                    awaiting_reply = True
         except _ERRORS as exc:
             raise StoreUnavailable(f"Redis subscription failed: {str(exc) or type(exc).__name__}") from exc
         finally:
             connection.disconnect()
 
     def close(self) -> None:
-        """End the iteration within `IDLE` seconds."""
+        """End the iteration within `PING_SECONDS` seconds."""
         self._closed = True
 
 
@@ -349,7 +359,7 @@ def connect(parts: SplitResult, options: dict[str, str]) -> RedisRegister:
     if local and (parts.hostname or not parts.path.strip("/")):
         raise ValueError("expected a socket path, as in redis+unix:///run/redis.sock?db=1")
     if local:
-        check_local_sockets()
+        check_unix_sockets()
     else:
         if not parts.hostname or "," in parts.netloc:
             raise ValueError("expected one host, as in redis://localhost:6379/0")
@@ -362,7 +372,7 @@ def connect(parts: SplitResult, options: dict[str, str]) -> RedisRegister:
             raise ValueError(f"{parts.path.removeprefix('/')!r} is not a database number")
     known = {name: options.pop(name) for name in OPTIONS & options.keys() if parts.scheme == "rediss" or name == "db"}
     if parts.scheme == "rediss":
-        known |= {name: path for name, path in pop_files(options, FILES).items() if path}
+        known |= {name: path for name, path in pop_tls_files(options, TLS_FILE_OPTIONS).items() if path}
         if checked := known.get("ssl_cert_reqs"):  # Celery spells it CERT_REQUIRED
             known["ssl_cert_reqs"] = checked.removeprefix("CERT_").lower()
             if known["ssl_cert_reqs"] not in ("none", "optional", "required"):
@@ -374,7 +384,7 @@ def connect(parts: SplitResult, options: dict[str, str]) -> RedisRegister:
         settings["ssl_check_hostname"] = verifies and settings.get("ssl_check_hostname", True)
         if "ssl_min_version" in settings:
             settings["ssl_min_version"] = int(settings["ssl_min_version"])
-    patient = "ssl_exclude_verify_flags"  # redis-py 7.0 and later; see `election.stores.access.trusting`
-    if parts.scheme == "rediss" and patient in inspect.signature(SSLConnection).parameters:
-        settings[patient] = [ssl.VERIFY_X509_STRICT]
+    relax_option = "ssl_exclude_verify_flags"  # redis-py 7.0 and later; see `election.stores.access.tls_context`
+    if parts.scheme == "rediss" and relax_option in inspect.signature(SSLConnection).parameters:
+        settings[relax_option] = [ssl.VERIFY_X509_STRICT]
     return RedisRegister(settings, timeout)

@@ -2,7 +2,7 @@
 
 from urllib.parse import SplitResult
 
-from election.stores.ensemble import settings_of
+from election.stores.ensemble import parse_settings
 from election.stores.zookeeper.register import ZooKeeperRegister
 
 __all__ = ["ZooKeeperRegister", "connect"]
@@ -16,7 +16,7 @@ def connect(parts: SplitResult, options: dict[str, str]) -> ZooKeeperRegister:
     Raises:
         ValueError: An address or option is invalid.
     """
-    settings = settings_of(parts, options, DEFAULT_PORT)
+    settings = parse_settings(parts, options, DEFAULT_PORT)
     if not {"", ".", ".."}.isdisjoint(settings.prefix.split("/")):
         raise ValueError(f"/{settings.prefix} is not a valid znode path")
     return ZooKeeperRegister(settings)

@@ -26,27 +26,27 @@ from kazoo.retry import KazooRetry
 from kazoo.security import CREATOR_ALL_ACL, OPEN_ACL_UNSAFE
 
 from election.errors import StoreUnavailable
-from election.stores.access import trusting
+from election.stores.access import tls_context
 from election.stores.ensemble import EnsembleSettings, is_untrusted
 
-SESSION = 10.0
+SESSION_TIMEOUT_SECONDS = 10.0
 """Leases do not depend on the session or its timeout."""
-QUIET = logging.Logger("kazoo", logging.CRITICAL + 1)
-CLOSED = (
+NULL_LOGGER = logging.Logger("kazoo", logging.CRITICAL + 1)
+CLOSED_HINT = (
     ": it closed the connection. If this host has too many connections, raise maxClientCnxns in zoo.cfg (default 60)"
 )
-DENIED = "the nodes belong to another user, or the password is wrong"
+DENIED_HINT = "the nodes belong to another user, or the password is wrong"
 
 
-class _Once(SequentialThreadingHandler):  # type: ignore[misc]
+class _SingleConnectionHandler(SequentialThreadingHandler):  # type: ignore[misc]
     """A kazoo handler that opens one connection and never reconnects.
 
-    By default kazoo fails over by itself, and would send queued requests before we check the new server for a rollback.
+    kazoo's automatic failover would send queued requests before we check the new server for a rollback.
     """
 
     def __init__(self, settings: EnsembleSettings) -> None:
         super().__init__()
-        self.made: socket.socket | None = None
+        self.sock: socket.socket | None = None
         self.failure, self.untrusted = ": it is unresponsive, or its name does not resolve", False
         self.tried = threading.Event()
         self._settings = settings
@@ -67,28 +67,28 @@ class _Once(SequentialThreadingHandler):  # type: ignore[misc]
         return thread
 
     def create_connection(self, address: tuple[str, int], hostname: str | None = None, **_: Any) -> socket.socket:
-        if self.made is not None:
+        if self.sock is not None:
             raise ConnectionError("the connection was closed")
         try:
-            self.made = self._secured(socket.create_connection(address, self._settings.timeout), hostname)
+            self.sock = self._wrap_tls(socket.create_connection(address, self._settings.timeout), hostname)
         except OSError as exc:
             closed = isinstance(exc, BrokenPipeError | ConnectionResetError)  # before `connect` has returned
-            self.failure, self.untrusted = CLOSED if closed else f": {exc}", is_untrusted(exc)
+            self.failure, self.untrusted = CLOSED_HINT if closed else f": {exc}", is_untrusted(exc)
             raise
-        return self.made
+        return self.sock
 
-    def _secured(self, made: socket.socket, hostname: str | None) -> socket.socket:
+    def _wrap_tls(self, sock: socket.socket, hostname: str | None) -> socket.socket:
         settings = self._settings
         try:
             if settings.tls:
-                context = trusting(settings.ca)
+                context = tls_context(settings.ca)
                 if settings.cert:
                     context.load_cert_chain(settings.cert, settings.key)
-                return context.wrap_socket(made, server_hostname=hostname)
+                return context.wrap_socket(sock, server_hostname=hostname)
         except BaseException:
-            made.close()
+            sock.close()
             raise
-        return made
+        return sock
 
 
 class ZooKeeperConnection:
@@ -96,20 +96,20 @@ class ZooKeeperConnection:
 
     def __init__(self, host: str, port: int, settings: EnsembleSettings) -> None:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        self.generation, self.since = "", math.inf
+        self.generation, self.connected_at = "", math.inf
         self._timeout = settings.timeout
-        self._handler = _Once(settings)
+        self._handler = _SingleConnectionHandler(settings)
         login = [("digest", f"{settings.user}:{settings.password}")] if settings.user else None
         once = {"max_tries": 1, "sleep_func": self._handler.sleep_func}  # 0 would retry forever
         self.client = KazooClient(
             hosts=self.address,
-            timeout=SESSION,
+            timeout=SESSION_TIMEOUT_SECONDS,
             handler=self._handler,
             default_acl=CREATOR_ALL_ACL if settings.user else OPEN_ACL_UNSAFE,
             auth_data=login,
             connection_retry=KazooRetry(**once),
             command_retry=KazooRetry(**once),
-            logger=QUIET,
+            logger=NULL_LOGGER,
         )
         self.client.add_listener(lambda _: self._handler.tried.set())
 
@@ -118,7 +118,7 @@ class ZooKeeperConnection:
         self.client.start_async()
         ended = self._handler.tried.wait(self._timeout)
         if not self.client.connected:
-            failure = CLOSED if ended and self._handler.made else self._handler.failure
+            failure = CLOSED_HINT if ended and self._handler.sock else self._handler.failure
             raise StoreUnavailable(
                 f"ZooKeeper at {self.address} is unreachable{failure}", permanent=self._handler.untrusted
             )
@@ -129,10 +129,10 @@ class ZooKeeperConnection:
         try:
             yield
         except (KazooException, KazooTimeoutError, OSError, LookupError, ValueError, TypeError, AttributeError) as exc:
-            lasts = isinstance(exc, NoAuthError | AuthFailedError)
-            said, kind = str(exc) or (DENIED if lasts else ""), type(exc).__name__
-            text = f"{said} ({kind})" if said else kind
-            raise StoreUnavailable(f"ZooKeeper at {self.address}: {text}", permanent=lasts) from exc
+            permanent = isinstance(exc, NoAuthError | AuthFailedError)
+            message, class_name = str(exc) or (DENIED_HINT if permanent else ""), type(exc).__name__
+            text = f"{message} ({class_name})" if message else class_name
+            raise StoreUnavailable(f"ZooKeeper at {self.address}: {text}", permanent=permanent) from exc
 
     def wait(self, requests: Iterable[Any]) -> Iterator[Any]:
         """Yield the responses to pipelined requests, within one shared timeout."""
@@ -140,29 +140,29 @@ class ZooKeeperConnection:
         for request in requests:
             yield request.get(timeout=max(0.001, deadline - time.monotonic()))
 
-    def found(self, request: Any) -> Any | None:
+    def result_or_none(self, request: Any) -> Any | None:
         """Wait for a response and return it, or None if the node does not exist."""
         try:
             return next(self.wait([request]))
         except NoNodeError:
             return None
 
-    def make(self, path: str, data: bytes = b"") -> None:
+    def ensure_node(self, path: str, data: bytes = b"") -> None:
         """Create a node unless it exists."""
         # Check first: a user without the CREATE permission may still use an existing node.
-        if self.found(self.client.exists_async(path)) is None:
+        if self.result_or_none(self.client.exists_async(path)) is None:
             with contextlib.suppress(NodeExistsError):
                 next(self.wait([self.client.create_async(path, data)]))
 
-    def cut(self) -> None:
+    def interrupt(self) -> None:
         """Shut down the socket. Thread-safe."""
-        if self._handler.made is not None:
+        if self._handler.sock is not None:
             with contextlib.suppress(OSError):
-                self._handler.made.shutdown(socket.SHUT_RDWR)
+                self._handler.sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close the connection and stop kazoo's threads."""
-        self.cut()
+        self.interrupt()
         # The threads usually exit within milliseconds, but must not block the caller if they hang.
         closer = threading.Thread(target=self._close, name="store closer", daemon=True)
         closer.start()

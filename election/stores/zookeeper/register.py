@@ -22,7 +22,7 @@ from election.register import Cell, Swap, lease_names, store_identity
 from election.stores.ensemble import EnsembleRegister, EnsembleSettings
 from election.stores.zookeeper.connection import ZooKeeperConnection, is_missing, succeeded
 
-RANDOM = re.compile(r"[0-9a-f]{32}")
+RANDOM_ID = re.compile(r"[0-9a-f]{32}")
 
 T = TypeVar("T")
 
@@ -50,34 +50,34 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
     def __init__(self, settings: EnsembleSettings) -> None:
         self._root = f"/{settings.prefix}"
-        self._cells, self._kept, self._identity = (
-            f"{self._root}/{each}" for each in ("cells", "generation", "identity")
+        self._cells, self._generation_key, self._identity = (
+            f"{self._root}/{item}" for item in ("cells", "generation", "identity")
         )
-        self._written: dict[str, int] = {}
+        self._last_mzxid: dict[str, int] = {}
         super().__init__(settings)
 
-    def _new(self, host: str, port: int) -> ZooKeeperConnection:
+    def _new_connection(self, host: str, port: int) -> ZooKeeperConnection:
         return ZooKeeperConnection(host, port, self.settings)
 
-    def _do(self, work: Callable[[ZooKeeperConnection], T], *, repeat: bool = True) -> T:
-        """Return `work(connection)`. With `repeat`, retry on the other servers after a failure."""
+    def _execute(self, work: Callable[[ZooKeeperConnection], T], *, retry: bool = True) -> T:
+        """Return `work(connection)`. With `retry`, retry on the other servers after a failure."""
         if self._forked():
             # The connection and its threads belong to the parent, and the inherited lock may never be released.
-            self._begin()
+            self._init_process_state()
         with self._lock:
             if self._connection and not self._connection.client.connected:
-                self._drop()
-            for remaining in reversed(range(len(self.endpoints) if repeat else 1)):
+                self._disconnect()
+            for remaining in reversed(range(len(self.endpoints) if retry else 1)):
                 connection = self._connection or self._connect()
                 try:
                     with connection.errors():
                         done = work(connection)
                     name = connection.generation
-                    self._seen[name] = max(self._seen[name], connection.client.last_zxid)
+                    self._highest_seen[name] = max(self._highest_seen[name], connection.client.last_zxid)
                     return done
                 except BaseException as exc:
-                    self._drop()
-                    self._turn += 1
+                    self._disconnect()
+                    self._endpoint_index += 1
                     if not isinstance(exc, StoreUnavailable) or exc.permanent or not remaining:
                         raise
         raise AssertionError("no endpoints")
@@ -85,48 +85,50 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
     def _prepare(self, connection: ZooKeeperConnection) -> None:
         connection.open()
         with connection.errors():
-            self._look(connection)
+            self._load_generation(connection)
 
-    def _look(self, connection: ZooKeeperConnection) -> None:
+    def _load_generation(self, connection: ZooKeeperConnection) -> None:
         """Load the generation, starting a new one if the servers may have been rolled back."""
         client = connection.client
         while True:
             list(connection.wait([client.sync_async(self._root)]))
-            kept = connection.found(client.get_children_async(self._kept, include_data=True))
-            if kept is None:
-                for path in [*_ancestors(self._kept), self._kept, self._cells]:
-                    connection.make(path)
+            stored = connection.result_or_none(client.get_children_async(self._generation_key, include_data=True))
+            if stored is None:
+                for path in [*_ancestors(self._generation_key), self._generation_key, self._cells]:
+                    connection.ensure_node(path)
                 continue
-            children, stat = kept
+            children, stat = stored
             name = children[0] if len(children) == 1 else ""
-            if RANDOM.fullmatch(name) and not self._gone_back(connection, name):
+            if RANDOM_ID.fullmatch(name) and not self._was_rolled_back(connection, name):
                 break
             name = uuid.uuid4().hex
-            change = client.transaction()
+            txn = client.transaction()
             # The version check lets only one of several concurrent processes succeed.
-            change.set_data(self._kept, b"", version=stat.version)
-            for each in children:
-                change.delete(f"{self._kept}/{each}")
-            change.create(f"{self._kept}/{name}")
-            if succeeded(*connection.wait([change.commit_async()])):
+            txn.set_data(self._generation_key, b"", version=stat.version)
+            for item in children:
+                txn.delete(f"{self._generation_key}/{item}")
+            txn.create(f"{self._generation_key}/{name}")
+            if succeeded(*connection.wait([txn.commit_async()])):
                 break
-        if name not in self._seen:
-            self._written.clear()
-            self._seen = dict.fromkeys(self._seen, math.inf)  # seeing one of these again means a restore
-        self._seen.setdefault(name, client.last_zxid)
-        connection.generation, connection.since = name, SystemClock().now()
+        if name not in self._highest_seen:
+            self._last_mzxid.clear()
+            self._highest_seen = dict.fromkeys(
+                self._highest_seen, math.inf
+            )  # seeing one of these again means a restore
+        self._highest_seen.setdefault(name, client.last_zxid)
+        connection.generation, connection.connected_at = name, SystemClock().now()
 
-    def _gone_back(self, connection: ZooKeeperConnection, generation: str) -> bool:
+    def _was_rolled_back(self, connection: ZooKeeperConnection, generation: str) -> bool:
         """Return whether the servers are behind what this process has seen in this generation.
 
         Every new session advances the zxid, so a restored ensemble soon catches up. Compare recent cells as well.
         """
-        if generation not in self._seen:
+        if generation not in self._highest_seen:
             return False
-        names = list(self._written)[-self.batch_size :]
+        names = list(self._last_mzxid)[-self.batch_size :]
         stats = list(connection.wait([connection.client.exists_async(self._path(name)) for name in names]))
-        older = (stat is None or stat.mzxid < self._written[name] for name, stat in zip(names, stats, strict=True))
-        return connection.client.last_zxid < self._seen[generation] or any(older)
+        older = (stat is None or stat.mzxid < self._last_mzxid[name] for name, stat in zip(names, stats, strict=True))
+        return connection.client.last_zxid < self._highest_seen[generation] or any(older)
 
     def _path(self, name: str) -> str:
         """Return a cell's node path. Dots are escaped because `.` and `..` are not valid path segments."""
@@ -136,11 +138,11 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         """Return a random ID stored under the prefix."""
 
         def work(connection: ZooKeeperConnection) -> bytes:
-            connection.make(self._identity, uuid.uuid4().hex.encode())
+            connection.ensure_node(self._identity, uuid.uuid4().hex.encode())
             ((data, _),) = connection.wait([connection.client.get_async(self._identity)])
             return bytes(data)
 
-        return store_identity("zookeeper", self._do(work))
+        return store_identity("zookeeper", self._execute(work))
 
     def read(self, name: str) -> Cell | None:
         """Return the cell, or None if it does not exist, after syncing the server with its leader."""
@@ -153,24 +155,24 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells in one round trip."""
 
-        def cell(connection: ZooKeeperConnection, name: str, asked: Any) -> Cell | None:
-            there = connection.found(asked)
-            if there is None:
+        def cell(connection: ZooKeeperConnection, name: str, request: Any) -> Cell | None:
+            node = connection.result_or_none(request)
+            if node is None:
                 return None
-            data, stat = there
-            self._written[name] = max(self._written.pop(name, 0), stat.mzxid)
+            data, stat = node
+            self._last_mzxid[name] = max(self._last_mzxid.pop(name, 0), stat.mzxid)
             write = data[:32].decode("latin-1")
-            if RANDOM.fullmatch(write):
+            if RANDOM_ID.fullmatch(write):
                 return Cell(data[32:], ZooKeeperVersion(connection.generation, write))
             return Cell(data, ZooKeeperVersion(connection.generation, f"#{stat.version}"))
 
         def work(connection: ZooKeeperConnection) -> list[Cell | None]:
             synced = connection.client.sync_async(self._cells)
-            asked = [connection.client.get_async(self._path(each)) for each in names]
+            request = [connection.client.get_async(self._path(item)) for item in names]
             list(connection.wait([synced]))
-            return [cell(connection, *each) for each in zip(names, asked, strict=True)]
+            return [cell(connection, *item) for item in zip(names, request, strict=True)]
 
-        return self._do(work)
+        return self._execute(work)
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[ZooKeeperVersion | None]) -> None:
         """Pipeline one transaction per swap, without retries."""
@@ -178,33 +180,33 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         def work(connection: ZooKeeperConnection) -> None:
             writes = [uuid.uuid4().hex for _ in swaps]
             sent = [self._send(connection, swap, write) for swap, write in zip(swaps, writes, strict=True)]
-            others = False
+            generation_changed = False
             for swap, write, results in zip(swaps, writes, connection.wait(sent), strict=True):
                 done = succeeded(results)
                 answers.append(ZooKeeperVersion(connection.generation, write) if done else None)
                 if done and swap.expected:
-                    self._written.pop(swap.name, 0)
-                    self._written[swap.name] = results[1].mzxid
+                    self._last_mzxid.pop(swap.name, 0)
+                    self._last_mzxid[swap.name] = results[1].mzxid
                 # The first operation of each transaction checks the generation.
-                others = others or is_missing(results[0])
-            if others:
-                self._drop()  # another client started a new generation, or the version is from an earlier one
+                generation_changed = generation_changed or is_missing(results[0])
+            if generation_changed:
+                self._disconnect()  # another client started a new generation, or the version is from an earlier one
 
-        self._do(work, repeat=False)
+        self._execute(work, retry=False)
 
     def _send(self, connection: ZooKeeperConnection, swap: Swap, write: str) -> Any:
-        path, data, change = self._path(swap.name), write.encode() + swap.data, connection.client.transaction()
+        path, data, txn = self._path(swap.name), write.encode() + swap.data, connection.client.transaction()
         generation, old = swap.expected or ZooKeeperVersion(connection.generation, "")
-        change.check(f"{self._kept}/{generation}", -1)
+        txn.check(f"{self._generation_key}/{generation}", -1)
         if not old:
-            change.create(path, data)
+            txn.create(path, data)
         elif old.startswith("#"):
-            change.set_data(path, data, version=int(old[1:]))
+            txn.set_data(path, data, version=int(old[1:]))
         else:
-            change.set_data(path, data)
-            change.delete(f"{path}/{old}")
-        change.create(f"{path}/{write}")
-        return change.commit_async()
+            txn.set_data(path, data)
+            txn.delete(f"{path}/{old}")
+        txn.create(f"{path}/{write}")
+        return txn.commit_async()
 
     def remove_batch(self, cells: Sequence[tuple[str, ZooKeeperVersion]]) -> int:
         """Pipeline one deletion per cell, skipping nodes written by other tools.
@@ -214,29 +216,29 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         """
 
         def send(connection: ZooKeeperConnection, name: str, version: ZooKeeperVersion) -> Any:
-            change, path = connection.client.transaction(), self._path(name)
-            change.check(f"{self._kept}/{version.generation}", -1)
-            change.delete(f"{path}/{version.write}")
-            change.delete(path)
-            return change.commit_async()
+            txn, path = connection.client.transaction(), self._path(name)
+            txn.check(f"{self._generation_key}/{version.generation}", -1)
+            txn.delete(f"{path}/{version.write}")
+            txn.delete(path)
+            return txn.commit_async()
 
         def work(connection: ZooKeeperConnection) -> int:
             ours = [(name, version) for name, version in cells if not version.write.startswith("#")]
             for name, _ in ours:
-                self._written.pop(name, None)  # or the deletion would look like a rollback
-            return sum(map(succeeded, connection.wait([send(connection, *each) for each in ours])))
+                self._last_mzxid.pop(name, None)  # or the deletion would look like a rollback
+            return sum(map(succeeded, connection.wait([send(connection, *item) for item in ours])))
 
-        return self._do(work, repeat=False)
+        return self._execute(work, retry=False)
 
     def remembers(self, seconds: float) -> bool:
         """Return whether the connection is `seconds` old."""
         now = SystemClock().now()
 
         def work(connection: ZooKeeperConnection) -> float:
-            list(connection.wait([connection.client.sync_async(self._kept)]))
-            return connection.since
+            list(connection.wait([connection.client.sync_async(self._generation_key)]))
+            return connection.connected_at
 
-        return now - self._do(work) >= seconds
+        return now - self._execute(work) >= seconds
 
     def names(self) -> Iterable[str]:
         """Return all lease names, sorted."""
@@ -247,32 +249,32 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             )
             return list(children)
 
-        return lease_names(unquote(child).encode() for child in self._do(work))
+        return lease_names(unquote(child).encode() for child in self._execute(work))
 
-    def _stream(self) -> "_Changes":
+    def _stream(self) -> "_WatchStream":
         # Share the main connection: by default ZooKeeper allows only 60 per client address.
         with self._lock:
             if self._connection and not self._connection.client.connected:
-                self._drop()
-            return _Changes(self._connection or self._connect(), self._path)
+                self._disconnect()
+            return _WatchStream(self._connection or self._connect(), self._path)
 
 
-class _Changes:
+class _WatchStream:
     """Streams the names of changed cells. ZooKeeper watches fire once, so each is set again after it fires."""
 
     def __init__(self, connection: ZooKeeperConnection, path: Callable[[str], str]) -> None:
         self._connection, self._path = connection, path
         self._wanted = set[str]()
-        self._told: queue.SimpleQueue[tuple[str, bool] | None] = queue.SimpleQueue()
+        self._events: queue.SimpleQueue[tuple[str, bool] | None] = queue.SimpleQueue()
         connection.client.add_listener(self._end)
 
     def _end(self, _: object = None) -> None:
-        self._told.put(None)
+        self._events.put(None)
 
     def want(self, name: str) -> None:
         """Ask the listener thread to watch this cell."""
         self._wanted.add(name)
-        self._told.put((name, False))
+        self._events.put((name, False))
 
     def forget(self, name: str) -> None:
         """Stop renewing the watch on this cell."""
@@ -280,23 +282,23 @@ class _Changes:
 
     def __iter__(self) -> Iterator[set[str] | None]:
         yield None
-        known = set[str]()
-        while self._connection.client.connected and (told := self._told.get()) is not None:
-            name, changed = told
+        armed = set[str]()
+        while self._connection.client.connected and (event := self._events.get()) is not None:
+            name, changed = event
             if changed:
-                known.discard(name)
-            if name in self._wanted and name not in known:
-                known.add(name)
+                armed.discard(name)
+            if name in self._wanted and name not in armed:
+                armed.add(name)
                 with self._connection.errors():
                     list(
                         self._connection.wait(
-                            [self._connection.client.exists_async(self._path(name), self._teller(name))]
+                            [self._connection.client.exists_async(self._path(name), self._watcher(name))]
                         )
                     )
                 yield {name}
 
-    def _teller(self, name: str) -> Callable[[object], None]:
-        return lambda _: self._told.put((name, True))
+    def _watcher(self, name: str) -> Callable[[object], None]:
+        return lambda _: self._events.put((name, True))
 
     def close(self) -> None:
         """End the stream, leaving the shared connection open."""

@@ -1,4 +1,4 @@
-"""Whether a connection has ended while nobody used it."""
+"""Detection of closed connections."""
 
 import select
 import selectors
@@ -10,8 +10,8 @@ from election.stores.idle_connection import is_readable
 
 
 @pytest.mark.parametrize("patched", [False, True])
-def test_the_end_of_a_connection_can_be_read(patched: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also in a program that eventlet has patched: it takes away all ways to look but `select`."""
+def test_closed_connection_is_readable(patched: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`patched` mimics eventlet, which removes everything except `select`."""
     if patched:
         monkeypatch.delattr(select, "poll")
         monkeypatch.delattr(selectors, "PollSelector")

@@ -1,9 +1,9 @@
-"""How memcached's answers are read: whole or in pieces, one or several, right or wrong."""
+"""Building memcached commands, and parsing complete, partial and invalid responses."""
 
 import pytest
 
 from election.stores.access import StoreRefused
-from election.stores.memcached.protocol import NO_CAS, CachedItem, gets, items_in, key, swap, swapped_in
+from election.stores.memcached.protocol import NO_CAS, CachedItem, gets, key, parse_items, parse_swap, swap
 
 KEY, OURS = key("a"), b"1\r\nEND\r\n"
 CELL = b"VALUE politics:a 7 8 23\r\n%b\r\n" % OURS
@@ -26,44 +26,40 @@ SWAPS = {
 
 
 @pytest.mark.parametrize("answer", ITEMS)
-def test_items(answer: bytes) -> None:
-    """They are read when the answer is complete and not before, and what follows it is left."""
-    assert [items_in(answer[:end]) for end in range(len(answer))] == [None] * len(answer)
-    assert items_in(b"before" + answer + b"after", 6) == (ITEMS[answer], 6 + len(answer))
+def test_gets_response_is_parsed_only_when_complete(answer: bytes) -> None:
+    assert [parse_items(answer[:end]) for end in range(len(answer))] == [None] * len(answer)
+    assert parse_items(b"before" + answer + b"after", 6) == (ITEMS[answer], 6 + len(answer))
 
 
 @pytest.mark.parametrize("answer", SWAPS)
-def test_a_swap(answer: bytes) -> None:
-    """The server has written our data and has them still, has written them, or has not and never will."""
-    assert [swapped_in(answer[:end], 0, KEY, OURS) for end in range(len(answer))] == [None] * len(answer)
-    found = swapped_in(b"before" + answer + b"after", 6, KEY, OURS)
+def test_swap_response_is_parsed_only_when_complete(answer: bytes) -> None:
+    assert [parse_swap(answer[:end], 0, KEY, OURS) for end in range(len(answer))] == [None] * len(answer)
+    found = parse_swap(b"before" + answer + b"after", 6, KEY, OURS)
     assert found is not None
     assert (found[0], found[2]) == (SWAPS[answer], 6 + len(answer))
 
 
 @pytest.mark.parametrize(
-    ("answer", "why", "permanent"),
+    ("answer", "keyword", "permanent"),
     [
-        (b"VALUE politics:a 0 1 0\r\n1\r\nEND\r\n", "start it without -C", True),
-        (b"CLIENT_ERROR unauthenticated\r\n", "wants a password", True),
+        (b"VALUE politics:a 0 1 0\r\n1\r\nEND\r\n", "without -C", True),
+        (b"CLIENT_ERROR unauthenticated\r\n", "password", True),
         (b"SERVER_ERROR object too large for cache\r\n", "larger -I", True),
         (b"SERVER_ERROR out of memory storing object\r\n", "out of memory", False),
         (b"ERROR Too many open connections\r\n", "Too many", False),
-        (b"-ERR unknown command 'gets'\r\n", "no memcached", True),
-        (b"VALUE politics:a 0 99999999999 1\r\n", "no memcached", True),
-        (b"x" * 1000, "no memcached", True),
+        (b"-ERR unknown command 'gets'\r\n", "not a memcached", True),
+        (b"VALUE politics:a 0 99999999999 1\r\n", "not a memcached", True),
+        (b"x" * 1000, "not a memcached", True),
     ],
 )
-def test_errors(answer: bytes, why: str, permanent: bool) -> None:
-    """Each says what to do; only some become better by waiting."""
-    for read in (lambda: items_in(answer), lambda: swapped_in(b"STORED\r\n" + answer, 0, KEY, OURS)):
-        with pytest.raises(ValueError, match=why) as caught:
+def test_errors_are_classified_as_permanent_or_transient(answer: bytes, keyword: str, permanent: bool) -> None:
+    for read in (lambda: parse_items(answer), lambda: parse_swap(b"STORED\r\n" + answer, 0, KEY, OURS)):
+        with pytest.raises(ValueError, match=keyword) as caught:
             read()
         assert isinstance(caught.value, StoreRefused) is permanent
 
 
-def test_commands() -> None:
-    """A swap is a write and a question."""
+def test_swap_is_a_write_followed_by_gets() -> None:
     assert gets(KEY, b"other") == b"gets politics:a other\r\n"
     assert swap(KEY, b"xy", None) == b"add politics:a 0 2592000 2\r\nxy\r\ngets politics:a\r\n"
     written = b"cas politics:a 5 2592000 2 23\r\nxy\r\ngets politics:a other\r\n"
@@ -71,8 +67,7 @@ def test_commands() -> None:
 
 
 @pytest.mark.parametrize("name", ["a", "a b/%", "漢" * 26, "é" * 39])
-def test_keys(name: str) -> None:
-    """Each is one word of at most 250 bytes, and has no other name's place."""
+def test_keys_are_valid_and_distinct(name: str) -> None:
     found = key(name)
     assert len(found) <= 250
     assert found.isascii()

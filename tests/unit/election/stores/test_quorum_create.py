@@ -1,4 +1,4 @@
-"""Several that create one cell of a quorum at the same time: the moments at which their requests arrive."""
+"""Concurrent creation of a quorum cell, with a scripted message order."""
 
 import itertools
 from typing import Any
@@ -11,15 +11,15 @@ fresh = itertools.count(1)
 
 
 class Creator:
-    """One that creates, and sends the requests of its present round to one server after the other."""
+    """Runs `create`, delivering each round's requests one server at a time."""
 
     def __init__(self, cells: list[tuple[Any, Acceptor | None]], name: str) -> None:
         self._cells, self._steps = cells, create(Setup(3, "conf", name, lambda: f"{next(fresh)}"), name.encode())
         self._round, self._answers = next(self._steps), list[Answer]([SILENT] * 3)
         self.outcome: Version | Outcome | None = None
 
-    def ask(self, *servers: int) -> "Creator":
-        """Let the requests to these servers arrive, and the answers come back."""
+    def deliver(self, *servers: int) -> "Creator":
+        """Deliver the requests to these servers and collect their responses."""
         for number in servers:
             request, (version, cell) = self._round.requests[number], self._cells[number]
             if isinstance(request, Read):
@@ -31,28 +31,27 @@ class Creator:
                 self._answers[number] = self._cells[number][0]
         return self
 
-    def go_on(self) -> None:
-        """End the round with what was answered."""
+    def end_round(self) -> None:
+        """End the round with the responses received so far."""
         try:
             self._round, self._answers = self._steps.send(self._answers), [SILENT] * 3
         except StopIteration as stop:
             self.outcome = stop.value
 
 
-def test_reads_at_different_moments_hide_no_choice() -> None:
-    """Whoever read one server after an accept and another before it does not undo what is chosen meanwhile."""
+def test_create_with_non_atomic_reads_does_not_undo_a_chosen_value() -> None:
     cells: list[tuple[Any, Acceptor | None]] = [(None, None)] * 3
     x, y, z = (Creator(cells, name) for name in "xyz")
-    z.ask(A, B, C).go_on()
-    z.ask(B, C).go_on()  # takes these two
-    x.ask(A, B, C).go_on()
-    x.ask(A, B).go_on()  # takes these two, one of them from z
-    z.ask(B, C).go_on()  # accepted by C alone
+    z.deliver(A, B, C).end_round()
+    z.deliver(B, C).end_round()  # takes these two
+    x.deliver(A, B, C).end_round()
+    x.deliver(A, B).end_round()  # takes these two, one of them from z
+    z.deliver(B, C).end_round()  # accepted by C alone
     assert z.outcome is Outcome.UNKNOWN
-    x.ask(A)
-    y.ask(A, B, C).go_on()  # A has accepted x, B has not yet, C has accepted z
-    x.ask(B).go_on()
+    x.deliver(A)
+    y.deliver(A, B, C).end_round()  # A has accepted x, B has not yet, C has accepted z
+    x.deliver(B).end_round()
     assert isinstance(x.outcome, Version)
-    y.ask(A, B, C).go_on()
+    y.deliver(A, B, C).end_round()
     assert y.outcome is Outcome.REFUSED
     assert [cell and cell.value for _, cell in cells[:2]] == [b"x", b"x"]

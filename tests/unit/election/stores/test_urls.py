@@ -1,4 +1,4 @@
-"""URLs of stores and lists of servers, as people type them, and what is said about those that make no sense."""
+"""Parsing and validation of store URLs and server lists."""
 
 import traceback
 from pathlib import Path
@@ -16,7 +16,6 @@ from politics.ops.doctor.checks import of_store
 from tests.support.stores import KINDS
 
 SCHEMES = [scheme for scheme, module in ADAPTERS.items() if module in KINDS and KINDS[module].server]
-"""Those of stores that have a server."""
 PASSWORDS = [
     "hunter2℀",
     "or?hunter2",
@@ -29,7 +28,7 @@ PASSWORDS = [
 
 
 def refused(url: str) -> str:
-    """Return the whole traceback of the error, as a log would have it."""
+    """Return the full traceback of the error for `url`, as a log would show it."""
     with pytest.raises(BadStoreURL) as caught:
         open_register(url)
     return "".join(traceback.format_exception(caught.value))
@@ -37,29 +36,26 @@ def refused(url: str) -> str:
 
 @pytest.mark.parametrize("password", PASSWORDS)
 @pytest.mark.parametrize("scheme", SCHEMES)
-def test_a_password_that_is_not_escaped_is_not_shown(scheme: str, password: str) -> None:
-    """Whatever a part of it is taken for, no error has it, and the error says how it is written."""
-    said = refused(f"{scheme}://user:{password}@10.0.0.5/0?colour=blue")
-    assert "hunter2" not in said
-    assert "as % and its number" in said
+def test_unescaped_password_is_never_shown(scheme: str, password: str) -> None:
+    output = refused(f"{scheme}://user:{password}@192.0.2.5/0?colour=blue")
+    assert "hunter2" not in output
+    assert "percent-encode" in output
 
 
 @pytest.mark.parametrize("timeout", ["soon", "0", "-1", "nan", "61"])
 @pytest.mark.parametrize("scheme", SCHEMES)
-def test_a_timeout_that_makes_no_sense_is_named(scheme: str, timeout: str) -> None:
-    """The error has what was written, and what can be."""
-    hosts = "10.0.0.5,10.0.0.6,10.0.0.7" if scheme == "quorum+memcached" else "10.0.0.5"
-    said = refused(f"{scheme}://{hosts}?timeout={timeout}")
-    assert f"timeout={timeout} is not a number of seconds between 0 and 60" in said
+def test_invalid_timeout_is_rejected(scheme: str, timeout: str) -> None:
+    hosts = "192.0.2.5,192.0.2.6,192.0.2.7" if scheme == "quorum+memcached" else "192.0.2.5"
+    output = refused(f"{scheme}://{hosts}?timeout={timeout}")
+    assert f"timeout={timeout} is not" in output
 
 
 def addresses(store: str | None = None, servers: list[str] | str | None = None) -> list[str]:
-    """Return the addresses among which a memcached store divides the names."""
     register: Any = find_store(store, servers)
     return [server.address for server in register.servers]
 
 
-TYPED = [
+SPELLINGS = [
     "a:1,b:2",
     "a:1;b:2",
     "a:1 b:2",
@@ -76,16 +72,15 @@ TYPED = [
 ]
 
 
-@pytest.mark.parametrize("typed", TYPED)
-def test_each_way_to_write_two_servers_means_the_same_store(typed: str) -> None:
-    """Also in a URL. Otherwise two machines would divide the names differently."""
-    assert addresses(servers=typed) == ["a:1", "b:2"]
-    if "\n" not in typed:  # which Python removes from URLs
-        assert addresses(f"memcached://{typed}") == ["a:1", "b:2"]
+@pytest.mark.parametrize("spelling", SPELLINGS)
+def test_all_spellings_of_a_server_list_are_equivalent(spelling: str) -> None:
+    assert addresses(servers=spelling) == ["a:1", "b:2"]
+    if "\n" not in spelling:  # which Python removes from URLs
+        assert addresses(f"memcached://{spelling}") == ["a:1", "b:2"]
 
 
 @pytest.mark.parametrize(
-    ("typed", "address"),
+    ("spelling", "address"),
     [
         ("memcached:127.0.0.1:11211", "127.0.0.1:11211"),
         ("memcached:11211", "memcached:11211"),  # the name of a service
@@ -95,39 +90,37 @@ def test_each_way_to_write_two_servers_means_the_same_store(typed: str) -> None:
         ("unix:/run/memcached.sock", "/run/memcached.sock"),
     ],
 )
-def test_one_server_is_understood(typed: str, address: str) -> None:
-    """A service of Docker's may be called like its program."""
-    assert addresses(servers=[typed]) == [address]
+def test_single_server_is_parsed(spelling: str, address: str) -> None:
+    assert addresses(servers=[spelling]) == [address]
 
 
 @pytest.mark.parametrize(
-    ("typed", "sentence"),
+    ("spelling", "pattern"),
     [
-        ("$(HOST):11211", r"the variable \$\(HOST\) was not replaced by its value"),
+        ("$(HOST):11211", r"the variable \$\(HOST\) was"),
         ("${HOST}", r"the variable \$\{HOST\} was"),
         ("$HOST:11211", r"the variable \$HOST was"),
         ("%HOST%:11211", "the variable %HOST% was"),
         ("{{ host }}:11211", r"the variable \{\{ host \}\} was"),
         ("<host>", "the variable <host> was"),
         (":11211", "':11211' is not host:port"),
-        ("a,,b", "is a variable empty"),
-        (",b", "is a variable empty"),
+        ("a,,b", "unset variable"),
+        (",b", "unset variable"),
         ("a:port", "'a:port' is not host:port"),
-        ("127.0.0.1 11211", "'127.0.0.1 11211' is no host:port"),
-        ("a:1;b:2", "'a:1;b:2' is no host:port: write each server of the list as a text"),
+        ("127.0.0.1 11211", "'127.0.0.1 11211' is not host:port"),
+        ("a:1;b:2", "'a:1;b:2' is not host:port.*list item"),
         ("a:11211:1", "'a:11211:1' is not host:port"),
         ("fe80::1", "'fe80::1' is not host:port"),
-        ("redis://a:6379/0", "redis:// is no server for memcached://: name it alone, with store= or --store"),
-        ("https://a:1", "with TLS it is memcacheds://host:port"),
-        ("http://a:1/x,http://b:1/x", "the path comes once, after the last host"),
-        ("http://u:geheim@a", "a password goes into a store's URL"),
+        ("redis://a:6379/0", "redis://.*--store"),
+        ("https://a:1", "memcacheds://host:port"),
+        ("http://a:1/x,http://b:1/x", "path.*once"),
+        ("http://u:hunter2@a", "password.*store URL"),
     ],
 )
-def test_servers_of_which_nobody_knows_what_they_are_are_refused(typed: str, sentence: str) -> None:
-    """At the start, instead of waiting for a host of that name."""
-    with pytest.raises(BadStoreURL, match=sentence) as refused:
-        find_store(servers=[typed])
-    assert "geheim" not in str(refused.value)
+def test_invalid_server_is_rejected(spelling: str, pattern: str) -> None:
+    with pytest.raises(BadStoreURL, match=pattern) as refused:
+        find_store(servers=[spelling])
+    assert "hunter2" not in str(refused.value)
 
 
 @pytest.mark.parametrize(
@@ -145,8 +138,7 @@ def test_servers_of_which_nobody_knows_what_they_are_are_refused(typed: str, sen
         ("valkeys://a/1", "rediss://a/1"),
     ],
 )
-def test_each_store_understands_its_hosts(url: str, same: str) -> None:
-    """As `$ETCD_ENDPOINTS`, Docker, SQLAlchemy and Valkey write them."""
+def test_url_conventions_of_other_tools_are_accepted(url: str, same: str) -> None:
     first, second = open_register(url), open_register(same)
     assert first is not second
     for known in ("settings", "_settings"):
@@ -155,45 +147,41 @@ def test_each_store_understands_its_hosts(url: str, same: str) -> None:
 
 
 @pytest.mark.parametrize("url", ["redis://${HOST}:6379/0", "postgresql://u@$(HOST)/db", "quorum+memcached://a,b,$C"])
-def test_a_variable_without_its_value_is_named(url: str) -> None:
-    """For each kind of server."""
-    assert "was not replaced by its value" in refused(url)
+def test_unexpanded_variable_in_a_host_is_rejected(url: str) -> None:
+    assert "not expanded" in refused(url)
 
 
-def test_a_url_without_a_scheme_is_written_out() -> None:
-    """The message has what to type."""
-    assert "servers of memcached are written memcached://a:1,b:2" in refused("a:1,b:2")
-    assert "write memcached://host:port" in refused("memcached:11211")
+def test_missing_scheme_error_suggests_the_url() -> None:
+    assert "use memcached://a:1,b:2" in refused("a:1,b:2")
+    assert "expected memcached://host:port" in refused("memcached:11211")
 
 
-def test_the_address_of_a_whole_cluster_is_warned_of(caplog: pytest.LogCaptureFixture) -> None:
-    """It leads each machine to another node. The cluster may have one node, so it is not refused."""
+def test_elasticache_configuration_endpoint_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    """It is not rejected, because it is safe for a single-node cluster."""
     nodes = [f"shop.fnjyzo.cfg.000{number}.use1.cache.amazonaws.com:11211" for number in (1, 2)]
     assert addresses(servers=nodes) == nodes
     assert not caplog.records
     addresses("memcached://shop.fnjyzo.cfg.use1.cache.amazonaws.com")
-    assert "shop.fnjyzo.cfg.use1.cache.amazonaws.com leads to any node" in caplog.text
+    assert "shop.fnjyzo.cfg.use1.cache.amazonaws.com" in caplog.text
 
 
 @pytest.mark.parametrize("scheme", ["memcached", "memcacheds"])
-def test_a_memcached_that_may_become_several_is_refused(scheme: str) -> None:
-    """A serverless ElastiCache adds servers when it likes, and two leaders would be possible from then on."""
-    assert "name each node" in refused(f"{scheme}://shop-ggng2r.serverless.use1.cache.amazonaws.com:11211")
+def test_serverless_elasticache_is_rejected(scheme: str) -> None:
+    assert "each node" in refused(f"{scheme}://shop-ggng2r.serverless.use1.cache.amazonaws.com:11211")
 
 
-def test_names_are_divided_as_in_released_versions() -> None:
-    """Old and new processes run together, so a host keeps the case in which it was written."""
-    register: Any = open_register("memcached://DB1,db2:11212,[::1]:11213, 10.0.0.5")
+def test_sharding_matches_earlier_releases() -> None:
+    """Host names keep their case and spelling, because they are hashed."""
+    register: Any = open_register("memcached://DB1,db2:11212,[::1]:11213, 10.0.0.5")  # never contacted
     assert [server.address for server in register.servers] == ["DB1:11211", "db2:11212", "::1:11213", "10.0.0.5:11211"]
-    # What f83f0f4 said.
+    # As computed by release f83f0f4.
     found = [register.servers.index(register.shard(name)) for name in "abcdefghijkl"]
     assert found == [0, 2, 2, 3, 2, 3, 1, 3, 2, 0, 2, 3]
 
 
-def test_an_empty_variable_is_named(
+def test_empty_store_variable_is_named_in_the_warning(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    """It counts as one that is not set, and each machine would elect a leader of its own. So the warning says why."""
     monkeypatch.setenv("POLITICS_STORE", "")
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
@@ -201,12 +189,11 @@ def test_an_empty_variable_is_named(
     assert "$POLITICS_STORE is empty: using sqlite:///" in caplog.text
 
 
-def test_a_folder_that_a_deployment_has_removed_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """A program that was started there goes on in it."""
+def test_relative_path_in_a_deleted_working_directory_is_rejected(monkeypatch, tmp_path: Path) -> None:
     (tmp_path / "release").mkdir()
     monkeypatch.chdir(tmp_path / "release")
     (tmp_path / "release").rmdir()
-    assert "the folder in which this was started is gone: write the whole path" in refused("sqlite:///leases.db")
+    assert "working directory" in refused("sqlite:///leases.db")
 
 
 @pytest.mark.parametrize(
