@@ -17,7 +17,7 @@ from urllib.parse import SplitResult, parse_qsl, urlencode
 from sqlalchemy import Connection, func, select
 
 from election.stores.idle_connection import is_readable
-from election.stores.postgresql.session import PatientConnection, parse
+from election.stores.postgresql.session import TimeoutConnection, parse
 from politics.jobs.server_pool import BUSY, LOOK, SLOW, DatabaseServer
 from politics.jobs.tables import metadata
 
@@ -49,8 +49,8 @@ class PostgreSQLServer(DatabaseServer):
         parse(self._conninfo)
         self._longest, self._more = max(BUSY, seconds), dict[str, str]()
 
-    def _connect(self, seconds: float) -> PatientConnection:
-        connection = PatientConnection.open(self._conninfo, seconds, self._given, **self._more)
+    def _connect(self, seconds: float) -> TimeoutConnection:
+        connection = TimeoutConnection.open(self._conninfo, seconds, self._given, **self._more)
         if connection.info.parameter_status("server_encoding") != "SQL_ASCII" or self._more:
             return connection
         # Such a database keeps texts as they are, and psycopg would return them as bytes. The encoding must be named
@@ -59,13 +59,13 @@ class PostgreSQLServer(DatabaseServer):
         self._more["client_encoding"] = "UTF8"
         return self._connect(seconds)
 
-    def _probe(self, driver: PatientConnection, seconds: float) -> None:
-        driver.patience = seconds
+    def _probe(self, driver: TimeoutConnection, seconds: float) -> None:
+        driver.response_timeout = seconds
         driver.execute("SELECT 1")
 
-    def execute(self, driver: PatientConnection, sql: str, values: Mapping[str, Any]) -> Any:
+    def execute(self, driver: TimeoutConnection, sql: str, values: Mapping[str, Any]) -> Any:
         """Do one statement in a transaction of its own, and return its cursor."""
-        driver.patience = self._longest + 2
+        driver.response_timeout = self._longest + 2
         # With a stricter isolation, the second of two workers that claim the same job would fail, and get no other one.
         settings = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {_limits(self._longest)}"
         cursor = driver.execute(f"{settings}; {sql}", values)
@@ -77,7 +77,7 @@ class PostgreSQLServer(DatabaseServer):
         """Begin a transaction, which may take longer than a single statement."""
         longest = max(SLOW, self._longest)
         driver: Any = connection.connection.driver_connection
-        driver.patience = longest + 2
+        driver.response_timeout = longest + 2
         driver.execute(f"BEGIN ISOLATION LEVEL READ COMMITTED; {_limits(longest)}")
 
     def make_tables(self, connection: Connection) -> None:

@@ -18,7 +18,7 @@ from election.register import Cell
 from election.stores import ADAPTERS
 from election.stores.quorum import QuorumRegister
 from election.stores.quorum import register as quorum
-from election.stores.quorum.cells import Sight
+from election.stores.quorum.cells import Snapshot
 from election.stores.quorum.rules import is_consistent
 from election.testing import FaultyStore
 from tests.released.public import SNAPSHOT
@@ -85,9 +85,13 @@ class Stores:
             return True
         with contextlib.closing(self.client()) as register:
             assert isinstance(register, QuorumRegister)
-            sights = register.sights(name)
-            cells = {place: sight for place, sight in enumerate(sights) if isinstance(sight, Sight) and sight.cell}
-            return len(cells) == len(sights) and is_consistent(cells, list(cells))
+            snapshots = register.snapshots(name)
+            cells = {
+                place: snapshot
+                for place, snapshot in enumerate(snapshots)
+                if isinstance(snapshot, Snapshot) and snapshot.cell
+            }
+            return len(cells) == len(snapshots) and is_consistent(cells, list(cells))
 
 
 def with_timeout(timeout: float, url: str) -> str:

@@ -19,7 +19,7 @@ from election.stores import idle_connection
 from election.stores.memcached import protocol
 from election.stores.memcached.protocol import gets, parse_items
 from election.stores.quorum import register as quorum
-from election.stores.quorum.cells import Ballot, Sight, decode
+from election.stores.quorum.cells import Ballot, Snapshot, decode
 from election.stores.quorum.parallel import end_of_round, key_prefix
 from election.stores.quorum.rules import Version
 from politics.ops.doctor import probe
@@ -89,7 +89,7 @@ def write(register: Client, name: str, data: bytes) -> Version:
 
 def in_sync(register: Client, name: str) -> bool:
     """Return whether all servers have accepted the same ballot and know each other's incarnations."""
-    cells = [sight.cell for sight in register.sights(name) if isinstance(sight, Sight) and sight.cell]
+    cells = [snapshot.cell for snapshot in register.snapshots(name) if isinstance(snapshot, Snapshot) and snapshot.cell]
     return len(cells) == 3 and all(
         cell.accepted == cells[0].accepted and cell.seen == tuple(each.incarnation for each in cells) for cell in cells
     )
@@ -490,8 +490,8 @@ def test_reader_settles_only_a_write_that_it_sees_repeatedly(cluster: Cluster, m
 
     def write_to_one(*_: object, **__: object) -> float:
         """Start another unfinished write during each of the reader's pauses."""
-        found = writer.sights("a")[0]
-        assert isinstance(found, Sight)
+        found = writer.snapshots("a")[0]
+        assert isinstance(found, Snapshot)
         assert found.cell
         assert found.cell.value in (b"whole", *under_way), "the reader wrote"
         if len(under_way) < 2 * quorum.READS_BEFORE_SETTLING:
@@ -596,7 +596,11 @@ def test_forked_child_does_not_use_its_parents_ballot(cluster: Cluster) -> None:
         finally:
             os._exit(2)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-    ballots = [sight.cell.accepted for sight in register.sights("a") if isinstance(sight, Sight) and sight.cell]
+    ballots = [
+        snapshot.cell.accepted
+        for snapshot in register.snapshots("a")
+        if isinstance(snapshot, Snapshot) and snapshot.cell
+    ]
     assert promised.proposer == proposer
     assert len([ballot for ballot in ballots if ballot.proposer != proposer]) >= 2
     assert promised not in ballots

@@ -7,7 +7,7 @@ from typing import Any
 from unittest.mock import patch
 
 from election.stores.quorum import rules
-from election.stores.quorum.cells import NEVER, Acceptor, Ballot, NoChoice, Read, Sight, Write
+from election.stores.quorum.cells import NEVER, Acceptor, Ballot, NoChoice, Read, Snapshot, Write
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 from tests.quorum import world
 from tests.quorum.explore import STEPS_PER_WORLD, LargeWorld, LeftBehind, SmallWorld, explore
@@ -17,7 +17,7 @@ from tests.quorum.world import InvariantViolation, World
 _choice, _seen, _repaired, _propose, _accept = (
     rules._choice, rules._seen, rules._repaired, rules._propose, rules._accept,
 )  # fmt: skip
-_judge, _find_room = rules.judge, rules._find_room
+_evaluate, _cells_to_take = rules.evaluate, rules._cells_to_take
 
 
 @dataclass(frozen=True)
@@ -78,26 +78,26 @@ def count_until_caught(breakage: Breakage, limit: int) -> int | None:
     return None
 
 
-def without_incarnations(sights: dict[int, Sight], members: Sequence[int]) -> bool:
-    return len({cell.lineage for n in members if (cell := sights[n].cell) and cell.accepted > NEVER}) == 1
+def without_incarnations(snapshots: dict[int, Snapshot], members: Sequence[int]) -> bool:
+    return len({cell.lineage for n in members if (cell := snapshots[n].cell) and cell.accepted > NEVER}) == 1
 
 
-def without_lineages(sights: dict[int, Sight], members: Sequence[int]) -> bool:
-    cells = {n: cell for n in members if (cell := sights[n].cell)}
+def without_lineages(snapshots: dict[int, Snapshot], members: Sequence[int]) -> bool:
+    cells = {n: cell for n in members if (cell := snapshots[n].cell)}
     return all(cell.seen[n] == other.incarnation for cell in cells.values() for n, other in cells.items())
 
 
-def one_way(sights: dict[int, Sight], members: Sequence[int]) -> bool:
+def one_way(snapshots: dict[int, Snapshot], members: Sequence[int]) -> bool:
     """Checks `seen` only on the cell with the highest ballot."""
-    cells = {n: cell for n in members if (cell := sights[n].cell)}
+    cells = {n: cell for n in members if (cell := snapshots[n].cell)}
     top = max(cells.values(), key=lambda cell: cell.accepted)
     return all(top.seen[n] == other.incarnation and other.lineage == top.lineage for n, other in cells.items())
 
 
-def keep_incarnation(setup: Setup, state: Choice, known: Any, number: int, sight: Any) -> Any:
-    write = _repaired(setup, state, known, number, sight)
-    if write and sight.cell:
-        incarnation = sight.cell.incarnation
+def keep_incarnation(setup: Setup, state: Choice, known: Any, number: int, snapshot: Any) -> Any:
+    write = _repaired(setup, state, known, number, snapshot)
+    if write and snapshot.cell:
+        incarnation = snapshot.cell.incarnation
         seen = (*write.cell.seen[:number], incarnation, *write.cell.seen[number + 1 :])
         return Write(write.cell._replace(incarnation=incarnation, seen=seen), write.expected)
     return write
@@ -106,16 +106,16 @@ def keep_incarnation(setup: Setup, state: Choice, known: Any, number: int, sight
 def keep_all_incarnations(setup: Setup, value: bytes) -> Any:
     """A create that keeps the incarnations of what it overwrites."""
     work = _create(setup, value)
-    sights = list((yield next(work)))
+    snapshots = list((yield next(work)))
     try:
-        step = work.send(sights)
+        step = work.send(snapshots)
         if _holds(step):
             step = work.send((yield step))
     except StopIteration as end:
         return end.value
     takes = tuple(
         Write(w.cell._replace(incarnation=s.cell.incarnation), w.expected) if w and s.cell else w
-        for w, s in zip(step.requests, sights, strict=True)
+        for w, s in zip(step.requests, snapshots, strict=True)
     )
     # The rest of `create`, with the modified writes.
     answers = yield Round(takes, step.enough)
@@ -137,12 +137,12 @@ def _holds(step: Round) -> bool:
 def create_without_hold(setup: Setup, value: bytes) -> Any:
     """Skips the hold phase."""
     work = _create(setup, value)
-    sights = list((yield next(work)))
+    snapshots = list((yield next(work)))
     try:
-        step = work.send(sights)
+        step = work.send(snapshots)
         if _holds(step):
-            pairs = zip(step.requests, sights, strict=True)
-            step = work.send([sight.version if request else rules.SILENT for request, sight in pairs])
+            pairs = zip(step.requests, snapshots, strict=True)
+            step = work.send([snapshot.version if request else rules.NO_RESPONSE for request, snapshot in pairs])
         while True:
             step = work.send((yield step))
     except StopIteration as end:
@@ -152,9 +152,9 @@ def create_without_hold(setup: Setup, value: bytes) -> Any:
 def create_holding_a_majority(setup: Setup, value: bytes) -> Any:
     """Holds only a majority of the cells."""
     work = _create(setup, value)
-    sights = list((yield next(work)))
+    snapshots = list((yield next(work)))
     try:
-        step = work.send(sights)
+        step = work.send(snapshots)
         if _holds(step):
             answers = list((yield step))
             held = rules._written(step.requests, answers)
@@ -175,49 +175,49 @@ def create_holding_a_majority(setup: Setup, value: bytes) -> Any:
 
 def create_in_one_round(setup: Setup, value: bytes) -> Any:
     requests: Any = (Read(),) * setup.servers
-    sights = list((yield Round(requests, lambda answers: rules.SILENT not in answers)))
-    if not isinstance(rules.judge(sights, setup.configuration), NoChoice):
+    snapshots = list((yield Round(requests, lambda answers: rules.NO_RESPONSE not in answers)))
+    if not isinstance(rules.evaluate(snapshots, setup.configuration), NoChoice):
         return Outcome.REFUSED
     lineage, first = "l" + setup.fresh(), Ballot(1, setup.proposer)
-    seen = tuple(setup.fresh() if isinstance(sight, Sight) else "" for sight in sights)
+    seen = tuple(setup.fresh() if isinstance(snapshot, Snapshot) else "" for snapshot in snapshots)
     following = Ballot(2, setup.proposer)
     requests = tuple(
-        Write(Acceptor(setup.configuration, lineage, seen[n], following, first, seen, value), sight.version)
-        if isinstance(sight, Sight)
+        Write(Acceptor(setup.configuration, lineage, seen[n], following, first, seen, value), snapshot.version)
+        if isinstance(snapshot, Snapshot)
         else None
-        for n, sight in enumerate(sights)
+        for n, snapshot in enumerate(snapshots)
     )
     answers = yield Round(requests, lambda answers: rules._is_decided(requests, answers, setup.needed))
     return rules._outcome(setup, requests, answers, Version(lineage, first, requests, answers, [following]))
 
 
 def create_anyway(setup: Setup, value: bytes) -> Any:
-    with patch.object(rules, "judge", lambda *_: NoChoice()):
+    with patch.object(rules, "evaluate", lambda *_: NoChoice()):
         work = _create(setup, value)
         step = next(work)
     while True:
         answers = yield step
-        with patch.object(rules, "judge", lambda *_: NoChoice()):
+        with patch.object(rules, "evaluate", lambda *_: NoChoice()):
             try:
                 step = work.send(answers)
             except StopIteration as end:
                 return end.value
 
 
-def lost_by_few(sights: Sequence[Any], configuration: str) -> Any:
-    state = _judge(sights, configuration)
-    return NoChoice() if isinstance(state, rules.TooFew) else state
+def lost_by_few(snapshots: Sequence[Any], configuration: str) -> Any:
+    state = _evaluate(snapshots, configuration)
+    return NoChoice() if isinstance(state, rules.NoQuorum) else state
 
 
-def take_what_was_read(setup: Setup, value: bytes, sights: Any, state: Choice) -> Any:
+def take_what_was_read(setup: Setup, value: bytes, snapshots: Any, state: Choice) -> Any:
     """Skips the promise phase."""
     top = max(max(cell.promised, cell.accepted) for _, cell in state.cells.values() if cell)
-    return _accept(setup, Ballot(top.round + 1, setup.proposer), value, state.cells, _seen(sights, state))
+    return _accept(setup, Ballot(top.round + 1, setup.proposer), value, state.cells, _seen(snapshots, state))
 
 
-def prepare_updates_seen(setup: Setup, value: bytes, sights: Any, state: Choice) -> Any:
-    seen = _seen(sights, state)
-    work = _propose(setup, value, sights, state)
+def prepare_updates_seen(setup: Setup, value: bytes, snapshots: Any, state: Choice) -> Any:
+    seen = _seen(snapshots, state)
+    work = _propose(setup, value, snapshots, state)
     step = next(work)
     requests = tuple(Write(w.cell._replace(seen=seen), w.expected) if w else None for w in step.requests)
     answers = yield Round(requests, lambda answers: rules._is_decided(requests, answers, setup.needed))
@@ -228,16 +228,16 @@ def prepare_updates_seen(setup: Setup, value: bytes, sights: Any, state: Choice)
     return (yield from _accept(setup, ballot, value, prepared, seen))
 
 
-def accept_a_few(setup: Setup, value: bytes, sights: Any, state: Choice) -> Any:
+def accept_a_few(setup: Setup, value: bytes, snapshots: Any, state: Choice) -> Any:
     """Accepting although fewer than a majority have promised."""
-    work = _propose(setup, value, sights, state)
+    work = _propose(setup, value, snapshots, state)
     step = next(work)
     answers = yield step
     prepared = rules._written(step.requests, answers)
     ballot = next(w.cell.promised for w in step.requests if w)
     if not prepared:
         return Outcome.REFUSED
-    return (yield from _accept(setup, ballot, value, prepared, _seen(sights, state)))
+    return (yield from _accept(setup, ballot, value, prepared, _seen(snapshots, state)))
 
 
 def promise_nothing(setup: Setup, ballot: Ballot, value: bytes, prepared: Any, seen: Any) -> Any:
@@ -254,14 +254,14 @@ def promise_nothing(setup: Setup, ballot: Ballot, value: bytes, prepared: Any, s
 
 def swap_unpromised(setup: Setup, value: bytes, expected: Version) -> Any:
     """One round with the next ballot, whatever the cells have promised."""
-    sights = expected.sights()
-    state = rules.judge(sights, setup.configuration)
+    snapshots = expected.snapshots()
+    state = rules.evaluate(snapshots, setup.configuration)
     if not isinstance(state, Choice) or (state.lineage, state.ballot) != (expected.lineage, expected.ballot):
         return Outcome.REFUSED
     with contextlib.suppress(IndexError):
         promised = expected.promised.pop()
-        return (yield from rules._accept(setup, promised, value, state.cells, _seen(sights, state)))
-    return (yield from rules._propose(setup, value, sights, state))
+        return (yield from rules._accept(setup, promised, value, state.cells, _seen(snapshots, state)))
+    return (yield from rules._propose(setup, value, snapshots, state))
 
 
 def swap_promised_again(setup: Setup, value: bytes, expected: Version) -> Any:
@@ -286,75 +286,77 @@ _swap = rules.swap
 
 def swap_above_promised(setup: Setup, value: bytes, expected: Version) -> Any:
     """A ballot above the one that was promised, on cells that have not promised it."""
-    sights = expected.sights()
-    state = rules.judge(sights, setup.configuration)
+    snapshots = expected.snapshots()
+    state = rules.evaluate(snapshots, setup.configuration)
     if not isinstance(state, Choice) or (state.lineage, state.ballot) != (expected.lineage, expected.ballot):
         return Outcome.REFUSED
     if expected.promised or state.settled:
         top = max(max(c.promised, c.accepted) for _, c in state.cells.values() if c)
         ballot = Ballot(top.round + 1, setup.proposer)
-        return (yield from rules._accept(setup, ballot, value, state.cells, _seen(sights, state)))
-    return (yield from rules._propose(setup, value, sights, state))
+        return (yield from rules._accept(setup, ballot, value, state.cells, _seen(snapshots, state)))
+    return (yield from rules._propose(setup, value, snapshots, state))
 
 
 def swap_with_newer_seen(setup: Setup, value: bytes, expected: Version) -> Any:
     """A one-round swap that carries incarnations learned after its promise."""
-    sights = expected.sights()
-    state = rules.judge(sights, setup.configuration)
+    snapshots = expected.snapshots()
+    state = rules.evaluate(snapshots, setup.configuration)
     if expected.promised and isinstance(state, Choice):
         ballot = expected.promised.pop()
-        prepared = {n: sight for n, sight in state.cells.items() if sight.cell and sight.cell.promised == ballot}
+        prepared = {
+            n: snapshot for n, snapshot in state.cells.items() if snapshot.cell and snapshot.cell.promised == ballot
+        }
         if len(prepared) >= setup.needed:
-            return (yield from rules._accept(setup, ballot, value, prepared, _seen(sights, state)))
+            return (yield from rules._accept(setup, ballot, value, prepared, _seen(snapshots, state)))
     return (yield from _swap(setup, value, expected))
 
 
 def look_once(setup: Setup) -> Any:
     """Treats any value as settled."""
     requests = (Read(),) * setup.servers
-    answers = yield Round(requests, lambda answers: isinstance(rules.judge(answers, setup.configuration), Choice))
-    state = rules.judge(answers, setup.configuration)
+    answers = yield Round(requests, lambda answers: isinstance(rules.evaluate(answers, setup.configuration), Choice))
+    state = rules.evaluate(answers, setup.configuration)
     if isinstance(state, Choice):
         return state, Version(state.lineage, state.ballot, requests, answers)
     return state, None
 
 
-def repaired_counts(setup: Setup, state: Choice, known: Any, number: int, sight: Any) -> Any:
+def repaired_counts(setup: Setup, state: Choice, known: Any, number: int, snapshot: Any) -> Any:
     """Gives a server that lost its cell its old incarnation back."""
-    write = _repaired(setup, state, known, number, sight)
+    write = _repaired(setup, state, known, number, snapshot)
     top = max((cell for _, cell in state.cells.values() if cell), key=lambda cell: cell.accepted)
-    if write and top.seen[number] and not (sight.cell and sight.cell.lineage == state.lineage):
+    if write and top.seen[number] and not (snapshot.cell and snapshot.cell.lineage == state.lineage):
         return Write(write.cell._replace(incarnation=top.seen[number], seen=top.seen), write.expected)
     return write
 
 
-def repair_overwrites(setup: Setup, state: Choice, known: Any, number: int, sight: Any) -> Any:
+def repair_overwrites(setup: Setup, state: Choice, known: Any, number: int, snapshot: Any) -> Any:
     """Repairs over a newer value."""
-    cell = sight.cell if isinstance(sight, Sight) else None
+    cell = snapshot.cell if isinstance(snapshot, Snapshot) else None
     if cell and cell.lineage == state.lineage and cell.accepted > state.ballot:
         lower = cell._replace(accepted=Ballot(0, "0"))
-        write = _repaired(setup, state, known, number, Sight(sight.version, lower))
-        return Write(write.cell._replace(promised=cell.promised), sight.version)
-    return _repaired(setup, state, known, number, sight)
+        write = _repaired(setup, state, known, number, Snapshot(snapshot.version, lower))
+        return Write(write.cell._replace(promised=cell.promised), snapshot.version)
+    return _repaired(setup, state, known, number, snapshot)
 
 
 def repair_unsettled(setup: Setup, chosen: Version) -> Any:
     """Repairs with a value that may not be chosen."""
-    sights = list((yield Round((Read(),) * setup.servers, lambda answers: rules.SILENT not in answers)))
-    state = rules.judge(sights, setup.configuration)
+    snapshots = list((yield Round((Read(),) * setup.servers, lambda answers: rules.NO_RESPONSE not in answers)))
+    state = rules.evaluate(snapshots, setup.configuration)
     if not isinstance(state, Choice):
         return chosen
-    known = _seen(sights, state)
-    writes = tuple(rules._repaired(setup, state, known, *numbered) for numbered in enumerate(sights))
+    known = _seen(snapshots, state)
+    writes = tuple(rules._repaired(setup, state, known, *numbered) for numbered in enumerate(snapshots))
     if any(writes):
         yield Round(
-            writes, lambda answers: all(a is not rules.SILENT for w, a in zip(writes, answers, strict=True) if w)
+            writes, lambda answers: all(a is not rules.NO_RESPONSE for w, a in zip(writes, answers, strict=True) if w)
         )
     return chosen
 
 
-def _has(sight: Any, state: Choice) -> bool:
-    cell = sight.cell if isinstance(sight, Sight) else None
+def _has(snapshot: Any, state: Choice) -> bool:
+    cell = snapshot.cell if isinstance(snapshot, Snapshot) else None
     return cell is not None and (cell.lineage, cell.accepted) == (state.lineage, state.ballot)
 
 
@@ -369,35 +371,35 @@ _repair = rules.repair
 
 def repair_without_a_look(setup: Setup, chosen: Version) -> Any:
     """Repairs without checking whether the register has changed."""
-    sights = chosen.sights()
-    state = rules.judge(sights, setup.configuration)
+    snapshots = chosen.snapshots()
+    state = rules.evaluate(snapshots, setup.configuration)
     if not isinstance(state, Choice) or not state.settled or state.ballot != chosen.ballot:
         return chosen
-    known = _seen(sights, state)
-    missing = [n for n, s in enumerate(sights) if not _has(s, state)]
+    known = _seen(snapshots, state)
+    missing = [n for n, s in enumerate(snapshots) if not _has(s, state)]
     reads = tuple(Read() if n in missing else None for n in range(setup.servers))
-    answers = list((yield Round(reads, lambda answers: all(answers[n] is not rules.SILENT for n in missing))))
+    answers = list((yield Round(reads, lambda answers: all(answers[n] is not rules.NO_RESPONSE for n in missing))))
     writes = tuple(
         rules._repaired(setup, state, known, n, answers[n]) if n in missing else None for n in range(setup.servers)
     )
     if any(writes):
         written = yield Round(
-            writes, lambda answers: all(a is not rules.SILENT for w, a in zip(writes, answers, strict=True) if w)
+            writes, lambda answers: all(a is not rules.NO_RESPONSE for w, a in zip(writes, answers, strict=True) if w)
         )
-        sights = [
-            rules._sight(w, a) if w else rules.SILENT if n in missing else s
-            for n, (w, a, s) in enumerate(zip(writes, written, sights, strict=True))
+        snapshots = [
+            rules._snapshot(w, a) if w else rules.NO_RESPONSE if n in missing else s
+            for n, (w, a, s) in enumerate(zip(writes, written, snapshots, strict=True))
         ]
-    return Version(chosen.lineage, chosen.ballot, (Read(),) * setup.servers, sights)
+    return Version(chosen.lineage, chosen.ballot, (Read(),) * setup.servers, snapshots)
 
 
-def lowest(cells: dict[int, Sight], needed: int) -> Choice:
+def lowest(cells: dict[int, Snapshot], needed: int) -> Choice:
     held = [cell for _, cell in cells.values() if cell]
     low = min(held, key=lambda cell: cell.accepted)
     return Choice(low.lineage, low.accepted, low.value, sum(c.accepted == low.accepted for c in held) >= needed, cells)
 
 
-def ballot_above_accepted(setup: Setup, value: bytes, sights: Any, state: Choice) -> Any:
+def ballot_above_accepted(setup: Setup, value: bytes, snapshots: Any, state: Choice) -> Any:
     """A ballot above what was accepted, but not above what was promised."""
     top = max(cell.accepted for _, cell in state.cells.values() if cell)
     ballot = Ballot(top.round + 1, setup.proposer)
@@ -409,35 +411,35 @@ def ballot_above_accepted(setup: Setup, value: bytes, sights: Any, state: Choice
     prepared = rules._written(requests, answers)
     if len(prepared) < setup.needed:
         return Outcome.REFUSED
-    return (yield from _accept(setup, ballot, value, prepared, _seen(sights, state)))
+    return (yield from _accept(setup, ballot, value, prepared, _seen(snapshots, state)))
 
 
-def settle_with_late_responses(setup: Setup, sights: Any) -> Any:
+def settle_with_late_responses(setup: Setup, snapshots: Any) -> Any:
     """Lets late responses change what is proposed."""
-    state = rules.judge(sights, setup.configuration)
+    state = rules.evaluate(snapshots, setup.configuration)
     if not isinstance(state, Choice):
         return Outcome.REFUSED
-    return (yield from _propose(setup, state.value, sights, state))
+    return (yield from _propose(setup, state.value, snapshots, state))
 
 
-def seen_in_retrospect(sights: Sequence[Any], state: Choice) -> tuple[str, ...]:
+def seen_in_retrospect(snapshots: Sequence[Any], state: Choice) -> tuple[str, ...]:
     """Never updates `seen`."""
     top = max((cell for _, cell in state.cells.values() if cell), key=lambda cell: cell.accepted)
     return top.seen
 
 
-def take_all(sights: Sequence[Any], needed: int) -> Any:
-    answered = {number: sight for number, sight in enumerate(sights) if isinstance(sight, Sight)}
-    return answered, all(sight.version is None for sight in answered.values())
+def take_all(snapshots: Sequence[Any], needed: int) -> Any:
+    answered = {number: snapshot for number, snapshot in enumerate(snapshots) if isinstance(snapshot, Snapshot)}
+    return answered, all(snapshot.version is None for snapshot in answered.values())
 
 
 def unknown_is_refused(setup: Setup, requests: Any, answers: Any, version: Version) -> Any:
-    written = sum(answer not in (rules.REFUSED, rules.SILENT, None) for answer in answers)
+    written = sum(answer not in (rules.REFUSED, rules.NO_RESPONSE, None) for answer in answers)
     return version if written >= setup.needed else Outcome.REFUSED
 
 
-def always_first(sights: Sequence[Any], needed: int) -> Any:
-    return _find_room(sights, needed)[0], True
+def always_first(snapshots: Sequence[Any], needed: int) -> Any:
+    return _cells_to_take(snapshots, needed)[0], True
 
 
 REPAIRED_COUNTS = Breakage(
@@ -452,7 +454,7 @@ CAUGHT = (
     Breakage("incarnations are not compared", 20_000, ((rules, "is_consistent", without_incarnations),)),
     Breakage("only the highest cell's seen is checked", 20_000, ((rules, "is_consistent", one_way),), 230),
     Breakage("a create overwrites an existing register", 5_000, ((rules, "create", create_anyway),), ALONE),
-    Breakage("a minority decides that a register is lost", 5_000, ((rules, "judge", lost_by_few),), BOTH),
+    Breakage("a minority decides that a register is lost", 5_000, ((rules, "evaluate", lost_by_few),), BOTH),
     Breakage("a create skips the hold phase", 5_000, ((rules, "create", create_without_hold),), THREE),
     Breakage("a create holds only a majority", 5_000, ((rules, "create", create_holding_a_majority),), THREE),
     Breakage("values are accepted without a promise", 5_000, ((rules, "_propose", take_what_was_read),)),
@@ -467,7 +469,7 @@ CAUGHT = (
         "a ballot above the promised one is used without a promise", 5_000, ((rules, "swap", swap_above_promised),)
     ),
     Breakage("a new ballot is not above what was promised", 20_000, ((rules, "_propose", ballot_above_accepted),)),
-    Breakage("any value read counts as settled", 5_000, ((rules, "look", look_once),)),
+    Breakage("any value read counts as settled", 5_000, ((rules, "read_state", look_once),)),
     Breakage("the lowest ballot is the state", 5_000, ((rules, "_choice", lowest),)),
     Breakage("a repair copies an unchosen value", 5_000, ((rules, "repair", repair_unsettled),)),
     Breakage("seen is never updated", 20_000, ((rules, "_seen", seen_in_retrospect),)),
@@ -487,7 +489,7 @@ CAUGHT = (
     Breakage(
         "every lineage counts as the first",
         20_000,
-        ((rules, "_find_room", always_first),),
+        ((rules, "_cells_to_take", always_first),),
         105,
     ),
 )
@@ -512,7 +514,7 @@ NEVER_CAUGHT = (
     Breakage("lineages are not compared", 0, ((rules, "is_consistent", without_lineages),)),
     # Not needed for safety: the hold phase already protects chosen values. The rule lets a create succeed with a
     # majority instead of every server that responded.
-    Breakage("a create takes used cells although enough are unused", 0, ((rules, "_find_room", take_all),)),
+    Breakage("a create takes used cells although enough are unused", 0, ((rules, "_cells_to_take", take_all),)),
     # A read finds the highest ballot in the consistent set, so any later ballot is in a cell that does not count.
     Breakage("a repair overwrites a later ballot", 0, ((rules, "_repaired", repair_overwrites),)),
     # At worst this loses a newly created register, which data loss can do too. No invariant is violated.

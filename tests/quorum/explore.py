@@ -209,7 +209,7 @@ class LargeWorld:
         state = world.state()
         if not isinstance(state, Choice) or len(state.cells) < len(world.servers):
             raise InvariantViolation(f"the register was not repaired without faults: {state}")
-        if any(sight.cell is None or sight.cell.accepted != state.ballot for sight in state.cells.values()):
+        if any(snapshot.cell is None or snapshot.cell.accepted != state.ballot for snapshot in state.cells.values()):
             raise LeftBehind(f"a server was left behind without faults: {state}")
         self.choose_forgetful()
 

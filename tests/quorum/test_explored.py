@@ -16,7 +16,7 @@ def test_invariants_hold_in_every_interleaving(small: SmallWorld) -> None:
 
 def test_invariants_hold_in_random_worlds() -> None:
     totals = run_large(10_000, 29)
-    for outcome in ("create", "swap", "swap unknown", "old unknown", "settle", "repair", "NoChoice", "TooFew"):
+    for outcome in ("create", "swap", "swap unknown", "old unknown", "settle", "repair", "NoChoice", "NoQuorum"):
         assert totals.get(outcome, 0) > 3, f"too few {outcome!r} outcomes for a meaningful check"
 
 

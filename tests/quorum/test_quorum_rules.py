@@ -2,8 +2,18 @@
 
 import pytest
 
-from election.stores.quorum.cells import NEVER, Acceptor, Ballot, Moved, NoChoice, Sight, TooFew, decode, is_first
-from election.stores.quorum.rules import Choice, judge
+from election.stores.quorum.cells import (
+    NEVER,
+    Acceptor,
+    Ballot,
+    ForeignCell,
+    NoChoice,
+    NoQuorum,
+    Snapshot,
+    decode,
+    is_first,
+)
+from election.stores.quorum.rules import Choice, evaluate
 from tests.quorum.breakages import BY_HAND, PROMISE_MORE, REPAIRED_COUNTS, Breakage
 from tests.quorum.world import CONFIGURATION, InvariantViolation, World
 
@@ -144,41 +154,43 @@ def test_scenario_returns_a_stale_value_only_with_the_rule_broken(
         play_scenario(Scenario(*scripts))
 
 
-def cell(number: int, ballot: int, *seen: str, lineage: str = "f1", configuration: str = CONFIGURATION) -> Sight:
+def cell(number: int, ballot: int, *seen: str, lineage: str = "f1", configuration: str = CONFIGURATION) -> Snapshot:
     """Build a cell whose incarnation is its server's letter."""
     accepted = Ballot(ballot, "p")
-    return Sight((0, ballot), Acceptor(configuration, lineage, "abc"[number], accepted, accepted, seen, b"%d" % ballot))
+    return Snapshot(
+        (0, ballot), Acceptor(configuration, lineage, "abc"[number], accepted, accepted, seen, b"%d" % ballot)
+    )
 
 
-BLANK = Sight(None, None)
+BLANK = Snapshot(None, None)
 ALL = ("a", "b", "c")
 
 
 def test_highest_ballot_wins_and_is_settled_by_a_majority() -> None:
     two, one = cell(A, 2, *ALL), [cell(B, 1, *ALL), cell(C, 1, *ALL)]
-    contended = judge([two, *one], CONFIGURATION)
+    contended = evaluate([two, *one], CONFIGURATION)
     assert isinstance(contended, Choice)
     assert (contended.value, contended.settled) == (b"2", False)
-    settled = judge([two, cell(B, 2, *ALL), one[1]], CONFIGURATION)
+    settled = evaluate([two, cell(B, 2, *ALL), one[1]], CONFIGURATION)
     assert isinstance(settled, Choice)
     assert (settled.value, settled.settled) == (b"2", True)
 
 
 def test_server_counts_only_if_the_others_know_its_incarnation() -> None:
     knows, repaired = cell(A, 2, "a", "b0", "c"), cell(B, 2, *ALL)
-    assert isinstance(judge([knows, repaired, BLANK], CONFIGURATION), NoChoice)
-    assert isinstance(judge([knows, repaired, cell(C, 1, "a", "b0", "c")], CONFIGURATION), Choice)
+    assert isinstance(evaluate([knows, repaired, BLANK], CONFIGURATION), NoChoice)
+    assert isinstance(evaluate([knows, repaired, cell(C, 1, "a", "b0", "c")], CONFIGURATION), Choice)
 
 
 def test_minority_decides_nothing_and_foreign_configuration_is_reported() -> None:
-    assert isinstance(judge([BLANK, BLANK, None], CONFIGURATION), NoChoice)
-    assert isinstance(judge([cell(A, 1, *ALL), None, None], CONFIGURATION), TooFew)
-    assert judge([BLANK, cell(B, 1, *ALL, configuration="other"), BLANK], CONFIGURATION) == Moved(B)
+    assert isinstance(evaluate([BLANK, BLANK, None], CONFIGURATION), NoChoice)
+    assert isinstance(evaluate([cell(A, 1, *ALL), None, None], CONFIGURATION), NoQuorum)
+    assert evaluate([BLANK, cell(B, 1, *ALL, configuration="other"), BLANK], CONFIGURATION) == ForeignCell(B)
 
 
 def test_cell_for_a_different_quorum_size_counts_as_lost() -> None:
     odd = [cell(number, 1, "a", "b") for number in (A, B, C)]
-    assert isinstance(judge(odd, CONFIGURATION), NoChoice)
+    assert isinstance(evaluate(odd, CONFIGURATION), NoChoice)
 
 
 def test_second_creator_leaves_an_accepted_cell_alone() -> None:
@@ -196,9 +208,9 @@ def test_second_creator_leaves_an_accepted_cell_alone() -> None:
 def test_lineage_is_first_only_if_a_majority_had_no_cell() -> None:
     scenario = Scenario(("create",), ("create", "look"))
     scenario.run_alone(0, "create")
-    assert is_first(str(scenario.servers[A].sight.cell and scenario.servers[A].sight.cell.lineage))
+    assert is_first(str(scenario.servers[A].snapshot.cell and scenario.servers[A].snapshot.cell.lineage))
     scenario.forget(A)
-    scenario.servers[B] = scenario.servers[B]._replace(sight=Sight((0, 9), None))  # foreign data
+    scenario.servers[B] = scenario.servers[B]._replace(snapshot=Snapshot((0, 9), None))  # foreign data
     scenario.run_alone(1, "create")
     state = scenario.state()
     assert isinstance(state, Choice)

@@ -13,20 +13,20 @@ from typing import Any, NamedTuple
 from election.stores.quorum import rules as quorum_rules
 from election.stores.quorum.cells import (
     NEVER,
+    NO_RESPONSE,
     REFUSED,
-    SILENT,
     Acceptor,
     Ballot,
     NoChoice,
     Read,
-    Sight,
+    Snapshot,
     Write,
     is_first,
 )
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 
 CONFIGURATION = "c"
-NEEDS = {"swap": "version", "old": "version", "repair": "version", "settle": "sights"}
+NEEDS = {"swap": "version", "old": "version", "repair": "version", "settle": "snapshots"}
 """What a process must have obtained before it can run each operation. Otherwise the operation is skipped."""
 
 OVERTAKEN = (-1, -1)
@@ -55,7 +55,7 @@ class Memory(NamedTuple):
     """A process's recent versions, oldest first, and the responses of its last unsettled read."""
 
     versions: tuple[StoredVersion, ...] = ()
-    sights: tuple[Place | None, tuple[Any, ...]] | None = None
+    snapshots: tuple[Place | None, tuple[Any, ...]] | None = None
     spent: frozenset[tuple[str, Ballot]] = frozenset()
     """Reserved ballots that a thread has taken. This is shared by all copies of a version."""
 
@@ -100,7 +100,7 @@ class Server(NamedTuple):
 
     start: int = 0
     writes: int = 0
-    sight: Sight = Sight(None, None)
+    snapshot: Snapshot = Snapshot(None, None)
 
 
 class Proposal(NamedTuple):
@@ -134,7 +134,7 @@ def play(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any
     elif arg is not None:
         known = list(arg[1])
     work: Any = {
-        "look": lambda: quorum_rules.look(setup),
+        "look": lambda: quorum_rules.read_state(setup),
         "create": lambda: quorum_rules.create(setup, value),
         "swap": lambda: quorum_rules.swap(setup, value, version),
         "old": lambda: quorum_rules.swap(setup, value, version),
@@ -157,15 +157,15 @@ def play(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any
         found = next(
             (x for x in (end.value if isinstance(end.value, tuple) else [end.value]) if isinstance(x, Version)), 0
         )
-        source = next(((*place, n) for n, each in enumerate(lists) if found and each is found.answers), None)
-        if found and known is not None and found.answers is known:
+        source = next(((*place, n) for n, each in enumerate(lists) if found and each is found.responses), None)
+        if found and known is not None and found.responses is known:
             source = arg.source
         return Step(None, end.value, source, tuple(version.promised) if version else ())
 
 
 def keep(version: Version, source: Place | None) -> StoredVersion:
     return StoredVersion(
-        source, version.lineage, version.ballot, version.requests, tuple(version.answers), tuple(version.promised)
+        source, version.lineage, version.ballot, version.requests, tuple(version.responses), tuple(version.promised)
     )
 
 
@@ -198,7 +198,7 @@ class World:
         self.later = frozenset[tuple[str, str]]()
         self.refused = frozenset[tuple[int, int]]()
         self.outcomes = dict[str, int]()
-        self.judged: tuple[list[Sight], quorum_rules.State] = [], NoChoice()
+        self.judged: tuple[list[Snapshot], quorum_rules.State] = [], NoChoice()
 
     def copy(self) -> "World":
         twin = object.__new__(World)
@@ -234,8 +234,8 @@ class World:
             arg: Any = None
             if NEEDS.get(kind) == "version" and memory.versions:
                 arg = memory.versions[0 if kind == "old" else -1]
-            elif NEEDS.get(kind) == "sights":
-                arg = memory.sights
+            elif NEEDS.get(kind) == "snapshots":
+                arg = memory.snapshots
             if kind in NEEDS and arg is None:
                 thread = thread._replace(done=thread.done + 1)
                 self.threads[number] = thread
@@ -265,7 +265,7 @@ class World:
                 self.messages[Message((*place, turn), server, request)] = None
             if isinstance(request, Write):
                 self._propose(place, job, request.cell)
-        self.threads[number] = thread._replace(job=job._replace(answers=(SILENT,) * len(requests)))
+        self.threads[number] = thread._replace(job=job._replace(answers=(NO_RESPONSE,) * len(requests)))
         if self.eager:
             # Reads from earlier rounds can no longer have any effect.
             for message in [m for m in self.messages if m.place[0] == number and m.place != (*place, turn)]:
@@ -313,7 +313,7 @@ class World:
             state, found = result
             name = type(state).__name__ + (" settled" if found else "")
             if isinstance(state, Choice) and not found:
-                memory = memory._replace(sights=((*place, 0), job.log[-1][1]))
+                memory = memory._replace(snapshots=((*place, 0), job.log[-1][1]))
             if found and state.value != self.proposals[found.lineage, found.ballot].value:
                 raise InvariantViolation(f"{place} read {state.value!r}, which is not what {found} proposed")
         elif isinstance(result, Version):
@@ -371,7 +371,7 @@ class World:
                 answers = _with(job.answers, reply)
                 self.threads[number] = thread._replace(job=job._replace(answers=answers))
                 asked = self._asked(number)
-                if all(answers[server] is not SILENT for server in asked):
+                if all(answers[server] is not NO_RESPONSE for server in asked):
                     self.go(number)
             elif not self.eager:
                 log = (*job.log, ("late", turn, reply.server, reply.answer))
@@ -380,14 +380,14 @@ class World:
         if self.eager:
             return
         memory = self.memory[thread.process]
-        sights = memory.sights
-        if sights and sights[0] == reply.place:
-            sights = (sights[0], _with(sights[1], reply))
+        snapshots = memory.snapshots
+        if snapshots and snapshots[0] == reply.place:
+            snapshots = (snapshots[0], _with(snapshots[1], reply))
         versions = tuple(
             kept._replace(answers=_with(kept.answers, reply)) if kept.source == reply.place else kept
             for kept in memory.versions
         )
-        self.memory[thread.process] = memory._replace(versions=versions, sights=sights)
+        self.memory[thread.process] = memory._replace(versions=versions, snapshots=snapshots)
         for other, each in enumerate(self.threads):
             if each.job and each.process == thread.process and _source(each.job.arg) == reply.place:
                 log = (*each.job.log, ("known", reply.server, reply.answer))
@@ -395,8 +395,8 @@ class World:
 
     def _as_of_now(self, reply: Reply) -> Reply:
         """Return the reply as it would be if the write's version were only read now."""
-        version = self.servers[reply.server].sight.version
-        if isinstance(reply.answer, Sight) or reply.answer in (REFUSED, version):
+        version = self.servers[reply.server].snapshot.version
+        if isinstance(reply.answer, Snapshot) or reply.answer in (REFUSED, version):
             return reply
         self.outcomes["overtaken"] = self.outcomes.get("overtaken", 0) + 1
         return reply._replace(answer=self.overtaken(version))
@@ -412,15 +412,15 @@ class World:
     def _serve(self, message: Message) -> Any:
         server, request = self.servers[message.server], message.request
         if isinstance(request, Read):
-            return server.sight
-        found, expected = server.sight.version, request.expected
+            return server.snapshot
+        found, expected = server.snapshot.version, request.expected
         if self.comparable and found is not None and expected is not None:
             found, expected = found[1], expected[1]
         if found != expected:
             return REFUSED
-        self._must_be_new(server.sight.cell, request.cell)
+        self._must_be_new(server.snapshot.cell, request.cell)
         version = (server.start, server.writes + 1)
-        self.servers[message.server] = Server(server.start, server.writes + 1, Sight(version, request.cell))
+        self.servers[message.server] = Server(server.start, server.writes + 1, Snapshot(version, request.cell))
         self._accepted(message, request.cell)
         return version
 
@@ -434,7 +434,7 @@ class World:
         """Wipe a server's cell. A restart also resets its version counter."""
         server = self.servers[number]
         self.touched |= {key for key, votes in self.votes.items() if number in votes}
-        self.servers[number] = Server(server.start + 1) if restart else server._replace(sight=Sight(None, None))
+        self.servers[number] = Server(server.start + 1) if restart else server._replace(snapshot=Snapshot(None, None))
 
     # The ground truth.
 
@@ -449,7 +449,7 @@ class World:
             if isinstance(job.arg, StoredVersion):
                 parent = job.arg.ballot
             elif job.kind == "settle":
-                state = quorum_rules.judge(job.arg[1], CONFIGURATION)
+                state = quorum_rules.evaluate(job.arg[1], CONFIGURATION)
                 assert isinstance(state, Choice)
                 parent = state.ballot
             self.proposals[key] = Proposal(cell.value, job.kind, parent, place)
@@ -513,9 +513,9 @@ class World:
 
     def state(self) -> quorum_rules.State:
         """Return what an atomic read of all servers would find."""
-        sights = [server.sight for server in self.servers]
-        if sights != self.judged[0]:
-            self.judged = sights, quorum_rules.judge(sights, CONFIGURATION)
+        snapshots = [server.snapshot for server in self.servers]
+        if snapshots != self.judged[0]:
+            self.judged = snapshots, quorum_rules.evaluate(snapshots, CONFIGURATION)
         return self.judged[1]
 
     def run_alone(self, process: int, *script: str) -> None:
@@ -533,7 +533,7 @@ class World:
         memory = self.memory[process]
         # The helper thread is finished, so no late response can update these versions.
         versions = tuple(kept._replace(source=None) for kept in memory.versions)
-        self.memory[process] = memory._replace(versions=versions, sights=None)
+        self.memory[process] = memory._replace(versions=versions, snapshots=None)
 
     def moves(
         self, *, timeouts: int, lost_responses: int, forgets: int, overtakes: int, servers: tuple[int, ...]
@@ -550,7 +550,7 @@ class World:
                 yield "go", number
         if self.forgets < forgets:
             for number in servers:
-                if self.servers[number].sight.version is not None:
+                if self.servers[number].snapshot.version is not None:
                     yield "forget", number
 
     def do(self, move: tuple[Any, ...]) -> None:
@@ -582,4 +582,4 @@ def _source(arg: Any) -> Place | None:
     return arg[0] if arg else None
 
 
-__all__ = ["SILENT", "InvariantViolation", "NoChoice", "World"]
+__all__ = ["NO_RESPONSE", "InvariantViolation", "NoChoice", "World"]

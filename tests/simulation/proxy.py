@@ -162,7 +162,7 @@ class Link(MemcachedRegister):
         super().__init__("simulated", 1, TIMEOUT, Access(process))  # type: ignore[arg-type]
         self._checked = True  # there is one server
 
-    def _has_news(self) -> bool:
+    def _is_readable(self) -> bool:
         return False
 
 
@@ -247,7 +247,7 @@ def broken(what: str, *patches: tuple[Any, str, Any]) -> Breakage:
 
 
 CAUGHT = (
-    broken("what a stray swap has written is believed", (connection, "believed", strays_are_believed)),
+    broken("what a stray swap has written is believed", (connection, "demote_stray_write", strays_are_believed)),
     broken(
         "a proxy spreads the keys, so the identity is that of another server",
         (RestartingStore, "lose", identity_of_another_server),

@@ -11,7 +11,17 @@ from typing import Any
 from election import StoreUnavailable
 from election.register import Cell, Register
 from election.stores.quorum import rules as quorum_rules
-from election.stores.quorum.cells import REFUSED, SILENT, Answer, NoChoice, Read, Sight, Write, decode, is_first
+from election.stores.quorum.cells import (
+    NO_RESPONSE,
+    REFUSED,
+    NoChoice,
+    Read,
+    Response,
+    Snapshot,
+    Write,
+    decode,
+    is_first,
+)
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 from tests.simulation.store import DRIFT, TIMEOUT, Store
 from tests.simulation.threads import Process
@@ -46,7 +56,7 @@ class Whole:
         return sum(server.losses for server in self.servers)
 
     def get(self, name: str, default: Any = None) -> Any:
-        state, version = self._run(name, quorum_rules.look(self.setup))
+        state, version = self._run(name, quorum_rules.read_state(self.setup))
         return (state.value, version) if isinstance(state, Choice) else default
 
     def swap(self, name: str, data: bytes, expected: Version | None) -> Version | None:
@@ -55,11 +65,11 @@ class Whole:
         found = self._run(name, quorum_rules.swap(self.setup, data, expected))
         return found if isinstance(found, Version) else None
 
-    def _run(self, name: str, work: Generator[Round, Sequence[Answer], Any]) -> Any:
+    def _run(self, name: str, work: Generator[Round, Sequence[Response], Any]) -> Any:
         step = next(work)
         while True:
             answers = [
-                serve(server, name, request, 0) if request is not None else SILENT
+                serve(server, name, request, 0) if request is not None else NO_RESPONSE
                 for server, request in zip(self.servers, step.requests, strict=True)
             ]
             try:
@@ -68,11 +78,11 @@ class Whole:
                 return end.value
 
 
-def serve(server: Store, name: str, request: Any, connection: int) -> Answer:
+def serve(server: Store, name: str, request: Any, connection: int) -> Response:
     """What a server answers when the request lands."""
     if isinstance(request, Read):
         found = server.cells.get(name)
-        return Sight((connection, found[1]), decode(found[0])) if found else Sight(None, None)
+        return Snapshot((connection, found[1]), decode(found[0])) if found else Snapshot(None, None)
     got = server.swap(name, request.cell.encode(), request.expected and request.expected[1])
     return (connection, got) if got else REFUSED
 
@@ -115,7 +125,7 @@ class QuorumLink(Register):
 
     def read(self, name: str) -> Cell | None:
         for attempt in range(LOOKS + 3):
-            (state, version), answers = self._run(name, quorum_rules.look(self.setup))
+            (state, version), answers = self._run(name, quorum_rules.read_state(self.setup))
             if isinstance(state, NoChoice):
                 return None
             if version:
@@ -132,15 +142,15 @@ class QuorumLink(Register):
         found, answers = self._run(name, work)
         if isinstance(found, Version):
             self.lineages[name] = found.lineage
-            behind = [s for s in found.sights() if not isinstance(s, Sight)]
+            behind = [s for s in found.snapshots() if not isinstance(s, Snapshot)]
             return self._run(name, quorum_rules.repair(self.setup, found))[0] if behind else found
-        silent = answers and len(answers) - answers.count(SILENT) < self.setup.needed
+        silent = answers and len(answers) - answers.count(NO_RESPONSE) < self.setup.needed
         if found is Outcome.UNKNOWN or silent:
             raise StoreUnavailable("simulated: not known")
         return None
 
-    def _run(self, name: str, work: Generator[Round, Sequence[Answer], Any]) -> tuple[Any, list[Answer]]:
-        answers: list[Answer] = []
+    def _run(self, name: str, work: Generator[Round, Sequence[Response], Any]) -> tuple[Any, list[Response]]:
+        answers: list[Response] = []
         try:
             step = next(work)
             while True:
@@ -149,21 +159,21 @@ class QuorumLink(Register):
         except StopIteration as end:
             return end.value, answers
 
-    def _ask(self, name: str, step: Round) -> list[Answer]:
+    def _ask(self, name: str, step: Round) -> list[Response]:
         """Send a round; wait until it is enough, or for the timeout. Late answers come into the same list."""
         world = self.world
         thread = world.here()
         ticket = thread.waiting
-        answers: list[Answer] = [SILENT] * SERVERS
+        answers: list[Response] = [NO_RESPONSE] * SERVERS
 
-        def answer(number: int, value: Answer) -> None:
+        def answer(number: int, value: Response) -> None:
             if world.now < self.process.cut_until or world.now < world.apart.get((self.process, number), 0):
                 return
             if isinstance(step.requests[number], Write) and isinstance(value, tuple) and world.overtakes():
                 value = (value[0], OVERTAKEN)
             answers[number] = value
             asked = [n for n, request in enumerate(step.requests) if request is not None]
-            if step.enough(answers) or all(answers[n] is not SILENT for n in asked):
+            if step.enough(answers) or all(answers[n] is not NO_RESPONSE for n in asked):
                 thread.resume(ticket, True)
 
         def land(number: int, connection: tuple[int, int]) -> None:
@@ -197,7 +207,7 @@ class QuorumLink(Register):
             world.after(TIMEOUT, thread.resume, ticket, False)
             if not thread.suspend():
                 for number, request in enumerate(step.requests):
-                    if request is not None and answers[number] is SILENT:
+                    if request is not None and answers[number] is NO_RESPONSE:
                         self.connections[number] = (0, -1)
         return answers
 

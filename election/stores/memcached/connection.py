@@ -153,7 +153,7 @@ class ServerConnection:
         return [item and self._cell(name, item) for name, item in found]
 
     def _cell(self, name: str, item: CachedItem) -> Cell:
-        return Cell(believed(name, item.data, item.flags, self.epoch), EpochVersion(self.epoch, item.cas))
+        return Cell(demote_stray_write(name, item.data, item.flags, self.epoch), EpochVersion(self.epoch, item.cas))
 
     def versions(self, names: Sequence[str]) -> list[EpochVersion | None]:
         """Read several versions in one request."""
@@ -265,7 +265,7 @@ def epoch_flags(epoch: str) -> int:
     return zlib.crc32(epoch.encode()) | 1
 
 
-def believed(name: str, data: bytes, flags: int, epoch: str) -> bytes:
+def demote_stray_write(name: str, data: bytes, flags: int, epoch: str) -> bytes:
     """Return a cell's data, or a vacant record if the data was written against a version from another epoch.
 
     Such a write may have replaced the record of a leader that is still active, so it is also marked as forgotten.

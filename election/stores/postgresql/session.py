@@ -155,17 +155,17 @@ class PostgreSQLSession:
         self._pg.finish()
 
 
-class PatientConnection(psycopg.Connection[Any]):
+class TimeoutConnection(psycopg.Connection[Any]):
     """A psycopg connection with a response timeout, for callers that need cursors, such as SQLAlchemy.
 
     It binds parameters on the client and prepares nothing, so one message can hold several statements.
     """
 
-    patience = 10.0
+    response_timeout = 10.0
     """Response timeout in seconds."""
 
     @classmethod
-    def open(cls, url: str, seconds: float, given: Iterable[str], **more: str) -> "PatientConnection":
+    def open(cls, url: str, seconds: float, given: Iterable[str], **more: str) -> "TimeoutConnection":
         """Connect within `seconds` (2 at least). `given` names the URL's settings, and `more` adds to them."""
         options = {"connect_timeout": max(2, round(seconds)), **default_settings(given), **more}
         cursors = psycopg.ClientCursor[Any]
@@ -174,9 +174,9 @@ class PatientConnection(psycopg.Connection[Any]):
     def wait(self, gen: Generator[Any, Any, Any], *_: Any, **__: Any) -> Any:
         """Return the response to a message. Raises TimeoutError."""
         try:
-            return _wait(gen, self.pgconn.socket, time.monotonic() + self.patience)
+            return _wait(gen, self.pgconn.socket, time.monotonic() + self.response_timeout)
         except TimeoutError:
-            raise TimeoutError(f"no response within {self.patience:.3g} s") from None
+            raise TimeoutError(f"no response within {self.response_timeout:.3g} s") from None
 
 
 def _wait(steps: Generator[Any, Any, Any], fileno: int, deadline: float) -> Any:

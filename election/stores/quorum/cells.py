@@ -77,7 +77,7 @@ def decode(data: bytes) -> Acceptor | None:
     return Acceptor(words[0], words[1], words[2], promised, accepted, tuple(words[7].split(",")), data[found.end() :])
 
 
-class Sight(NamedTuple):
+class Snapshot(NamedTuple):
     """One server's cell as observed. `version` is None if it is missing, and `cell` is None if missing or foreign."""
 
     version: Any | None
@@ -97,8 +97,8 @@ class Read:  # not a NamedTuple: an empty tuple is falsy, like None
 
 
 Request = Read | Write | None
-Answer = Sight | Any | None
-"""A `Sight` for a `Read`, the new version or `REFUSED` for a `Write`, or `SILENT` if there was no request or response.
+Response = Snapshot | Any | None
+"""A `Snapshot` for a `Read`, and the new version or `REFUSED` for a `Write`. Otherwise `NO_RESPONSE`.
 
 A write that was immediately overwritten returns a version that matches no cell. It is not `REFUSED`, which guarantees
 that nothing was or will be written, because other clients may have read it.
@@ -110,18 +110,18 @@ class _NoValue(enum.Enum):
     SILENT = "silent"
 
 
-REFUSED, SILENT = _NoValue.REFUSED, _NoValue.SILENT
+REFUSED, NO_RESPONSE = _NoValue.REFUSED, _NoValue.SILENT
 
 
 class NoChoice(NamedTuple):
     """A majority responded but there is no consistent set, so the register is empty."""
 
 
-class TooFew(NamedTuple):
+class NoQuorum(NamedTuple):
     """Fewer than a majority responded."""
 
 
-class Moved(NamedTuple):
+class ForeignCell(NamedTuple):
     """A cell belongs to a different server list, or to a newer release."""
 
     server: int

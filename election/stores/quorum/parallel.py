@@ -19,7 +19,7 @@ from election.retries import backoff
 from election.stores.access import MAX_RESPONSE_BYTES, StoreRefused
 from election.stores.idle_connection import LastUse, is_readable
 from election.stores.memcached import protocol as commands
-from election.stores.quorum.cells import REFUSED, SILENT, Answer, Read, Sight, Write, decode
+from election.stores.quorum.cells import NO_RESPONSE, REFUSED, Read, Response, Snapshot, Write, decode
 from election.stores.quorum.rules import Round
 
 STRAGGLER_WAIT_SECONDS = 0.005
@@ -38,23 +38,23 @@ T = TypeVar("T")
 class Operation(Generic[T]):
     """A running generator from `rules` for one cell: its current round and, once it finishes, its outcome."""
 
-    __slots__ = ("answers", "name", "outcome", "round", "steps")
+    __slots__ = ("name", "outcome", "responses", "round", "steps")
     outcome: T
     round: Round
 
-    def __init__(self, name: str, steps: Generator[Round, Sequence[Answer], T]) -> None:
+    def __init__(self, name: str, steps: Generator[Round, Sequence[Response], T]) -> None:
         self.name, self.steps = name, steps
-        self.answers: list[Answer] = []
+        self.responses: list[Response] = []
         """Responses to the current round, empty before the first. Late responses are still written to this list."""
 
     def step(self) -> bool:
         """Advance to the next round. Return False if the operation has finished."""
         try:
-            self.round = self.steps.send(self.answers) if self.answers else next(self.steps)
+            self.round = self.steps.send(self.responses) if self.responses else next(self.steps)
         except StopIteration as stop:
             self.outcome = stop.value
             return False
-        self.answers = [SILENT] * len(self.round.requests)
+        self.responses = [NO_RESPONSE] * len(self.round.requests)
         return True
 
 
@@ -62,8 +62,8 @@ class PendingResponse(NamedTuple):
     """An outstanding response: its operation, the list to store it in, its parser and its deadline."""
 
     operation: Operation[Any]
-    answers: list[Answer]
-    read: Callable[[bytes, int], tuple[Answer, int] | None]
+    responses: list[Response]
+    read: Callable[[bytes, int], tuple[Response, int] | None]
     until: float
 
 
@@ -208,10 +208,10 @@ class Link:
                 continue
             encoded = self._encode(operation.name, request) if self.socket is not None else None
             if encoded is None:  # never sent, so a write definitely has no effect
-                operation.answers[self.index] = REFUSED if isinstance(request, Write) else SILENT
+                operation.responses[self.index] = REFUSED if isinstance(request, Write) else NO_RESPONSE
             else:
                 sent.append(encoded[0])
-                self.pending.append(PendingResponse(operation, operation.answers, encoded[1], until))
+                self.pending.append(PendingResponse(operation, operation.responses, encoded[1], until))
         if sent:
             self._unsent += b"".join(sent)
             if self.connected:
@@ -273,8 +273,8 @@ class Link:
                 self.connected = True
                 self.flush()
             while self.connected and self.pending and (found := self.pending[0].read(received, start)):
-                operation, answers, _, _ = self.pending.popleft()
-                answers[self.index], start = found
+                operation, responses, _, _ = self.pending.popleft()
+                responses[self.index], start = found
                 completed.append(operation)
             self._received = received[start:]
             if len(self._received) > (MAX_RESPONSE_BYTES if self.pending or not self.connected else 0):
@@ -310,17 +310,17 @@ def end_of_handshake(received: bytes) -> int:
     return len(received)
 
 
-def _parse_read(received: bytes, start: int, key: bytes, number: int) -> tuple[Answer, int] | None:
+def _parse_read(received: bytes, start: int, key: bytes, number: int) -> tuple[Response, int] | None:
     """Parse the response to a `Read` into (response, end offset). Return None if it is incomplete."""
     found = commands.parse_items(received, start)
     if found is None:
         return None
     items, end = found
     item = items.get(key)
-    return (Sight((number, item.cas), decode(item.data)) if item else Sight(None, None)), end
+    return (Snapshot((number, item.cas), decode(item.data)) if item else Snapshot(None, None)), end
 
 
-def _parse_write(received: bytes, start: int, key: bytes, data: bytes, number: int) -> tuple[Answer, int] | None:
+def _parse_write(received: bytes, start: int, key: bytes, data: bytes, number: int) -> tuple[Response, int] | None:
     """Parse the response to a `Write` into (response, end offset). Return None if it is incomplete.
 
     If the write was already overwritten, its version is `NO_CAS`, which fails a swap just as a stale version would.
@@ -388,7 +388,9 @@ class Links:
                 link.start(started, urgent)
             if link.send(operations, started + self.timeout) or (urgent and link.connecting):
                 waiting.append(link)
-        missing = {each for each in operations if REFUSED not in each.answers or not each.round.enough(each.answers)}
+        missing = {
+            each for each in operations if REFUSED not in each.responses or not each.round.enough(each.responses)
+        }
         # Nothing can succeed without a majority of connections, so wait for them even if nothing was sent.
         connects = urgent and not missing
         end = latest if missing or connects else started
@@ -398,11 +400,11 @@ class Links:
                     link.flush()
                 if event & ~select.POLLOUT:
                     completed = missing.intersection(link.receive())
-                    missing.difference_update([each for each in completed if each.round.enough(each.answers)])
+                    missing.difference_update([each for each in completed if each.round.enough(each.responses)])
                     if completed and not missing:
                         now = time.monotonic()
-                        patient = any(each.round.patient for each in operations)
-                        end = end_of_round(started, now, latest) if patient else now
+                        wait_for_stragglers = any(each.round.wait_for_stragglers for each in operations)
+                        end = end_of_round(started, now, latest) if wait_for_stragglers else now
             waiting = [link for link in waiting if link.pending or link.connecting]
         for link in waiting:
             link.expire(now)
@@ -422,9 +424,9 @@ class Links:
         return [(polled[descriptor], event) for descriptor, event in poll.poll(seconds * 1000)]
 
 
-def end_of_round(started: float, answered: float, latest: float) -> float:
+def end_of_round(started: float, responded: float, latest: float) -> float:
     """Return the deadline for stragglers: as long again as the round has taken so far."""
-    return min(answered + max(answered - started, STRAGGLER_WAIT_SECONDS), latest)
+    return min(responded + max(responded - started, STRAGGLER_WAIT_SECONDS), latest)
 
 
 def key_prefix(address: str) -> bytes:

@@ -17,7 +17,7 @@ from election.runtime.forks import call_after_fork, fork_detector
 from election.stores.memcached.listed_names import IndexedNames, pack_page, unpack_page
 from election.stores.memcached.register import parse_addresses, pop_memcached_timeout
 from election.stores.quorum import rules
-from election.stores.quorum.cells import REFUSED, SILENT, Answer, Ballot, Moved, NoChoice, TooFew
+from election.stores.quorum.cells import NO_RESPONSE, REFUSED, Ballot, ForeignCell, NoChoice, NoQuorum, Response
 from election.stores.quorum.parallel import Link, Links, Operation
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 
@@ -33,7 +33,7 @@ REPAIR_TIMEOUT_SECONDS = 0.05
 REPAIR_RETRY_SECONDS = 1.0
 
 T = TypeVar("T")
-Steps = Generator[Round, Sequence[Answer], T]
+Steps = Generator[Round, Sequence[Response], T]
 
 
 class _ProcessState:
@@ -123,7 +123,7 @@ class QuorumRegister(BatchRegister):
         for attempt in range(1, READS_BEFORE_SETTLING + 4):
             if not refused:
                 return
-            reads = _run(local.links, [(swaps[index].name, rules.look(local.setup)) for index in refused])
+            reads = _run(local.links, [(swaps[index].name, rules.read_state(local.setup)) for index in refused])
             refused = [
                 index for index, ((state, _), _) in zip(refused, reads, strict=True) if isinstance(state, NoChoice)
             ]
@@ -137,13 +137,13 @@ class QuorumRegister(BatchRegister):
             written[index] = StoreUnavailable(f"Cannot create {swaps[index].name!r}: other clients keep conflicting")
 
     def _outcome(
-        self, local: _ProcessState, outcome: Version | Outcome, last: Sequence[Answer]
+        self, local: _ProcessState, outcome: Version | Outcome, last: Sequence[Response]
     ) -> Version | StoreUnavailable | None:
         if isinstance(outcome, Version):
             return outcome
         # Without a majority of responses, it is unknown whether another client won.
-        silent = len(last) - len(_unresponsive(local.links, last)) < local.setup.needed if last else False
-        return self._unavailable(local, last) if silent or outcome is Outcome.UNKNOWN else None
+        no_quorum = len(last) - len(_unresponsive(local.links, last)) < local.setup.needed if last else False
+        return self._unavailable(local, last) if no_quorum or outcome is Outcome.UNKNOWN else None
 
     def _read_settled(self, names: Sequence[str]) -> list[tuple[bytes, Version] | None]:
         """Return (value, version) for each name, or None where the register is empty."""
@@ -151,29 +151,31 @@ class QuorumRegister(BatchRegister):
         found: dict[str, tuple[bytes, Version] | None] = {}
         seen = Counter[tuple[str, Ballot]]()
         for attempt in range(1, 4 * READS_BEFORE_SETTLING):
-            contended = list[tuple[str, Ballot, Sequence[Answer]]]()
+            contended = list[tuple[str, Ballot, Sequence[Response]]]()
             rest = [name for name in names if name not in found]
-            reads = _run(local.links, [(name, rules.look(local.setup)) for name in rest])
-            for name, ((state, version), answers) in zip(rest, reads, strict=True):
-                if isinstance(state, TooFew):
-                    raise self._unavailable(local, answers)
-                if isinstance(state, Moved):
+            reads = _run(local.links, [(name, rules.read_state(local.setup)) for name in rest])
+            for name, ((state, version), responses) in zip(rest, reads, strict=True):
+                if isinstance(state, NoQuorum):
+                    raise self._unavailable(local, responses)
+                if isinstance(state, ForeignCell):
                     raise self._foreign_cell_error(local, state)
                 if not isinstance(state, Choice):
                     found[name] = None
                 elif version is not None:
                     found[name] = state.value, version
                 else:
-                    contended.append((name, state.ballot, answers))
+                    contended.append((name, state.ballot, responses))
             if not contended:
                 return [found[name] for name in names]
             # A write is in progress, probably the holder's. Settling the value now would make that write fail.
             seen.update((name, ballot) for name, ballot, _ in contended)
             stuck = [
-                (name, answers) for name, ballot, answers in contended if seen[name, ballot] >= READS_BEFORE_SETTLING
+                (name, responses)
+                for name, ballot, responses in contended
+                if seen[name, ballot] >= READS_BEFORE_SETTLING
             ]
             if stuck:
-                _run(local.links, [(name, rules.settle(local.setup, answers)) for name, answers in stuck])
+                _run(local.links, [(name, rules.settle(local.setup, responses)) for name, responses in stuck])
             else:
                 time.sleep(backoff(attempt, random.random(), first=0.004, longest=0.1))
         raise StoreUnavailable(f"Cannot read {contended[0][0]!r}: other clients keep writing it")
@@ -201,7 +203,7 @@ class QuorumRegister(BatchRegister):
         for (index, before), (after, _) in zip(
             due.items(), _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS), strict=True
         ):
-            if after.sights().count(SILENT) < before.sights().count(SILENT):
+            if after.snapshots().count(NO_RESPONSE) < before.snapshots().count(NO_RESPONSE):
                 local.repair_failed_at.pop(swaps[index].name, None)
                 written[index] = after
             else:
@@ -213,7 +215,9 @@ class QuorumRegister(BatchRegister):
 
     def _repair_identity(self, local: _ProcessState) -> bool:
         """Repair the identity cell, which no renewal rewrites. Return whether a server may still be missing it."""
-        (((state, version), _),) = _run(local.links, [(IDENTITY_KEY, rules.look(local.setup))], REPAIR_TIMEOUT_SECONDS)
+        (((state, version), _),) = _run(
+            local.links, [(IDENTITY_KEY, rules.read_state(local.setup))], REPAIR_TIMEOUT_SECONDS
+        )
         if version is None or not isinstance(state, Choice):
             return not isinstance(state, NoChoice)
         missing = [link for link in local.links.members if link.connected and link.index not in state.cells]
@@ -238,7 +242,7 @@ class QuorumRegister(BatchRegister):
             return
         jobs = list[tuple[str, rules.Proposal]]()
         missing = set[str]()
-        reads = _run(local.links, [(each, rules.look(local.setup)) for each in lists], REPAIR_TIMEOUT_SECONDS)
+        reads = _run(local.links, [(each, rules.read_state(local.setup)) for each in lists], REPAIR_TIMEOUT_SECONDS)
         for (each, ours), ((state, version), _) in zip(lists.items(), reads, strict=True):
             known = unpack_page(state.value) if isinstance(state, Choice) else []
             if ours.issubset(known):
@@ -253,11 +257,11 @@ class QuorumRegister(BatchRegister):
         missing -= {each for (each, _), (outcome, _) in zip(jobs, done, strict=True) if isinstance(outcome, Version)}
         local.listed.retry_later((name.decode() for each in missing for name in lists[each]), REPAIR_RETRY_SECONDS)
 
-    def sights(self, name: str) -> list[Answer]:
-        """Return each server's cell in the order of `addresses`, or `SILENT` for an unresponsive server."""
+    def snapshots(self, name: str) -> list[Response]:
+        """Return each server's cell in the order of `addresses`, or `NO_RESPONSE` for an unresponsive server."""
         local = self._local_state()
-        ((sights, _),) = _run(local.links, [(name, rules.read_all(local.setup))])
-        return sights
+        ((snapshots, _),) = _run(local.links, [(name, rules.read_all(local.setup))])
+        return snapshots
 
     def refusals(self) -> list[str]:
         """Return each server's permanent error, or "" if it has none or was not reached recently."""
@@ -282,20 +286,20 @@ class QuorumRegister(BatchRegister):
         if not self._process.forked():
             self._process.links.close()
 
-    def _unavailable(self, local: _ProcessState, answers: Sequence[Answer]) -> StoreUnavailable:
+    def _unavailable(self, local: _ProcessState, responses: Sequence[Response]) -> StoreUnavailable:
         links = local.links.members
         # A link that failed may have reconnected, but was skipped if the version came from its old connection.
-        silent = [
+        failed = [
             link
-            for link, answer in zip(links, answers, strict=False)
-            if answer is SILENT or not link.connected or link.error
+            for link, response in zip(links, responses, strict=False)
+            if response is NO_RESPONSE or not link.connected or link.error
         ]
-        reasons = "; ".join(f"{link.address}: {link.error or 'timed out'}" for link in silent)
+        reasons = "; ".join(f"{link.address}: {link.error or 'timed out'}" for link in failed)
         permanent = self.refusals().count("") < local.setup.needed
         summary = f"No quorum: {local.setup.needed} of {len(links)} memcached servers must respond"
         return StoreUnavailable(f"{summary}. {reasons}" if reasons else summary, permanent=permanent)
 
-    def _foreign_cell_error(self, local: _ProcessState, state: Moved) -> StoreUnavailable:
+    def _foreign_cell_error(self, local: _ProcessState, state: ForeignCell) -> StoreUnavailable:
         server = local.links.members[state.server].address
         if state.newer:
             reason = "a newer version of politics wrote this lease. Upgrade this process"
@@ -315,16 +319,20 @@ def _index_cell(name: str) -> str:
     return INDEX_CELLS[hashlib.sha256(name.encode()).digest()[0] % len(INDEX_CELLS)]
 
 
-def _unresponsive(links: Links, answers: Sequence[Answer]) -> list[Link]:
+def _unresponsive(links: Links, responses: Sequence[Response]) -> list[Link]:
     """Return the links that are disconnected or did not respond."""
-    return [link for link, answer in zip(links.members, answers, strict=True) if answer is SILENT or not link.connected]
+    return [
+        link
+        for link, response in zip(links.members, responses, strict=True)
+        if response is NO_RESPONSE or not link.connected
+    ]
 
 
 def _is_behind(links: Links, version: Version) -> bool:
     """Return whether an idle server is known to be missing this version."""
     for link in links.members:
-        answer = version.answers[link.index]
-        missing = answer is REFUSED or (answer is SILENT and version.requests[link.index] is None)
+        response = version.responses[link.index]
+        missing = response is REFUSED or (response is NO_RESPONSE and version.requests[link.index] is None)
         if missing and link.idle:
             return True
     return False
@@ -332,14 +340,14 @@ def _is_behind(links: Links, version: Version) -> bool:
 
 def _run(
     links: Links, jobs: Sequence[tuple[str, Steps[T]]], limit: float | None = None
-) -> list[tuple[T, Sequence[Answer]]]:
+) -> list[tuple[T, Sequence[Response]]]:
     """Run the generators concurrently. Return each one's outcome and the responses to its last round."""
     operations = [Operation(name, steps) for name, steps in jobs]
     running = [each for each in operations if each.step()]
     while running:
         links.run_round(running, limit)
         running = [each for each in running if each.step()]
-    return [(each.outcome, each.answers) for each in operations]
+    return [(each.outcome, each.responses) for each in operations]
 
 
 def connect(parts: SplitResult, options: dict[str, str]) -> Register:

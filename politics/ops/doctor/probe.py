@@ -102,7 +102,7 @@ def measure_quorum(register: QuorumRegister, peers: Sequence[Peer]) -> Quorum:
         [Address("", host, port).place for host, port in register.addresses],
         register.configuration,
         [_ips(host) for host, _ in register.addresses],
-        {name: register.sights(name) for name in names},
+        {name: register.snapshots(name) for name in names},
         register.refusals(),
     )
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import zip_longest
 
-from election.stores.quorum.cells import Answer, Moved, NoChoice, Sight
-from election.stores.quorum.rules import Choice, judge, majority
+from election.stores.quorum.cells import ForeignCell, NoChoice, Response, Snapshot
+from election.stores.quorum.rules import Choice, evaluate, majority
 from politics.ops.doctor.findings import Finding, advice, danger, fine
 
 
@@ -37,22 +37,23 @@ class Quorum:
     servers: Sequence[str]
     configuration: str
     hosts: Sequence[frozenset[str]] = ()
-    cells: Mapping[str, Sequence[Answer]] = field(default_factory=dict)
+    cells: Mapping[str, Sequence[Response]] = field(default_factory=dict)
     refusals: Sequence[str] = ()
 
 
-def participation_by_server(sights: Sequence[Answer], configuration: str) -> list[Participation]:
+def participation_by_server(snapshots: Sequence[Response], configuration: str) -> list[Participation]:
     """Return each server's participation in one key, relative to the value that the majority chose."""
-    state = judge(sights, configuration)
+    state = evaluate(snapshots, configuration)
     return [
-        _participation(state.cells if isinstance(state, Choice) else {}, state, *entry) for entry in enumerate(sights)
+        _participation(state.cells if isinstance(state, Choice) else {}, state, *entry)
+        for entry in enumerate(snapshots)
     ]
 
 
-def _participation(members: Mapping[int, Sight], state: object, number: int, sight: Answer) -> Participation:
-    if not isinstance(sight, Sight):
+def _participation(members: Mapping[int, Snapshot], state: object, number: int, snapshot: Response) -> Participation:
+    if not isinstance(snapshot, Snapshot):
         return Participation.UNREACHABLE
-    cell = sight.cell
+    cell = snapshot.cell
     if cell is None or number not in members:
         return Participation.FORGETFUL
     synced = isinstance(state, Choice) and cell.accepted == state.ballot
@@ -62,9 +63,9 @@ def _participation(members: Mapping[int, Sight], state: object, number: int, sig
 def check_quorum(quorum: Quorum) -> Iterator[Finding]:
     """Yield the findings about the quorum as a whole and about each server."""
     needed, size = majority(len(quorum.servers)), len(quorum.servers)
-    states = {name: judge(sights, quorum.configuration) for name, sights in quorum.cells.items()}
+    states = {name: evaluate(snapshots, quorum.configuration) for name, snapshots in quorum.cells.items()}
     for state in states.values():
-        if isinstance(state, Moved):
+        if isinstance(state, ForeignCell):
             yield danger(
                 f"quorum server {quorum.servers[state.server]}",
                 "holds a lease for a different server list, so no leader can be elected with this list",
@@ -73,9 +74,12 @@ def check_quorum(quorum: Quorum) -> Iterator[Finding]:
             return
     # A key that was never written reveals nothing about the servers.
     chosen = {name: quorum.cells[name] for name, state in states.items() if isinstance(state, Choice)}
-    entry = {name: participation_by_server(sights, quorum.configuration) for name, sights in chosen.items()}
+    entry = {name: participation_by_server(snapshots, quorum.configuration) for name, snapshots in chosen.items()}
     unreachable = {
-        n for sights in quorum.cells.values() for n, sight in enumerate(sights) if not isinstance(sight, Sight)
+        n
+        for snapshots in quorum.cells.values()
+        for n, snapshot in enumerate(snapshots)
+        if not isinstance(snapshot, Snapshot)
     }
     if size - len(unreachable) < needed:
         yield danger(
@@ -124,8 +128,8 @@ def _check_member(address: str, unreachable: bool, participation: Sequence[Parti
     return fine(subject, f"is complete: it has all {len(participation)} checked keys")
 
 
-def _has_data(sights: Sequence[Answer]) -> bool:
-    return any(isinstance(sight, Sight) and sight.version is not None for sight in sights)
+def _has_data(snapshots: Sequence[Response]) -> bool:
+    return any(isinstance(snapshot, Snapshot) and snapshot.version is not None for snapshot in snapshots)
 
 
 def _check_hosts(quorum: Quorum) -> Iterator[Finding]:

@@ -63,7 +63,7 @@ def wait_until_in_sync(url: str, name: str) -> None:
     """Wait until every server has the cell and knows the others. Until then, the quorum tolerates no failure."""
 
     def in_sync() -> bool:
-        cells = [getattr(sight, "cell", None) for sight in register.sights(name)]
+        cells = [getattr(snapshot, "cell", None) for snapshot in register.snapshots(name)]
         return all(cells) and all(cell.seen == tuple(peer.incarnation for peer in cells) for cell in cells)
 
     with contextlib.closing(open_register(url)) as register:

@@ -3,7 +3,7 @@
 import itertools
 from typing import Any
 
-from election.stores.quorum.cells import REFUSED, SILENT, Acceptor, Answer, Read, Sight
+from election.stores.quorum.cells import NO_RESPONSE, REFUSED, Acceptor, Read, Response, Snapshot
 from election.stores.quorum.rules import Outcome, Setup, Version, create
 
 A, B, C = 0, 1, 2
@@ -15,7 +15,7 @@ class Creator:
 
     def __init__(self, cells: list[tuple[Any, Acceptor | None]], name: str) -> None:
         self._cells, self._steps = cells, create(Setup(3, "conf", name, lambda: f"{next(fresh)}"), name.encode())
-        self._round, self._answers = next(self._steps), list[Answer]([SILENT] * 3)
+        self._round, self._answers = next(self._steps), list[Response]([NO_RESPONSE] * 3)
         self.outcome: Version | Outcome | None = None
 
     def deliver(self, *servers: int) -> "Creator":
@@ -23,7 +23,7 @@ class Creator:
         for number in servers:
             request, (version, cell) = self._round.requests[number], self._cells[number]
             if isinstance(request, Read):
-                self._answers[number] = Sight(version, cell)
+                self._answers[number] = Snapshot(version, cell)
             elif request and request.expected != version:
                 self._answers[number] = REFUSED
             elif request:
@@ -34,7 +34,7 @@ class Creator:
     def end_round(self) -> None:
         """End the round with the responses received so far."""
         try:
-            self._round, self._answers = self._steps.send(self._answers), [SILENT] * 3
+            self._round, self._answers = self._steps.send(self._answers), [NO_RESPONSE] * 3
         except StopIteration as stop:
             self.outcome = stop.value
 

@@ -1,6 +1,6 @@
 """Findings about a quorum of memcached servers."""
 
-from election.stores.quorum.cells import SILENT, Acceptor, Answer, Ballot, Sight
+from election.stores.quorum.cells import NO_RESPONSE, Acceptor, Ballot, Response, Snapshot
 from politics.ops.doctor.findings import Level
 from politics.ops.doctor.quorums import Participation, Quorum, check_quorum, participation_by_server
 
@@ -8,15 +8,15 @@ SERVERS = ("a:1", "b:1", "c:1")
 SEEN = ("ia", "ib", "ic")
 BALLOT = Ballot(4, "me")
 CELLS = [Acceptor("conf", "line", entry, Ballot(5, "me"), BALLOT, SEEN, b"x") for entry in SEEN]
-SYNCED = [Sight((number, b"1"), cell) for number, cell in enumerate(CELLS)]
-BLANK = Sight(None, None)
-FORGOT = Sight((7, b"7"), CELLS[2]._replace(incarnation="anew"))
-BEHIND = Sight((7, b"7"), CELLS[2]._replace(accepted=Ballot(3, "me")))
+SYNCED = [Snapshot((number, b"1"), cell) for number, cell in enumerate(CELLS)]
+BLANK = Snapshot(None, None)
+FORGOT = Snapshot((7, b"7"), CELLS[2]._replace(incarnation="anew"))
+BEHIND = Snapshot((7, b"7"), CELLS[2]._replace(accepted=Ballot(3, "me")))
 
 
-def findings_for(*sights: Answer, hosts: tuple[frozenset[str], ...] = ()) -> list[tuple[Level, str, str]]:
+def findings_for(*snapshots: Response, hosts: tuple[frozenset[str], ...] = ()) -> list[tuple[Level, str, str]]:
     """Return the findings for one key, given each server's response."""
-    found = check_quorum(Quorum(SERVERS, "conf", hosts, {"pork": sights}))
+    found = check_quorum(Quorum(SERVERS, "conf", hosts, {"pork": snapshots}))
     return [(entry.level, entry.subject, entry.text) for entry in found]
 
 
@@ -26,8 +26,8 @@ def test_participation_of_each_server() -> None:
         (BEHIND, Participation.BEHIND),
         (BLANK, Participation.FORGETFUL),
         (FORGOT, Participation.FORGETFUL),
-        (Sight((7, b"7"), None), Participation.FORGETFUL),
-        (SILENT, Participation.UNREACHABLE),
+        (Snapshot((7, b"7"), None), Participation.FORGETFUL),
+        (NO_RESPONSE, Participation.UNREACHABLE),
     ]:
         assert participation_by_server([*SYNCED[:2], third], "conf") == [
             Participation.SYNCED,
@@ -42,7 +42,7 @@ def test_synced_servers_are_complete() -> None:
 
 
 def test_one_unreachable_or_restarted_server_is_advice() -> None:
-    for third, words in ((SILENT, "unreachable"), (BLANK, "does not count yet"), (FORGOT, "does not count yet")):
+    for third, words in ((NO_RESPONSE, "unreachable"), (BLANK, "does not count yet"), (FORGOT, "does not count yet")):
         found = findings_for(*SYNCED[:2], third)
         (problem,) = [entry for entry in found if entry[0] is not Level.FINE]
         assert problem[:2] == (Level.ADVICE, "quorum server c:1")
@@ -50,7 +50,7 @@ def test_one_unreachable_or_restarted_server_is_advice() -> None:
 
 
 def test_rejected_server_is_reported_with_the_reason() -> None:
-    quorum = Quorum(SERVERS, "conf", (), {"pork": [*SYNCED[:2], SILENT]}, ["", "", "it is a proxy"])
+    quorum = Quorum(SERVERS, "conf", (), {"pork": [*SYNCED[:2], NO_RESPONSE]}, ["", "", "it is a proxy"])
     assert [entry.text for entry in check_quorum(quorum) if entry.subject == "quorum server c:1"] == [
         "is not used: it is a proxy"
     ]
@@ -58,7 +58,7 @@ def test_rejected_server_is_reported_with_the_reason() -> None:
 
 def test_missing_majority_is_a_danger() -> None:
     assert (Level.DANGER, "quorum", "1 of 3 servers are reachable; 2 are required") in findings_for(
-        SYNCED[0], SILENT, SILENT
+        SYNCED[0], NO_RESPONSE, NO_RESPONSE
     )
 
 
@@ -68,7 +68,7 @@ def test_key_lost_by_a_majority_differs_from_one_never_written() -> None:
 
 
 def test_different_server_list_is_a_danger() -> None:
-    other = Sight((7, b"7"), CELLS[1]._replace(configuration="other"))
+    other = Snapshot((7, b"7"), CELLS[1]._replace(configuration="other"))
     ((level, subject, text),) = findings_for(SYNCED[0], other, SYNCED[2])
     assert (level, subject) == (Level.DANGER, "quorum server b:1")
     assert "different server list" in text
