@@ -168,7 +168,7 @@ def test_databases_of_two_kinds_in_one_program(postgresql: PostgreSQLServer, tmp
 @pytest.mark.parametrize("kind", ["postgresql", "mysql"])
 def test_a_variable_that_was_not_replaced(kind: str) -> None:
     """Nobody waits for a host of such a name."""
-    with pytest.raises(BadStoreURL, match="was not replaced by its value"):
+    with pytest.raises(BadStoreURL, match="not expanded"):
         Queue(f"{kind}://ann@$(HOST)/app")
 
 

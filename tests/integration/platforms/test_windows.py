@@ -232,7 +232,7 @@ def test_a_path_of_windows_is_a_store(style: Callable[[PureWindowsPath], str]) -
     """After three slashes, with either kind of slash in it. Without them the error has the right URL."""
     path = style(PureWindowsPath(r"C:\Users\Ada Smith\leases.db"))
     assert Path(open_register(f"sqlite:///{path}").path).relative_to(Path.cwd()) == Path(path)
-    with pytest.raises(BadStoreURL, match=re.escape(f"a file is written sqlite:///{path}")):
+    with pytest.raises(BadStoreURL, match=re.escape(f"sqlite:///{path}")):
         open_register(path)
 
 

@@ -178,7 +178,7 @@ def test_a_worker_may_send_a_part_of_itself(tmp_path: Path) -> None:
 
 def test_a_store_of_one_process_is_refused() -> None:
     """Each process would elect a leader in a store of its own."""
-    with pytest.raises(TypeError, match="memory:// is of one process: name a store that others reach"):
+    with pytest.raises(TypeError, match="memory:// cannot be shared"):
         pickle.dumps(TokenWorker(group="mailer", store="memory://another-process", announce=False))
 
 

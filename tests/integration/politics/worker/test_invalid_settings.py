@@ -68,21 +68,21 @@ def test_a_group_that_cannot_be_is_refused(group: Any) -> None:
 @pytest.mark.parametrize(
     ("options", "sentence"),
     [
-        ({"store": "10.0.0.5:11211"}, "'10.0.0.5:11211' is no store URL"),
-        ({"store": "oracle://10.0.0.5"}, "'oracle://10.0.0.5' is no store URL: nothing is known of oracle://"),
+        ({"store": "10.0.0.5:11211"}, "URL '10.0.0.5:11211'"),
+        ({"store": "oracle://10.0.0.5"}, "unsupported scheme oracle://"),
         ({"store": "memcached://10.0.0.5:port"}, "'10.0.0.5:port' is not host:port"),
         ({"store": "memcached://"}, "'' is not host:port"),
-        ({"store": "memcached://a:1,,b:1"}, "'' is not host:port: is a variable empty?"),
+        ({"store": "memcached://a:1,,b:1"}, "'' is not host:port"),
         ({"store": "memcached://a:0"}, "'a:0' is not host:port"),
         ({"store": "memcached://a:1?timeout=never"}, "never"),
         ({"store": "memcached://a:1?ttl=3"}, "unknown option ttl"),
         ({"store": "sqlite://"}, "path is missing"),
-        ({"store": ""}, "'' is no store URL"),
+        ({"store": ""}, "URL ''"),
         ({"store": 11211}, "11211"),
         ({"store": Path("politics.db")}, "politics.db"),
-        ({"store": "memory://", "servers": ["a:1"]}, "name one store, not both"),
-        ({"servers": ["a:1", ""]}, "servers must be a list such as ['10.0.0.5:11211'], not ['a:1', '']"),
-        ({"servers": ""}, "is a variable empty?"),
+        ({"store": "memory://", "servers": ["a:1"]}, "only one"),
+        ({"servers": ["a:1", ""]}, "not ['a:1', '']"),
+        ({"servers": ""}, "unset variable"),
         ({"servers": []}, "servers must be a list"),
         ({"servers": ["10.0.0.5:port"]}, "'10.0.0.5:port' is not host:port"),
         ({"servers": [11211]}, "servers must be a list"),
@@ -131,7 +131,7 @@ def test_a_server_that_is_no_memcached_is_refused(banner: bytes) -> None:
         with connection:
             connection.recv(1000)
             connection.sendall(banner)
-            with pytest.raises(StoreUnusable, match="no memcached would answer"):
+            with pytest.raises(StoreUnusable, match="not a memcached"):
                 ended.result(DEADLINE)
 
 
