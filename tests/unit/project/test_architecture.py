@@ -48,7 +48,7 @@ LAYERS = {
         "beacon": "errors addresses interfaces",
         "board": "errors beacon",
         "tuples": "errors",
-        "remote": "errors addresses safe_regex",
+        "remote": "_compat errors addresses safe_regex",
         "rings": "errors addresses safe_regex beacon tuples remote",
         "registry": "_compat errors addresses signals beacon board tuples remote rings",
     },
