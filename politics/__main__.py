@@ -1,10 +1,10 @@
-"""The console script `politics`, and `python -m politics`."""
+"""The entry point of the `politics` command and `python -m politics`."""
 
 import sys
 
 
 def main() -> None:
-    """Run the command line. Ctrl-C ends it quietly with status 130, also while it is still being imported."""
+    """Run the CLI. Ctrl-C exits with status 130 and no traceback, even during imports."""
     try:
         from politics.cli import main
 

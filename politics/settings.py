@@ -1,4 +1,4 @@
-"""The settings that come from environment variables."""
+"""Settings that are read from environment variables."""
 
 import os
 from typing import TYPE_CHECKING
@@ -22,14 +22,14 @@ __all__ = [
 ]
 
 HEARTBEAT = 3.0
-"""Seconds between two announcements of a worker, if `$POLITICS_HEARTBEAT` does not say otherwise."""
+"""The default for `$POLITICS_HEARTBEAT`, in seconds."""
 
 
 def heartbeat() -> float:
-    """Return the seconds between two announcements of a worker: `$POLITICS_HEARTBEAT`, else `HEARTBEAT`.
+    """Return the seconds between a worker's announcements, from `$POLITICS_HEARTBEAT`.
 
     Raises:
-        BadPolicy: it is not a duration between 0.1 and 60 seconds.
+        BadPolicy: the value is not a duration between 0.1 and 60 seconds.
     """
     text = os.environ.get("POLITICS_HEARTBEAT", "") or str(HEARTBEAT)
     seconds = parse_duration(text, "$POLITICS_HEARTBEAT")
@@ -39,19 +39,18 @@ def heartbeat() -> float:
 
 
 def interfaces() -> list[str] | None:
-    """Return the addresses of the interfaces on which we announce and hear: `$POLITICS_INTERFACES`; None means all."""
+    """Return the interface addresses to use for mDNS, from `$POLITICS_INTERFACES`. None means all."""
     from discovery.addresses import (
-        configured_interfaces,  # here, because a worker that announces nothing does not need it
+        configured_interfaces,  # deferred: only workers that announce need it
     )
 
     return configured_interfaces()
 
 
 def service_manager() -> tuple[str, float, int]:
-    """Return what systemd, or a service manager like it, wants of this process.
+    """Return systemd's notification socket, watchdog timeout in seconds, and watched pid.
 
-    These are the address of its socket ("" if there is none), the seconds within which it wants a sign of life (0 if it
-    wants none), and the pid of the process that should give it (0: any process).
+    They are "", 0 and 0 if the corresponding variables are not set.
     """
     numbers = [os.environ.get("WATCHDOG_USEC", ""), os.environ.get("WATCHDOG_PID", "")]
     microseconds, pid = (int(text) if text.isdecimal() and len(text) < 20 else 0 for text in numbers)

@@ -1,16 +1,14 @@
-"""Async work, which is cancelled when leadership is lost.
+"""Runs async jobs in a shared event loop, and cancels them when leadership is lost.
 
-- **All async work of a process shares one event loop**, in a thread of its own, from the first such work until the last
-  run that has used it ends. So a client that a module keeps works in each slot, and in each worker. It lives between
-  two slots, too: it answers pings, and notices that its server has gone.
-- **What a slot or tick leaves running ends with it.** Its tasks are cancelled, and its calls in threads are waited for.
-  Otherwise they would go on while another process leads. But tasks that an installed library has made go on, since a
-  pool of connections needs them. It counts which code has made a task, and not what runs in it.
-- **The loop itself cancels the work.** `term.lost` tells the loop of each reason to look, and a timer looks when the
-  lease ends. So no thread waits for that, and nothing polls.
-- The task is cancelled once. If it ignores that, it is like a call that does not return: the lease is held until
-  `grace` is over, because it is worse if two processes do the work than if none does.
-- Work that blocks the loop holds up all other async work, but no renewal: those have a thread of their own.
+- **All async jobs in a process share one loop** on a dedicated thread, until the last run that uses it finishes. A
+  module-level client therefore works in every iteration and every worker, and can answer pings between iterations.
+- **Nothing outlives its iteration**, or it would keep running under the next leader. Leftover tasks are cancelled,
+  and calls in threads are waited for. Tasks created by installed libraries are exempt, because connection pools need
+  them. What counts is the code that created a task, not the code that runs in it.
+- **The loop itself cancels the job**, prompted by `term.lost` and by a timer at lease expiry. Nothing polls.
+- A job is cancelled once. If it ignores that, the lease is held until `grace` is over, as for a blocking call: two
+  processes running the job is worse than none.
+- A job that blocks the loop delays other async jobs, but not lease renewal, which has its own thread.
 """
 
 import asyncio
@@ -42,66 +40,63 @@ log = logging.getLogger("politics")
 T = TypeVar("T")
 
 BLOCKED_LOOP_SECONDS = 10.0
-"""Seconds after which work looks whether its loop stands still, and for which that may go on before it is logged."""
+"""A job probes the loop after this long, and logs a warning if the probe takes this long again."""
 CLOSE_TIMEOUT_SECONDS = 5.0
-"""Seconds for which the end of a run waits for its loop."""
+"""How long a finishing run waits for the loop to close."""
 WRONG_LOOP_HINT = (
-    "Was a client made outside of the work, or before all workers were stopped and one was started again? "
-    "Then it belongs to another event loop: make it anew in the work, when that first needs it."
+    "A client that was created outside the job, or before the workers were restarted, belongs to another event loop. "
+    "Create it in the job, on first use."
 )
-"""What to do about work that fails because of its event loop."""
+"""The note that is added to errors about the event loop."""
 _TASK_WRAPPER_PACKAGES = {"asyncio", "concurrent"}
-"""Modules that make tasks for their callers."""
+"""Packages that create tasks on behalf of their callers."""
 
 
 def as_blocking(work: Callable[[TermT], Any], *, stays: bool = False) -> Callable[[TermT], object]:
-    """Return a function that runs the async `work` to its end. Call it on a thread of a `Run`, whose loop it uses.
+    """Return a function that runs the async `work` to completion. Call it on one of a `Run`'s threads.
 
-    As soon as `term.lost` is set, the task of the work is cancelled. It may clean up. Other tasks that the work leaves
-    running are cancelled when it has ended.
-
-    The function raises what the work raises, and `LeadershipLost` if the work ended because of this cancellation.
+    The job's task is cancelled when `term.lost` is set, and the function then raises `LeadershipLost`. Tasks that the
+    job leaves running are cancelled when it ends.
 
     Args:
-        work: is called with a term.
-        stays: the lease is held after the work has returned. So the tasks that it leaves running may go on until
-            `term.lost` is set.
+        work: called with the term.
+        stays: the lease is held after the job returns, so its leftover tasks may run until `term.lost` is set.
     """
     return functools.partial(_run, work, stays)
 
 
 def _run(work: Callable[[TermT], Any], stays: bool, term: TermT) -> object:
     coroutine = work(term)
-    begun = TaskScope(coroutine)
-    whole = _cancel_when_lost([coroutine, begun.stay_with(coroutine)] if stays else [coroutine], term)
+    scope = TaskScope(coroutine)
+    guarded = _cancel_when_lost([coroutine, scope.stay_with(coroutine)] if stays else [coroutine], term)
     awaited_coroutines[threading.get_ident()] = coroutine
     try:
-        return event_loop_for(current_run()).wait(begun.end_with(whole), term.label)
+        return event_loop_for(current_run()).wait(scope.end_with(guarded), term.label)
     finally:
         del awaited_coroutines[threading.get_ident()]
-        begun.threads.shutdown()
+        scope.threads.shutdown()
 
 
 class TaskScope:
-    """What one run of the work has begun in the loop, and may leave running.
+    """The tasks and threads that one call of a job has started in the loop.
 
     Args:
-        work: the work. Code in the same package as this counts as the program's, even if the program is installed.
+        work: the job's coroutine. Its package counts as application code, even if it is installed.
     """
 
-    here: ContextVar["TaskScope"] = ContextVar("politics_begun")
+    current: ContextVar["TaskScope"] = ContextVar("politics_task_scope")
 
     def __init__(self, work: Coroutine[Any, Any, object]) -> None:
-        frame = getattr(work, "cr_frame", None)  # some coroutines are made in C
+        frame = getattr(work, "cr_frame", None)  # coroutines implemented in C have no frame
         self._package = package_of(frame) if frame else ""
         self._tasks = set[asyncio.Task[Any]]()
         self.threads = ThreadPoolExecutor(thread_name_prefix="asyncio")
-        """The default executor of this work."""
+        """The default executor for this job."""
         self.over = False
-        """Whether the work has ended. What libraries have begun for it may go on."""
+        """Whether the job has ended. Tasks that libraries started for it may still be running."""
 
     def add(self, task: asyncio.Task[Any], frame: FrameType | None) -> None:
-        """Take note of a task, if code of the program has made it. `frame` is where it was made."""
+        """Track a task if application code created it. `frame` is where it was created."""
         while frame and package_of(frame) in _TASK_WRAPPER_PACKAGES:
             frame = frame.f_back
         if self.over or not frame or (_is_library_frame(frame) and package_of(frame) != self._package):
@@ -110,25 +105,23 @@ class TaskScope:
         task.add_done_callback(self._tasks.discard)
 
     async def stay_with(self, work: Coroutine[Any, Any, object]) -> None:
-        """Await the work, and then the tasks that it has left running."""
+        """Await the job, and then its leftover tasks."""
         await work
         while self._tasks:
             await asyncio.wait(self._tasks)
 
     async def end_with(self, work: Coroutine[Any, Any, T]) -> T:
-        """Await the work, and cancel the tasks that it has left running."""
-        self.here.set(self)
+        """Await the job, and then cancel its leftover tasks."""
+        self.current.set(self)
         try:
             return await work
         finally:
-            while left := tuple(self._tasks):  # what is cancelled may begin something else
-                for task in left:
+            while leftover := tuple(self._tasks):  # a cancelled task may start another
+                for task in leftover:
                     task.cancel()
-                for outcome in await asyncio.gather(*left, return_exceptions=True):
+                for outcome in await asyncio.gather(*leftover, return_exceptions=True):
                     if isinstance(outcome, Exception):
-                        log.error(
-                            "a task that the work has left running failed when it was cancelled", exc_info=outcome
-                        )
+                        log.error("a leftover task failed during cancellation", exc_info=outcome)
             self.over = True
 
 
@@ -140,41 +133,41 @@ def _is_library_frame(frame: FrameType) -> bool:
 
 @functools.cache
 def _is_installed(file: str, module: str) -> bool:
-    """Return whether a module is in a folder into which a package manager installs, whatever that is called."""
+    """Return whether a module is in a directory that a package manager installs into."""
     depth = module.count(".") + file.endswith("__init__.py")
     return any(Path(*Path(file).parts[: -1 - depth]).glob("*.dist-info"))
 
 
 def _make_task(loop: asyncio.AbstractEventLoop, work: Any, **options: Any) -> asyncio.Task[Any]:
     task = asyncio.Task(work, loop=loop, **options)
-    if begun := TaskScope.here.get(None):
-        begun.add(task, sys._getframe(1))
+    if scope := TaskScope.current.get(None):
+        scope.add(task, sys._getframe(1))
     return task
 
 
 class _ScopedExecutor(ThreadPoolExecutor):
-    """The default executor of a loop. Calls of a slot or tick get threads that end with it."""
+    """The loop's default executor. Calls from a job go to the threads of its `TaskScope`."""
 
     def submit(self, call: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
-        begun = TaskScope.here.get(None)
-        if begun and not begun.over:
-            return begun.threads.submit(call, *args, **options)
+        scope = TaskScope.current.get(None)
+        if scope and not scope.over:
+            return scope.threads.submit(call, *args, **options)
         return super().submit(call, *args, **options)
 
 
 _loops_lock = threading.Lock()
 _loops = list["SharedLoop"]()
-"""The event loop of this process, if there is one."""
+"""Holds the process's event loop, if there is one."""
 
 
 def event_loop_for(run: Run) -> "SharedLoop":
-    """Return the event loop that a run uses, which is made when it is first asked for."""
+    """Return the run's event loop, creating it on first use."""
     with _loops_lock:
         if not isinstance(run.loop, SharedLoop):
             test = current_fake_machine() if run.rehearsed else None
             if not test and _loops and not _loops[0].thread.is_alive():  # this is a forked child
                 _loops.clear()
-            # In a rehearsal each worker stands for a process of its own.
+            # Under `politics.testing`, each worker simulates a separate process.
             run.loop = _loops[0] if _loops and not test else SharedLoop(test)
             if not test:
                 _loops[:] = [run.loop]
@@ -183,97 +176,97 @@ def event_loop_for(run: Run) -> "SharedLoop":
 
 
 class SharedLoop:
-    """An event loop in a thread of its own, for the async work of many threads. So they may share clients and locks.
+    """An event loop on a dedicated thread. Jobs from many threads run in it, so they can share clients and locks.
 
     Args:
-        test: decides when it runs; None: nobody does.
+        test: the fake machine that schedules the loop in a test, or None.
     """
 
     def __init__(self, test: FakeMachine | None) -> None:
         self.users = set[Run]()
-        """The runs that may still use it."""
+        """The runs that may still use the loop."""
         self._loop = test.event_loop() if test else asyncio.new_event_loop()
-        self._over, self._tasks = False, dict[asyncio.Task[Any], Run]()
+        self._closing, self._tasks = False, dict[asyncio.Task[Any], Run]()
         make = test.thread if test else lambda work, name: threading.Thread(target=work, name=name, daemon=True)
         self.thread = make(self._run, "politics-loop")
-        self._begun, self._failure = threading.Event(), ""
+        self._started, self._failure = threading.Event(), ""
         self.thread.start()
 
     def _run(self) -> None:
         try:
             self._run_loop()
         except RuntimeError as exc:
-            if self._begun.is_set():
-                if not main_thread_ended(exc):  # Python 3.12 refuses the thread that would end the executor
+            if self._started.is_set():
+                if not main_thread_ended(exc):  # Python 3.12 cannot start the executor's shutdown thread
                     raise
-            else:  # greenlets share one thread, and another loop runs there
+            else:  # greenlets share a thread, which already runs another loop
                 self._failure = str(exc)
-                self._begun.set()
+                self._started.set()
 
     def _run_loop(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
             loop = runner.get_loop()
-            asyncio.set_event_loop(loop)  # some libraries ask for it outside of a coroutine
+            asyncio.set_event_loop(loop)  # some libraries look it up outside of a coroutine
             loop.set_task_factory(_make_task)
             loop.set_default_executor(_ScopedExecutor(thread_name_prefix="asyncio"))
-            loop.call_soon(self._begun.set)
-            while not self._over:
-                # Work that raises one of these two ends the loop as well. `wait` passes it on, and other work goes on.
+            loop.call_soon(self._started.set)
+            while not self._closing:
+                # These two exceptions also stop the loop. `wait` re-raises them, and other jobs continue.
                 with contextlib.suppress(SystemExit, KeyboardInterrupt):
                     loop.run_forever()
 
     def leave(self, run: Run) -> None:
-        """Cancel the work of a run. After the last run, cancel all, close async generators, and end the loop."""
+        """Cancel a run's jobs. After the last run, also cancel all tasks, close async generators and stop the loop."""
         with _loops_lock:
             self.users.discard(run)
-            self._over = not self.users
-            if self._over and self in _loops:
+            self._closing = not self.users
+            if self._closing and self in _loops:
                 _loops.clear()
-        with contextlib.suppress(RuntimeError):  # it was closed before
+        with contextlib.suppress(RuntimeError):  # the loop is already closed
             self._loop.call_soon_threadsafe(self._cancel, run)
 
     def _cancel(self, run: Run) -> None:
         for task, user in self._tasks.items():
             if user is run:
                 task.cancel()
-        if self._over:
+        if self._closing:
             self._loop.stop()
 
     def join(self) -> None:
-        """Wait for the end of the loop after the last run, but not for ever: a task may ignore that it is cancelled."""
-        if self._over:
+        """Wait for the loop to close after the last run. The wait is bounded, because a task may ignore cancellation."""
+        if self._closing:
             join_thread(self.thread, CLOSE_TIMEOUT_SECONDS)
             if self.thread.is_alive():
-                log.warning("a task in the event loop ignores that it is cancelled, and goes on until the process ends")
+                log.warning("a task in the event loop ignores cancellation, and will run until the process exits")
 
     def wait(self, work: Coroutine[Any, Any, T], label: str) -> T:
-        """Run a coroutine, which logs call `label`, in the loop, and return what it returns.
+        """Run a coroutine in the loop and return its result. `label` identifies it in logs.
 
         Raises:
             RuntimeError: the loop cannot run.
         """
-        SystemClock().wait(self._begun, math.inf)
+        SystemClock().wait(self._started, math.inf)
         if self._failure:
             work.close()
-            hint = "under gevent and eventlet, write `def` and not `async def`, or use announce=False"
-            raise RuntimeError(f"{self._failure}: {hint}")
-        future = asyncio.run_coroutine_threadsafe(self._do(work, label, current_run()), self._loop)
-        ended, moves, clock = threading.Event(), threading.Event(), SystemClock()
+            hint = "Under gevent and eventlet, use `def` instead of `async def`, or pass announce=False"
+            raise RuntimeError(f"{self._failure}. {hint}")
+        future = asyncio.run_coroutine_threadsafe(self._run_job(work, label, current_run()), self._loop)
+        ended, responsive, clock = threading.Event(), threading.Event(), SystemClock()
         future.add_done_callback(lambda _: ended.set())
         if not clock.wait(ended, BLOCKED_LOOP_SECONDS):
-            with contextlib.suppress(RuntimeError):  # it was closed just now
-                self._loop.call_soon_threadsafe(moves.set)
-            if not clock.wait(moves, BLOCKED_LOOP_SECONDS):
-                log.warning("%s waits, since async work blocks the event loop%s", label, self._place())
+            with contextlib.suppress(RuntimeError):  # the loop has just closed
+                self._loop.call_soon_threadsafe(responsive.set)
+            if not clock.wait(responsive, BLOCKED_LOOP_SECONDS):
+                log.warning("%s is waiting because async code blocks the event loop%s", label, self._blocking_line())
             clock.wait(ended, math.inf)
         try:
             return future.result()
         except RuntimeError as exc:
-            if "loop" in str(exc):  # so say asyncio, its locks, and clients
+            if "loop" in str(exc):  # asyncio, its locks and clients all mention the loop
                 exc.add_note(WRONG_LOOP_HINT)
             raise
 
-    async def _do(self, work: Coroutine[Any, Any, T], label: str, run: Run) -> T:
+    async def _run_job(self, work: Coroutine[Any, Any, T], label: str, run: Run) -> T:
         task = asyncio.current_task()
         assert task is not None
         self._tasks[task] = run
@@ -283,18 +276,18 @@ class SharedLoop:
         finally:
             del self._tasks[task]
 
-    def _place(self) -> str:
-        """Return which line blocks the loop, and what to do about it, for the log."""
+    def _blocking_line(self) -> str:
+        """Return a log message suffix with the line that blocks the loop, and how to fix it."""
         frame = frame_of(self.thread.ident)
         while frame and (_is_library_frame(frame) or package_of(frame) in sys.stdlib_module_names):
             frame = frame.f_back
         where = f" in {frame.f_code.co_filename}, line {frame.f_lineno}" if frame else ""
-        return f"{where}: call what takes long with `await asyncio.to_thread(...)`"
+        return f"{where}; run blocking calls with `await asyncio.to_thread(...)`"
 
 
 async def _in_parent(work: Coroutine[Any, Any, T], label: str) -> T:
-    """Await the work. If it has forked and returns in the child process, too, that ends here."""
-    with exit_forked_children("async work", label):
+    """Await the job, and exit any child process that it forks when the child returns from it."""
+    with exit_forked_children("async job", label):
         return await work
 
 
@@ -302,34 +295,34 @@ close_stale_django_connections_async = django.schedule_cleanup
 
 
 async def _cancel_when_lost(works: Sequence[Coroutine[Any, Any, object]], term: WorkTerm) -> object:
-    """Await the last of these, which awaits the one before."""
+    """Await the last coroutine, which awaits the earlier ones. Cancel it when `term.lost` is set."""
     loop, task = asyncio.get_running_loop(), asyncio.ensure_future(_in_parent(works[-1], term.label))
     timer = loop.call_soon(lambda: None)
 
-    def look() -> None:
+    def check_lost() -> None:
         nonlocal timer
         timer.cancel()
         if term.lost.is_set():
             unsubscribe()
             task.cancel()
         else:
-            timer = loop.call_later(term.remaining(), look)
+            timer = loop.call_later(term.remaining(), check_lost)
 
-    def look_soon() -> None:
-        with contextlib.suppress(RuntimeError):  # the loop was closed just now
-            loop.call_soon_threadsafe(look)
+    def schedule_check() -> None:
+        with contextlib.suppress(RuntimeError):  # the loop has just closed
+            loop.call_soon_threadsafe(check_lost)
 
-    unsubscribe = term.lost.subscribe(look_soon)
-    look()
+    unsubscribe = term.lost.subscribe(schedule_check)
+    check_lost()
     try:
         return await task
     except asyncio.CancelledError:
         if task.done() and not task.cancelled():
-            raise  # the work has called sys.exit, which ends the loop, and with it this wait
+            raise  # the job called sys.exit, which stops the loop and cancels this wait
         term.check()
         raise RuntimeError("the work was cancelled, and not because leadership was lost") from None
     finally:
         unsubscribe()
         timer.cancel()
-        for each in works:  # if they have not begun, Python would complain that nobody has awaited them
-            each.close()
+        for coroutine in works:  # avoids a "never awaited" warning if they have not started
+            coroutine.close()

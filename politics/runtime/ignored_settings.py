@@ -25,13 +25,13 @@ def warn_ignored(worker: object, name: str, reason: str) -> None:
     log_warning(f"{type(worker).__name__}.{name} is ignored: {reason}. If it is your own attribute, rename it _{name}")
 
 
-def warn_of_shadowed_settings(kind: type, base: type, names: Iterable[str]) -> None:
+def warn_of_shadowed_settings(cls: type, base: type, names: Iterable[str]) -> None:
     """Warn about settings on a mixin that comes after `base` in the MRO, where the defaults of `base` hide them."""
     for name in names:
-        owners = [part for part in kind.__mro__ if name in vars(part)]
+        owners = [owner for owner in cls.__mro__ if name in vars(owner)]
         if owners and owners[0] in base.__mro__:
-            for mixin in (part for part in owners if part not in base.__mro__):
-                advice = f"list {mixin.__name__} before {base.__name__} in the bases of {kind.__name__}"
+            for mixin in (owner for owner in owners if owner not in base.__mro__):
+                advice = f"list {mixin.__name__} before {base.__name__} in the bases of {cls.__name__}"
                 log_warning(f"{mixin.__name__}.{name} is ignored: {advice}")
 
 
@@ -49,6 +49,6 @@ def snapshot(worker: object, names: Iterable[str]) -> dict[str, object]:
 
 
 def _fingerprint(value: object) -> object:
-    if isinstance(value, list | tuple) and all(isinstance(each, str) for each in value):
+    if isinstance(value, list | tuple) and all(isinstance(item, str) for item in value):
         return tuple(value)
     return value if isinstance(value, str | int | float | timedelta | None) else id(value)

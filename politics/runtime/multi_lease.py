@@ -1,4 +1,4 @@
-"""Many leases in one process: one thread looks at all of them, and the work under each has a thread of its own."""
+"""`MultiLeaseRun`: many leases in one process. One thread polls them all, and each job has its own thread."""
 
 import collections
 import functools
@@ -19,9 +19,9 @@ log = logging.getLogger("politics")
 
 
 class LeaseWatch:
-    """What this process knows of one of many leases.
+    """This process's state for one of many leases.
 
-    The pool's thread uses it while the lease is not held here, and the thread of the work while it is.
+    The polling thread owns it while the lease is not held here, and the job's thread owns it while it is.
     """
 
     def __init__(self, name: str, register: Register, policy: LeasePolicy, clock: Clock, on_event: OnEvent) -> None:
@@ -29,52 +29,51 @@ class LeaseWatch:
         self._make_candidate = functools.partial(Candidate, register, name, policy, clock=clock, on_event=on_event)
         self.candidate = self._make_candidate()
         self.lead: LeaseTerm | None = None
-        """The lease's term, while it is held here."""
+        """The term, while this process holds the lease."""
         self.changed = True
-        """Whether to look now, since its cell is not what was seen last."""
+        """Whether the record has changed since it was last read."""
         self.abandoned = False
-        """Whether work still runs here that did not return in time, so that its lease was given up."""
+        """Whether a job is still running here although its lease was released."""
         self.pause_until = 0.0
-        """Until when the lease is left to other processes, in seconds on the clock."""
+        """Until when the lease is left to other processes, on the candidate's clock."""
         self.bad_record = LogThrottle(log, clock)
-        """Its `trouble` is why the record cannot be read; None if it can."""
+        """Tracks why the record is unreadable, if it is."""
 
     def before_poll(self) -> None:
-        """Do what is to be done before each question for the versions of all cells."""
+        """Hook that is called before each poll."""
 
     def mark_abandoned(self) -> None:
-        """Note that the lease was given up although the work runs on, and watch who has it next."""
+        """Note that the lease was released while its job is still running, and resume watching it."""
         self.lead, self.abandoned, self.changed = None, True, True
         self.candidate = self._make_candidate()
 
     def end(self) -> None:
-        """Note that the work has ended, and that the lease is not held here any more."""
+        """Note that the job has returned and the lease has been released."""
         self.lead, self.abandoned, self.changed = None, False, True
 
 
 W = TypeVar("W", bound=LeaseWatch)
 
 RESIGN_BACKOFF_SECONDS = 1.0
-"""Seconds for which a store that did not answer is not told of other leases that end."""
+"""After a release fails, other leases in the same store are dropped without a request for this long."""
 
 
 class PolledStore(Generic[W]):
-    """A store, or one server of several, and the leases that it keeps."""
+    """A store, or one of its servers, and the leases that it holds."""
 
-    def __init__(self, register: Register, watches: list[W], clock: Clock, silence: OutageTracker) -> None:
-        self.register, self.watches, self.silence = register, watches, silence
+    def __init__(self, register: Register, watches: list[W], clock: Clock, outage: OutageTracker) -> None:
+        self.register, self.watches, self.outage = register, watches, outage
         self.next_poll_at = 0.0
-        """When to ask for the versions of all cells, on the clock."""
-        self._clock, self._leaving, self._silent_until = clock, threading.Lock(), 0.0
+        """When to poll next, on the run's clock."""
+        self._clock, self._resign_lock, self._unreachable_until = clock, threading.Lock(), 0.0
 
     def poll_versions(self) -> bool:
-        """Find out in one question which cells have changed; return whether the store was asked.
+        """Find the changed records with one request. Return whether there was anything to poll.
 
-        A version that cannot be compared any more, as after a new connection to memcached, counts as a change. Then the
-        record is read.
+        A version that is no longer comparable, e.g. after a reconnect to memcached, counts as a change.
 
         Raises:
-            StoreUnavailable: it did not answer.
+            StoreUnavailable: the store is unreachable.
         """
         waiting = [watch for watch in self.watches if not watch.lead]
         for watch in waiting:
@@ -84,33 +83,31 @@ class PolledStore(Generic[W]):
             watch.changed |= version != watch.candidate.view.version
         return bool(waiting)
 
-    def resign(self, lead: LeaseTerm) -> None:
-        """Hand a lease over. If the store did not answer for another one just now, do not ask it again.
+    def resign(self, lease: LeaseTerm) -> None:
+        """Release a lease, or let it expire if the store has just been unreachable.
 
-        Otherwise the end of hundreds of leases would wait for the store hundreds of times. Other processes get these
-        leases when they run out.
+        Otherwise, releasing hundreds of leases would wait for hundreds of timeouts.
         """
-        with self._leaving:
-            if not lead.resign(silent=self._clock.now() < self._silent_until):
-                self._silent_until = self._clock.now() + RESIGN_BACKOFF_SECONDS
+        with self._resign_lock:
+            if not lease.resign(silent=self._clock.now() < self._unreachable_until):
+                self._unreachable_until = self._clock.now() + RESIGN_BACKOFF_SECONDS
 
 
 class MultiLeaseRun(Run, Generic[W]):
-    """A run that may hold many leases at once. It has no campaign for each: one question shows which have changed.
+    """A run that may hold many leases. Instead of a campaign for each, one request shows which have changed.
 
-    A subclass implements `_poll_leases`, `_seconds_until_next` and
-    (`_serve`).
+    A subclass implements `_poll_leases`, `_seconds_until_next` and `_serve`.
 
     Args:
-        group: what the leases have in common, for logs.
+        group: the run's name in logs.
         watches: the leases.
-        register: keeps them.
-        policy: the timings of the leases.
-        every: seconds between two questions for the versions of all cells.
-        grace: seconds that the work may take to return once it is asked to stop.
-        clock: of the candidates.
+        register: the store that holds them.
+        policy: the lease timings.
+        poll_interval: seconds between polls.
+        grace: seconds that a job may take to return after it is asked to stop.
+        clock: the candidates' clock.
         on_event: called with each event.
-        rng: returns a random number, at least 0 and less than 1, for the jitter of retries.
+        rng: returns a random number in [0, 1), for retry jitter.
     """
 
     rehearsed = True
@@ -131,20 +128,22 @@ class MultiLeaseRun(Run, Generic[W]):
         super().__init__(group, grace, clock)
         self._policy, self._poll_interval = policy, poll_interval
         self._on_event, self._rng = on_event, rng
-        kept: dict[int, tuple[Register, list[W]]] = {}  # by `id`: a custom register may be unhashable
+        by_server: dict[int, tuple[Register, list[W]]] = {}  # by `id`: a custom register may be unhashable
         for watch in watches:
-            keeper = register.shard(watch.name)
-            kept.setdefault(id(keeper), (keeper, []))[1].append(watch)
+            server = register.shard(watch.name)
+            by_server.setdefault(id(server), (server, []))[1].append(watch)
         self._stores = [
-            PolledStore(keeper, kept_there, clock, self._new_silence([watch.name for watch in kept_there]))
-            for keeper, kept_there in kept.values()
+            PolledStore(
+                server, server_watches, clock, self._new_outage_tracker([watch.name for watch in server_watches])
+            )
+            for server, server_watches in by_server.values()
         ]
         self._store_of = {watch.name: store for store in self._stores for watch in store.watches}
         self._watches = [watch for store in self._stores for watch in store.watches]
         self._ended: collections.deque[Callable[[], None]] = collections.deque()
-        """What to call on the pool's own thread: `end` or `mark_abandoned` of a watch."""
+        """Calls of a watch's `end` or `mark_abandoned`, queued for the polling thread."""
 
-    def _new_silence(self, leases: Collection[str]) -> OutageTracker:
+    def _new_outage_tracker(self, leases: Collection[str]) -> OutageTracker:
         return OutageTracker(
             log,
             self.group,
@@ -156,77 +155,77 @@ class MultiLeaseRun(Run, Generic[W]):
             leases=leases,
         )
 
-    def _resign(self, lead: LeaseTerm) -> None:
-        self._store_of[lead.name].resign(lead)
+    def _resign(self, lease: LeaseTerm) -> None:
+        self._store_of[lease.name].resign(lease)
 
-    # What follows is called on the pool's own thread.
+    # Called on the polling thread.
 
     def _log_start(self) -> None:
-        """Say what there is, before the first look."""
+        """Log a summary before the first poll."""
 
     def _poll_leases(self, store: PolledStore[W]) -> None:
-        """Look at the leases of a store that are worth it, and take those that are ours to take.
+        """Read the leases in a store that need attention, and take those that this process should have.
 
         Raises:
-            StoreUnavailable: it did not answer.
+            StoreUnavailable: the store is unreachable.
         """
         raise NotImplementedError
 
     def _seconds_until_next(self, store: PolledStore[W]) -> float:
-        """Return the seconds until there is something to do at a store."""
+        """Return the seconds until the store needs attention again."""
         raise NotImplementedError
 
     def _main(self) -> None:
         self._log_start()
         while not self._stop.is_set():
-            self._clock.wait(self._wake, min(map(self._attend, self._stores)))
+            self._clock.wait(self._wake, min(map(self._visit, self._stores)))
             self._wake.clear()
 
     def _reap_finished(self) -> int:
-        """Take note of the work that has ended; return how much still runs."""
+        """Process the jobs that have ended, and return how many are still running."""
         while self._ended:
             self._ended.popleft()()
         return len(self._held)
 
-    def _attend(self, store: PolledStore[W]) -> float:
-        """Do what there is to do at a store; return the seconds until there is more."""
+    def _visit(self, store: PolledStore[W]) -> float:
+        """Poll a store if that is due, and act on the changes. Return the seconds until the next visit."""
         try:
             now, asked = self._clock.now(), False
-            if glances := now >= store.next_poll_at:
+            if poll_due := now >= store.next_poll_at:
                 asked = store.poll_versions()
                 store.next_poll_at = now + self._poll_interval
-            if glances or not store.silence.failures:
+            if poll_due or not store.outage.failures:
                 self._poll_leases(store)
-            if asked:  # only now, after we may have written: a full disk can still be read
-                store.silence.ends()
+            if asked:  # only after any writes, because a store with a full disk can still be read
+                store.outage.ends()
         except StoreUnavailable as exc:
-            store.next_poll_at = self._clock.now() + store.silence.goes_on(exc)
+            store.next_poll_at = self._clock.now() + store.outage.goes_on(exc)
         return self._seconds_until_next(store)
 
     def _attempt(self, watch: W, plan: Plan) -> LeaseTerm | None:
-        """Look at a lease, and take it if the plan says so; return its term then. Log a record that cannot be read.
+        """Read a lease and take it if `plan` agrees. Return the term, or None. An unreadable record is logged.
 
         Raises:
-            StoreUnavailable: the store did not answer.
+            StoreUnavailable: the store is unreachable.
         """
-        lead = None
+        lease = None
         try:
-            lead = watch.candidate.attempt(plan)
+            lease = watch.candidate.attempt(plan)
             watch.bad_record.over()
         except BadRecord as exc:
             if watch.bad_record.due(str(exc)):
-                log.error("%s: its work cannot be run: %s", watch.name, exc)
+                log.error("%s: cannot run the job: %s", watch.name, exc)
         watch.changed = False
-        return lead
+        return lease
 
-    def _take(self, watch: W, lead: LeaseTerm) -> None:
-        """Begin the work under a lease that we have now, in a thread of its own."""
-        watch.lead = lead
-        self._held.add(lead)
-        self._add_thread(functools.partial(self._serve, watch, lead), f"politics-{watch.name}")
+    def _take(self, watch: W, lease: LeaseTerm) -> None:
+        """Start the job for a newly acquired lease on its own thread."""
+        watch.lead = lease
+        self._held.add(lease)
+        self._add_thread(functools.partial(self._serve, watch, lease), f"politics-{watch.name}")
 
-    # What follows is called on the threads of the work.
+    # Called on a job's thread.
 
-    def _serve(self, watch: W, lead: LeaseTerm) -> None:
-        """Do the work under a lease, hand it over, and put the `end` of the watch into `_ended`."""
+    def _serve(self, watch: W, lease: LeaseTerm) -> None:
+        """Run the job, release the lease, and append the watch's `end` to `_ended`."""
         raise NotImplementedError

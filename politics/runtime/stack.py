@@ -1,4 +1,4 @@
-"""Where a thread stands."""
+"""Stack inspection, for diagnostics such as "the job is stuck at this line"."""
 
 import gc
 import itertools
@@ -10,12 +10,12 @@ _frames_lock = threading.Lock()
 
 
 def package_of(frame: FrameType) -> str:
-    """Return the name of the package whose code runs in this frame; `__main__` for that of a script."""
+    """Return the top-level package whose code runs in this frame; `__main__` for a script."""
     return str(frame.f_globals.get("__name__", "")).partition(".")[0]
 
 
 def _callers() -> list[str]:
-    """Return the packages that have called us, the last one first, beginning with the first that is not ours."""
+    """Return the package of each calling frame, innermost first, starting at the first one outside `politics`."""
     packages, frame = list[str](), sys._getframe()
     while frame := frame.f_back:  # type: ignore[assignment]  # it ends with None
         packages.append(package_of(frame))
@@ -23,26 +23,26 @@ def _callers() -> list[str]:
 
 
 def is_called_by_script() -> bool:
-    """Return whether the code that has called us is in the file that Python was started with."""
+    """Return whether our caller is the script that Python was started with."""
     return _callers()[:1] == ["__main__"]
 
 
 def is_imported_by_cli() -> bool:
-    """Return whether the code that has called us is in a file that a command of ours imports at this moment."""
+    """Return whether our caller is a module that the `politics` command is currently importing."""
     packages = _callers()
     return "politics" in packages and "importlib" in packages[: packages.index("politics")]
 
 
 def frame_of(thread: int | None) -> FrameType | None:
-    """Return the frame that runs in a thread, by its `threading.get_ident()`; None if it has none.
+    """Return the current frame of a thread, given its `threading.get_ident()`, or None.
 
-    Python before 3.11.9 stops for ever, with all its threads, if it collects garbage while it lists the frames.
+    Garbage collection is paused, because before Python 3.11.9 a collection during this call deadlocks the interpreter.
     """
     with _frames_lock:
-        collects = gc.isenabled()
+        gc_was_enabled = gc.isenabled()
         gc.disable()
         try:
             return sys._current_frames().get(thread or 0)
         finally:
-            if collects:
+            if gc_was_enabled:
                 gc.enable()

@@ -1,16 +1,16 @@
-"""Work that takes longer than it should: who says so, and who takes its lease away.
+"""Watches for jobs that run too long.
 
-Python cannot end a thread. So there are steps:
+Python cannot kill a thread, so the watchdog escalates:
 
-1. When the next slot or tick comes due while work still runs, the log says so, and where the work stands. It says it
-   again and again, after pauses that double.
-2. When the `time_limit` of the work is over, `term.lost` is set. This cancels async work.
-3. When the work has not returned in its `grace` either, its lease is handed over.
+1. When the next iteration is due and the job is still running, it logs a warning with the job's current line. The
+   warning repeats at doubling intervals.
+2. At the `time_limit`, it sets `term.lost`, which also cancels an async job.
+3. If the job has still not returned after `grace`, it releases the lease.
 
-**Work that was ended by its time limit has failed**, and `on_error` says what the slot or tick counts as. By default it
-is done. Otherwise a job that hangs each time would go through all machines, and stop them one after the other.
+A job that hits its time limit has failed, and `on_error` applies. By default the iteration counts as done, because a
+job that always hangs would otherwise take down every host in turn.
 
-Whoever is first, the thread of the work or the one that watches it, says how the work has ended.
+The job's thread and the watchdog race to report the outcome, and only the first one does.
 """
 
 import enum
@@ -30,40 +30,40 @@ from politics.runtime.stack import frame_of, package_of
 from politics.runtime.validation import trim_traceback
 
 TIME_LIMIT_EXCEEDED = "its time limit is over"
-"""The reason of a term whose work has taken too long."""
+"""The `reason` of a term whose job ran too long. It appears in events, so it is API."""
 MIN_WARNING_INTERVAL_SECONDS = 1.0
-"""The least seconds between the first two warnings."""
+"""The shortest time between the first two warnings."""
 _CALLER_PACKAGES = {"politics", "threading", "asyncio", "concurrent", "contextlib", "functools"}
-"""Packages whose functions call the work."""
+"""Packages whose frames lie between a thread's entry point and the job."""
 
 
 class TimeLimitExceeded(Exception):
-    """The time limit of the work is over, and so it has failed."""
+    """Raised when a job fails because of its time limit."""
 
 
 class WorkAbandoned(Exception):
-    """The work has returned after its lease was handed over. How it ended counts no more, and was reported before."""
+    """Raised when a job returns after its lease was released. Its outcome has already been reported."""
 
 
 class Step(enum.Enum):
-    """What is done about work that still runs: see above."""
+    """The escalation steps in the module docstring."""
 
     WARN = enum.auto()
     STOP = enum.auto()
     GIVE_UP = enum.auto()
 
 
-def steps(begun: float, *, due: float, limit: float, grace: float) -> Iterator[tuple[float, Step]]:
-    """Yield what to do about work that still runs, and when. Pure.
+def steps(started_at: float, *, due: float, limit: float, grace: float) -> Iterator[tuple[float, Step]]:
+    """Yield the time and kind of each escalation step for a job that keeps running. Pure.
 
     Args:
-        begun: when it began.
-        due: when the first warning is due; infinite: there is none.
-        limit: seconds that it may take; may be infinite.
-        grace: seconds that it may take to return after that.
+        started_at: when the job started.
+        due: the time of the first warning; may be infinite.
+        limit: the time limit in seconds; may be infinite.
+        grace: seconds that the job may take to return after the limit.
     """
-    ends = [(begun + limit, Step.STOP), (begun + limit + grace, Step.GIVE_UP)]
-    pause = max(MIN_WARNING_INTERVAL_SECONDS, due - begun)
+    ends = [(started_at + limit, Step.STOP), (started_at + limit + grace, Step.GIVE_UP)]
+    pause = max(MIN_WARNING_INTERVAL_SECONDS, due - started_at)
     while True:
         while ends and ends[0][0] <= due:
             yield ends.pop(0)
@@ -72,7 +72,7 @@ def steps(begun: float, *, due: float, limit: float, grace: float) -> Iterator[t
 
 
 class Stoppable(Protocol):
-    """What the work has while it runs: a `LeaseTerm`, for example."""
+    """The part of a term that the watchdog needs."""
 
     @property
     def lost(self) -> LostEvent: ...
@@ -81,26 +81,25 @@ class Stoppable(Protocol):
 
 
 class WorkDeadline:
-    """Watches one piece of work, which runs within its `with` block.
+    """A context manager that watches one call of a job.
 
-    The block raises `TimeLimitExceeded` if the job fails after its time limit, and `WorkAbandoned`
-    if it
-    has ended after `give_up`.
+    The block raises `TimeLimitExceeded` if the job raises after its time limit, and `WorkAbandoned` if it ends after
+    `give_up` was called.
 
     Args:
-        overseer: calls what follows, in its own thread.
-        lead: `lost` of this is set when the time limit is over.
-        due: seconds after which the next slot or tick comes due; infinite: there is none.
-        limit: seconds that the work may take; None: there is no limit.
-        grace: seconds that it may take to return after that.
-        warn: called with the seconds for which the work has been running, and its `describe_stack`.
-        give_up: called with the same when the work has not returned in its grace. Says how it ended, and hands over.
+        watchdog: the thread that calls `warn` and `give_up`.
+        lease: asked to stop at the time limit.
+        due: seconds until the next iteration is due; may be infinite.
+        limit: the time limit in seconds, or None.
+        grace: seconds that the job may take to return after the limit.
+        warn: called with the elapsed seconds and the result of `describe_stack`.
+        give_up: called with the same arguments after `grace`. It must report the failure and release the lease.
     """
 
     def __init__(
         self,
-        overseer: "WatchdogThread",
-        lead: Stoppable,
+        watchdog: "WatchdogThread",
+        lease: Stoppable,
         *,
         due: float = math.inf,
         limit: float | None,
@@ -108,16 +107,16 @@ class WorkDeadline:
         warn: Callable[[float, str], object] = lambda _seconds, _where: None,
         give_up: Callable[[float, str], object] = lambda _seconds, _where: None,
     ) -> None:
-        self._watchdog, self.lead, self._warn, self._give_up = overseer, lead, warn, give_up
-        self._begun = overseer.clock.now()
+        self._watchdog, self.lease, self._warn, self._give_up = watchdog, lease, warn, give_up
+        self._started_at = watchdog.clock.now()
         ends = math.inf if limit is None else limit
-        self._steps = steps(self._begun, due=self._begun + due, limit=ends, grace=grace)
+        self._steps = steps(self._started_at, due=self._started_at + due, limit=ends, grace=grace)
         self.at, self._step = next(self._steps)
-        """When to do something about the work."""
+        """The time of the next step."""
         self._stopped, self._thread = False, threading.get_ident()
         self.native_thread = threading.get_native_id()
-        self._grace, self._patience = grace, math.inf
-        self._first, self._given_up = threading.Lock(), threading.Event()
+        self._grace, self._give_up_at = grace, math.inf
+        self._outcome_lock, self._given_up = threading.Lock(), threading.Event()
 
     def __enter__(self) -> Self:
         self._watchdog.add(self)
@@ -125,60 +124,60 @@ class WorkDeadline:
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
         self._watchdog.discard(self)
-        if not self._first.acquire(blocking=False):
+        if not self._outcome_lock.acquire(blocking=False):
             self._watchdog.clock.wait(self._given_up, math.inf)
             raise WorkAbandoned from error
         if error and self._stopped:
-            # Async work was cancelled, which shows where it stood.
+            # For an async job, the cancellation's traceback shows where it was.
             error = (isinstance(error, LeadershipLost) and error.__context__) or error
             raise TimeLimitExceeded(TIME_LIMIT_EXCEEDED) from trim_traceback(error)
 
     def where(self) -> str:
-        """Return the `describe_stack` of the work."""
+        """Describe the line that the job is executing."""
         return describe_stack(self._thread)
 
     def attend(self, now: float) -> None:
-        """Do what is due by now. The overseer calls this.
+        """Take the steps that are due. Called by the watchdog.
 
-        If the machine has slept, several steps are due at once. Then one warning is enough, and the work has its grace.
+        After the host was suspended, several may be due together. The job then gets one warning and its full grace.
         """
         while now >= self.at:
             step, (self.at, self._step) = self._step, next(self._steps)
             match step:
                 case Step.WARN if now < self.at:
-                    self._warn(now - self._begun, self.where())
+                    self._warn(now - self._started_at, self.where())
                 case Step.STOP:
-                    self._patience = now + self._grace
-                    if not self.lead.lost.is_set():
+                    self._give_up_at = now + self._grace
+                    if not self.lease.lost.is_set():
                         self._stopped = True
-                        self.lead.ask_to_stop(TIME_LIMIT_EXCEEDED)
-                case Step.GIVE_UP if now < self._patience:
+                        self.lease.ask_to_stop(TIME_LIMIT_EXCEEDED)
+                case Step.GIVE_UP if now < self._give_up_at:
                     self._steps = itertools.chain([(self.at, self._step)], self._steps)
-                    self.at, self._step = self._patience, Step.GIVE_UP
-                case Step.GIVE_UP if self._first.acquire(blocking=False):
+                    self.at, self._step = self._give_up_at, Step.GIVE_UP
+                case Step.GIVE_UP if self._outcome_lock.acquire(blocking=False):
                     try:
-                        self._give_up(now - self._begun, self.where())
+                        self._give_up(now - self._started_at, self.where())
                     finally:
                         self._given_up.set()
 
 
 class WatchdogThread:
-    """Watches all work of a run, in one thread. That starts with the first work that may take too long.
+    """One thread that watches all of a run's jobs. It starts with the first job that has a deadline.
 
     Args:
-        clock: of the run.
-        start: starts a thread that does this.
+        clock: the run's clock.
+        start: runs a function on a new thread.
     """
 
     def __init__(self, clock: Clock, start: Callable[[Callable[[], None]], object]) -> None:
         self.clock, self._start = clock, start
-        self._watches = dict[WorkDeadline, None]()  # each step on a dict is atomic
+        self._watches = dict[WorkDeadline, None]()  # each dict operation is atomic
         self._wake, self._wake_at, self._closed = threading.Event(), math.inf, False
         self._starting = threading.Lock()
         self._started = False
 
     def add(self, watch: WorkDeadline) -> None:
-        """Watch this."""
+        """Start watching a job."""
         self._watches[watch] = None
         if watch.at == math.inf:
             return
@@ -190,26 +189,26 @@ class WatchdogThread:
             self._wake.set()
 
     def discard(self, watch: WorkDeadline) -> None:
-        """Watch this no more."""
+        """Stop watching a job."""
         self._watches.pop(watch, None)
 
-    def where(self, lead: Stoppable) -> str:
-        """Return the `describe_stack` of the work that runs under this; "" if there is none."""
-        return next((watch.where() for watch in tuple(self._watches) if watch.lead is lead), "")
+    def where(self, lease: Stoppable) -> str:
+        """Describe the line that the job under `lease` is executing; empty if there is no such job."""
+        return next((watch.where() for watch in tuple(self._watches) if watch.lease is lease), "")
 
-    def threads(self, lead: Stoppable | None = None) -> set[int]:
-        """Return the native ids of the threads whose work has not returned: all of them, or those under `lead`."""
-        return {watch.native_thread for watch in tuple(self._watches) if lead is None or watch.lead is lead}
+    def threads(self, lease: Stoppable | None = None) -> set[int]:
+        """Return the native ids of the threads whose job has not returned: all, or those under `lease`."""
+        return {watch.native_thread for watch in tuple(self._watches) if lease is None or watch.lease is lease}
 
     def close(self) -> None:
-        """End the thread."""
+        """Stop the thread."""
         self._closed = True
         self._wake.set()
 
     def _run(self) -> None:
         while not self._closed:
             self._wake.clear()
-            self._wake_at = math.inf  # so that whatever is added from now on wakes us
+            self._wake_at = math.inf  # so that any watch added from now on wakes this thread
             now = self.clock.now()
             for watch in tuple(self._watches):
                 watch.attend(now)
@@ -218,39 +217,38 @@ class WatchdogThread:
 
 
 awaited_coroutines = dict[int, Any]()
-"""The coroutines of async work, by the threads that wait for them."""
+"""Thread id -> the coroutine of the async job that the thread is waiting for."""
 
 
 def describe_stack(thread: int) -> str:
-    """Say where the program's own code stands in a thread: `. It is at fetch.py:31 in perform: line.recv(1)`, or "".
+    """Return a log message suffix with the application's current line in a thread, or an empty string.
 
-    Args:
-        thread: its `threading.get_ident()`.
+    For example: `. It is at fetch.py:31 in perform: line.recv(1)`. `thread` is a `threading.get_ident()`.
     """
     frames = list(_frames_of(awaited_coroutines[thread])) if thread in awaited_coroutines else _frames_in(thread)
     if not frames:
         return ""
-    first = next((frame for frame in frames if not _is_library(frame)), frames[0])  # Celery may call the program, say
-    own = functools.partial(_is_same_application, first.f_code.co_filename)
-    frame = next(frame for frame in reversed(frames) if own(frame.f_code.co_filename))
+    first = next((frame for frame in frames if not _is_library(frame)), frames[0])  # skips e.g. Celery's frames
+    is_application = functools.partial(_is_same_application, first.f_code.co_filename)
+    frame = next(frame for frame in reversed(frames) if is_application(frame.f_code.co_filename))
     (line,) = traceback.StackSummary.extract([(frame, frame.f_lineno)])
     return f". It is at {os.path.basename(line.filename)}:{line.lineno} in {line.name}: {line.line}".removesuffix(": ")
 
 
 def _frames_of(coroutine: Any) -> Iterator[FrameType]:
-    """Yield the frames of a coroutine that waits, and of what it waits for."""
+    """Yield the frames of a suspended coroutine and of everything that it awaits."""
     while frame := getattr(coroutine, "cr_frame", None):
         yield frame
         coroutine = coroutine.cr_await
 
 
 def _frames_in(thread: int) -> list[FrameType]:
-    """Return the frames of the work in a thread; none if it is a greenlet of gevent, say."""
+    """Return the frames of the job on a thread. A greenlet has none."""
     last = frame_of(thread)
     frames = [frame for frame, _ in traceback.walk_stack(last)][::-1] if last else []
-    ours = next((place for place, frame in enumerate(frames) if package_of(frame) == "politics"), 0)
-    # A library that traces threads may call ours.
-    return list(itertools.dropwhile(lambda frame: package_of(frame) in _CALLER_PACKAGES, frames[ours:]))
+    start = next((index for index, frame in enumerate(frames) if package_of(frame) == "politics"), 0)
+    # Frames above start may belong to a tracing library.
+    return list(itertools.dropwhile(lambda frame: package_of(frame) in _CALLER_PACKAGES, frames[start:]))
 
 
 def _is_library(frame: FrameType) -> bool:
@@ -259,7 +257,7 @@ def _is_library(frame: FrameType) -> bool:
 
 
 def _is_same_application(first: str, other: str) -> bool:
-    """Return whether a file belongs to the same program as the first one, and not to a library that it uses."""
+    """Return whether the file `other` belongs to the same application as `first`, rather than to a library."""
     installed = ("site-packages" in first, "dist-packages" in first)
-    beside = other.startswith(os.path.join(os.path.dirname(first), "")) and os.path.isabs(first)
-    return other == first or (beside and installed == ("site-packages" in other, "dist-packages" in other))
+    same_directory = other.startswith(os.path.join(os.path.dirname(first), "")) and os.path.isabs(first)
+    return other == first or (same_directory and installed == ("site-packages" in other, "dist-packages" in other))

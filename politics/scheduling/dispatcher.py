@@ -1,4 +1,4 @@
-"""One run of a scheduler: one thread looks at the leases of all jobs, and each job that runs has its own thread."""
+"""`Dispatcher`: the run of a `Scheduler`. One thread polls every job's lease, and each running job has a thread."""
 
 import functools
 import logging
@@ -28,19 +28,19 @@ from politics.worker.term import Term
 log = logging.getLogger("politics")
 
 MAX_RETRY_PAUSE_SECONDS = 60.0
-"""The most seconds for which a process leaves a job to the others after the job has failed in it."""
+"""The longest time that a process leaves a job to others after the job failed in it."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScheduledJob:
-    """Work, and when it is run.
+    """A job and its schedule.
 
     Args:
-        name: of the job and of its lease.
-        work: called with the `Term` of each tick that is run.
-        rules: its schedule, and what is done about missed ticks.
-        retry: whether a tick whose work raised an error is run again by another process.
-        limit: seconds that the work may take; None: there is no limit.
+        name: the name of the job and of its lease.
+        work: called with the `Term` of each tick.
+        rules: the schedule, and how missed ticks are handled.
+        retry: whether a tick whose job raises is run again.
+        limit: the time limit in seconds, or None.
     """
 
     name: str
@@ -51,22 +51,22 @@ class ScheduledJob:
 
 
 class JobExecutor(AgendaExecutor):
-    """Runs a job. If the job calls `sys.exit`, that ends the job alone, and not the process."""
+    """Runs a scheduled job. `sys.exit` ends only that job, not the process."""
 
     def _call_job(self, term: Term) -> None:
         try:
             super()._call_job(term)
-        except SystemExit as exc:  # status 0 arrives here only if the job was asked to stop
+        except SystemExit as exc:  # status 0 only gets here if the job was asked to stop
             raise RuntimeError(f"the job has called sys.exit({exc.code!r})") from exc
-        except KeyboardInterrupt as exc:  # it comes from a child process: Ctrl-C would have asked us to stop, too
+        except KeyboardInterrupt as exc:  # from a child process: Ctrl-C would have stopped the scheduler too
             raise LeadershipLost("the job has raised KeyboardInterrupt") from exc
-        except MainThreadEnded as exc:  # jobs that need no thread pool go on
+        except MainThreadEnded as exc:  # jobs that need no thread pool can continue
             raise LeadershipLost(str(exc)) from exc
         self.exit = None
 
 
 class JobWatch(LeaseWatch):
-    """What this process knows of a job's lease, and when it looks at it next."""
+    """This process's state for one job: its lease, its agenda, and when to read the lease next."""
 
     def __init__(
         self,
@@ -79,23 +79,23 @@ class JobWatch(LeaseWatch):
     ) -> None:
         super().__init__(job.name, register, policy, clock, on_event)
         self.rules, self.limit = job.rules, job.limit
-        keeper = register.shard(job.name)
-        self.agenda = TickAgenda(job.rules, policy, clock, keeper.remembers, address_of(keeper))
+        server = register.shard(job.name)
+        self.agenda = TickAgenda(job.rules, policy, clock, server.remembers, address_of(server))
         self.executor = JobExecutor(job.name, job.work, self.agenda, clock, retry=job.retry, on_event=on_event, rng=rng)
         self.assignment: Assignment | None = None
         self.due = math.inf
-        """When to look because a tick is due, in milliseconds since 1970."""
-        self.look_at = math.inf
-        """When to look because the lease may be free, in seconds on `clock`."""
-        self.back_until = math.inf
-        """Until when what is due now is left to others, since it fails here; infinite if nothing is due."""
+        """When the next tick is due, in Unix milliseconds."""
+        self.retry_at = math.inf
+        """When the lease may become free, on the candidate's clock."""
+        self.yield_until = math.inf
+        """Until when the due tick is left to others because the job fails here. Infinite if no tick is due."""
 
     def before_poll(self) -> None:
-        """Notice a wall clock that was set."""
+        """Check whether the wall clock has been changed."""
         self.agenda.check_clock()
 
     def plan(self, view: View, free: bool, now: float) -> Note | None:
-        """Learn what was seen; return what we would write if we took the lease now, None if there is no reason to."""
+        """Update the agenda from the record. Return the metadata to write when taking the lease, or None to stand by."""
         me = self.candidate.id
         self.agenda.learn(view, me)
         if self.assignment is None or not is_own_takeover(view, me):
@@ -104,56 +104,53 @@ class JobWatch(LeaseWatch):
             if view.record and (view.record.state is State.HELD or is_retired(view.record)):
                 self.assignment = replace(self.assignment, needs_write=True)
         if not self.assignment.run:
-            self.back_until = math.inf
-        elif self.back_until == math.inf:
-            self.back_until = now + self._stands_back(self.assignment.number)
-        may = not self.abandoned and (not self.assignment.run or (free and now >= self._may_run_at))
-        return self.assignment.note if self.assignment.needs_write and may else None
+            self.yield_until = math.inf
+        elif self.yield_until == math.inf:
+            self.yield_until = now + self._yield_seconds(self.assignment.number)
+        allowed = not self.abandoned and (not self.assignment.run or (free and now >= self._may_run_at))
+        return self.assignment.note if self.assignment.needs_write and allowed else None
 
-    def _stands_back(self, tick: int) -> float:
-        """Return for how many seconds this tick is left to others."""
+    def _yield_seconds(self, tick: int) -> float:
+        """Return how many seconds to leave this tick to other processes."""
         policy, following = self.candidate.policy, self.rules.following(tick)
         longest = policy.ttl / 2 if following is None else min(policy.ttl, (following - tick) / 1000) / 2
         return failure_backoff(self.executor.failures, poll=policy.poll, longest=longest)
 
     @property
     def _may_run_at(self) -> float:
-        return max(self.pause_until, self.back_until)
+        return max(self.pause_until, self.yield_until)
 
-    def settle(self, free: bool, now: float, again: float) -> None:
-        """Decide when to look next, after a look that did not make us the leader.
-
-        If somebody else has the lease, that is in `again` seconds at the earliest.
-        """
+    def schedule_next_read(self, free: bool, now: float, min_wait: float) -> None:
+        """Schedule the next read after one that did not win the lease. Retry a held lease after `min_wait` seconds."""
         assert self.assignment is not None
-        news, run = self.assignment.needs_write, self.assignment.run
-        # We look at the next tick even if another process runs the job now: it may have ended by then, unseen by us.
-        due = self.agenda.due(tick_ms() if news else 0)
-        self.due, self.look_at = math.inf if due is None else due, math.inf
-        if self.abandoned:  # until the work has returned
+        needs_write, run = self.assignment.needs_write, self.assignment.run
+        # Wake at the next tick even if another process is running the job: it may have finished by then.
+        due = self.agenda.due(tick_ms() if needs_write else 0)
+        self.due, self.retry_at = math.inf if due is None else due, math.inf
+        if self.abandoned:  # wait until the job has returned
             self.due = math.inf
             return
-        if news and run and now < self._may_run_at:
-            self.look_at = self._may_run_at
-        elif news and run and not free:
+        if needs_write and run and now < self._may_run_at:
+            self.retry_at = self._may_run_at
+        elif needs_write and run and not free:
             self.due = 0.0
-        elif news:  # somebody has the lease, or was first
-            self.look_at = max(self.candidate.view.free_at(self.candidate.policy), now + again)
+        elif needs_write:  # another process holds the lease, or won the race
+            self.retry_at = max(self.candidate.view.free_at(self.candidate.policy), now + min_wait)
 
 
 class Dispatcher(MultiLeaseRun[JobWatch]):
-    """Runs the jobs of a scheduler.
+    """Runs a scheduler's jobs.
 
     Args:
-        group: the scheduler's name, for logs.
-        jobs: what there is to do.
-        register: keeps the leases of the jobs.
-        policy: the timings of the leases.
-        threads: how many jobs run at the same time, at most.
-        grace: seconds that jobs may take to return once they are asked to stop.
-        clock: of the candidates.
+        group: the scheduler's name in logs.
+        jobs: the jobs.
+        register: the store that holds their leases.
+        policy: the lease timings.
+        threads: the maximum number of concurrent jobs.
+        grace: seconds that jobs may take to return after they are asked to stop.
+        clock: the candidates' clock.
         on_event: called with each event.
-        rng: returns a random number, at least 0 and less than 1, for the jitter of retries.
+        rng: returns a random number in [0, 1), for retry jitter.
     """
 
     kind = "scheduler"
@@ -176,18 +173,18 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
             [JobWatch(job, register, policy, clock, rng, on_event) for job in jobs],
             register,
             policy,
-            # Often enough that a change is seen soon, and never more often than a standby of one lease looks.
+            # Often enough to notice changes quickly, but no more often than a single-lease standby polls.
             poll_interval=max(policy.poll, min(CLOCK_CHECK_SECONDS, policy.ttl / 10)),
             grace=grace,
             clock=clock,
             on_event=on_event,
             rng=rng,
         )
-        self._most = threads
+        self._max_threads = threads
         for watch in self._watches:
             watch.executor.deadline_for = functools.partial(self._watch, watch)
 
-    # What follows is called on the dispatcher's own thread.
+    # Called on the polling thread.
 
     def _log_start(self) -> None:
         wall = tick_ms()
@@ -197,51 +194,51 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         log.info("%s: jobs: %d; %s", self.group, len(following), when)
         self._print_if_no_logging(f"jobs: {len(following)}; {when}")
 
-    def _free(self) -> bool:
-        return self._reap_finished() < self._most
+    def _has_free_thread(self) -> bool:
+        return self._reap_finished() < self._max_threads
 
     def _poll_leases(self, store: PolledStore[JobWatch]) -> None:
-        """Look at the jobs that are due or have changed. Those that have waited longest come first, others randomly."""
-        now, wall, free = self._clock.now(), tick_ms(), self._free()
+        """Try the jobs that are due or have changed: the most overdue first, and ties in random order."""
+        now, wall, free = self._clock.now(), tick_ms(), self._has_free_thread()
         if self.foreground and not self._held and any(watch.abandoned for watch in self._watches):
             self._end_process()
             return
         ready = [
             watch
             for watch in store.watches
-            if not watch.lead and (watch.changed or (free and (wall >= watch.due or now >= watch.look_at)))
+            if not watch.lead and (watch.changed or (free and (wall >= watch.due or now >= watch.retry_at)))
         ]
         for watch in sorted(ready, key=lambda watch: (watch.due, random.random())):
             if self._stop.is_set():
                 return
-            self._look(watch)
+            self._try_job(watch)
 
     def _seconds_until_next(self, store: PolledStore[JobWatch]) -> float:
-        now, wall, free = self._clock.now(), tick_ms(), self._free()
-        at = store.next_poll_at - now
+        now, wall, free = self._clock.now(), tick_ms(), self._has_free_thread()
+        wait = store.next_poll_at - now
         for watch in store.watches:
-            if not (store.silence.failures or watch.lead):
+            if not (store.outage.failures or watch.lead):
                 if watch.changed:
                     return 0.0
                 if free:
-                    at = min(at, (watch.due - wall) / 1000, watch.look_at - now)
-        return max(0.0, at)
+                    wait = min(wait, (watch.due - wall) / 1000, watch.retry_at - now)
+        return max(0.0, wait)
 
-    def _look(self, watch: JobWatch) -> None:
-        """Look at the lease of a job, and do what is due if we get the lease."""
-        free, now = self._free(), self._clock.now()
-        if lead := self._attempt(watch, functools.partial(watch.plan, free=free, now=now)):
+    def _try_job(self, watch: JobWatch) -> None:
+        """Read a job's lease, and run what is due if we win it."""
+        free, now = self._has_free_thread(), self._clock.now()
+        if lease := self._attempt(watch, functools.partial(watch.plan, free=free, now=now)):
             assert watch.assignment is not None
             if watch.assignment.run:
-                self._take(watch, lead)
+                self._take(watch, lease)
             else:
-                self._serve(watch, lead)
+                self._serve(watch, lease)
         elif watch.bad_record.trouble:
-            watch.due, watch.look_at = math.inf, math.inf
+            watch.due, watch.retry_at = math.inf, math.inf
         else:
-            watch.settle(free, now, self._poll_interval)
+            watch.schedule_next_read(free, now, self._poll_interval)
 
-    # What follows is called on the threads of jobs, too.
+    # Also called on the jobs' threads.
 
     def _watch(self, watch: JobWatch, term: Term) -> WorkDeadline:
         return WorkDeadline(
@@ -255,23 +252,20 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         )
 
     def _abandon_work(self, watch: JobWatch, term: Term, seconds: float, where: str) -> None:
-        """Hand over although the work runs on.
-
-        The other jobs go on. `process` ends when none of them runs, since this one is left to other processes.
-        """
+        """Release the lease of a job that ignored its time limit. `run()` exits once no other job is running."""
         watch.executor.give_up(term, seconds, where)
         self._ended.append(watch.mark_abandoned)
-        if lead := watch.lead:
-            self._abandon(lead)
+        if lease := watch.lead:
+            self._abandon(lease)
         self._wake.set()
 
-    def _serve(self, watch: JobWatch, lead: LeaseTerm) -> None:
-        """Do what is written in the record of a job, and hand its lease over."""
+    def _serve(self, watch: JobWatch, lease: LeaseTerm) -> None:
+        """Run the recorded assignment, and release the lease."""
         assert watch.assignment is not None
         try:
-            with self._holding(lead):
-                if not watch.executor.serve(lead, watch.assignment):
-                    # What was interrupted, or failed and is to be run again, may succeed in another process.
+            with self._holding(lease):
+                if not watch.executor.serve(lease, watch.assignment):
+                    # A tick that was interrupted, or will be retried, may succeed in another process.
                     failures = max(1, watch.executor.failures)
                     pause = backoff(
                         failures, self._rng(), first=2 * self._poll_interval, longest=MAX_RETRY_PAUSE_SECONDS

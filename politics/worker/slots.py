@@ -1,16 +1,15 @@
-"""Which slot is due, and whether its work is run. Pure.
+"""Decides which slot is due, and whether its job runs. Pure.
 
-Slots follow each other every `iteration_length` seconds. The metadata in the lease's record says what is known of the
-present one: `{"slot": 7, "work": "running" | "done", "left_ms": 8200}`.
+A slot starts every `iteration_length` seconds. The lease record's metadata describes the current one:
+`{"slot": 7, "work": "running" | "done", "left_ms": 8200}`.
 
-- `left_ms` is the remaining time of the slot, not a time of day, so that no two clocks are compared. A reader adds it
-  to the moment at which it received the record. The sum is too late by the age of the record, and never too early. So
-  the earliest of several estimates is the best.
-- A leader writes its first slot in the same swap that takes the lease. So the slot of every leader is known.
-- A leader writes `done` before its term ends. Otherwise the next leader would run a short job again.
-- `failures` says how many times in a row the work has failed, whoever led, and `error` how it failed last. They decide
-  nothing: they are for people. So is `ok_ms`, the wall clock time at which the last successful run started.
-- `crashes` limits the reruns of an interrupted slot: see `attempts.py`.
+- `left_ms` is the time left in the slot rather than a timestamp, so clocks are never compared. A reader adds it to the
+  time when it received the record. That estimate is late by the record's age and never early, so the earliest wins.
+- A leader writes its first slot in the compare-and-swap that takes the lease, so every leader's slot is on record.
+- A leader writes `done` before it releases the lease. Otherwise the next leader would run the job again.
+- `failures` (consecutive, across leaders), `error` and `ok_ms` (the start of the last successful run) are only for
+  monitoring. No decision depends on them.
+- `crashes` limits the reruns of an interrupted slot. See `attempts.py`.
 """
 
 import json
@@ -25,40 +24,40 @@ from politics.worker.attempts import Attempts, read_attempts
 
 RUNNING, DONE = "running", "done"
 FAILURES, ERROR = "failures", "error"
-"""The keys of the metadata for `Failures`, also for those of ticks."""
+"""The metadata keys for `Failures`. Ticks use them too."""
 SUCCEEDED = "ok_ms"
 """The metadata key for the start of the last successful run, in milliseconds since 1970. Ticks use it too."""
 MAX_ERROR_BYTES = 100
-"""The bytes that an error may take in the record, as JSON. With more there might be no room for orders."""
+"""The maximum JSON size of an error in the record, which must leave max_bytes for operator commands."""
 MAX_SLOT_NUMBER = 2**53 - 1
-"""The largest number of a slot. The one after it is 1 again, so that no leader writes a number that nobody reads."""
+"""Slot numbers wrap to 1 after this, so a leader never writes one that readers reject."""
 FAR_MS = 2**42
-"""Milliseconds, more than a century: a slot that ended earlier than that counts as ended so long ago."""
+"""More than a century. Times in the metadata are bounded by it."""
 FAILURES_BEFORE_YIELDING = 3
-"""After so many failures in a row a leader lets others try."""
+"""A leader yields to other workers after this many consecutive failures."""
 MAX_SLOTS_WITHOUT_YIELDING = 10
-"""After so many slots in a row a worker gives way once, even if it has neither heard nor seen another."""
+"""A worker yields once after this many consecutive slots, even if it knows of no other worker."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failures:
-    """How many times in a row the work has failed, and the first line of the last error."""
+    """The number of consecutive failures, and the first line of the last error."""
 
     count: int = 0
     error: str = ""
 
     def after(self, error: str) -> "Failures":
-        """Return what is true after the work has failed with this error, or has succeeded if there is none."""
+        """Return the state after a run that failed with `error`, or succeeded if `error` is empty."""
         return Failures(self.count + 1, first_line(error, MAX_ERROR_BYTES)) if error else Failures()
 
     def note(self) -> dict[str, Any]:
-        """Return the metadata that tells others of this."""
+        """Return the metadata to store."""
         return {FAILURES: self.count, ERROR: self.error} if self.count else {}
 
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """One slot: its number, when it ends on our clock (seconds), whether its work is done, and what has failed."""
+    """One iteration. `ends` is in seconds on this process's clock."""
 
     number: int
     ends: float
@@ -68,7 +67,7 @@ class Slot:
     succeeded: int = field(default=0, compare=False)
 
     def note(self, now: float) -> dict[str, Any]:
-        """Return the metadata that tells others of this slot at `now`."""
+        """Return the metadata to store at `now`."""
         left_ms = round((self.ends - now) * 1000)
         note = {"slot": self.number, "work": DONE if self.done else RUNNING, "left_ms": left_ms}
         return note | self.failures.note() | self.attempts.note() | success_note(self.succeeded)
@@ -76,11 +75,15 @@ class Slot:
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """What a leader does with a slot.
+    """A leader's decision about a slot.
 
-    `run`: whether it runs the work. `takeover`: whether an earlier leader may have begun it. `skipped`: how many slots
-    before it have passed without a run. `given_up`: the slots that were interrupted and are not run again.
-    `failed`: the slot that is marked as failed because it crashed too often.
+    Args:
+        slot: the slot to record.
+        run: whether the job runs.
+        takeover: whether a previous leader may have started it.
+        skipped: the number of earlier slots that passed without a run.
+        given_up: interrupted slots that will not run again.
+        failed: a slot that is marked as failed because it crashed too often.
     """
 
     slot: Slot
@@ -92,17 +95,15 @@ class Turn:
 
 
 def read_note(note: Mapping[str, Any], received: float, length: float) -> Slot | None:
-    """Return the slot in the metadata of a record that was received at `received`; None if there is none.
+    """Return the slot in a record's metadata, or None. `received` is when the record was read.
 
-    Whatever the metadata says, the slot ends within its `length` (seconds). Otherwise one forged record could make
-    every leader wait for ever, and all would look healthy.
+    The slot always ends within `length` seconds. Otherwise one forged record could make every leader wait forever while
+    appearing healthy.
     """
     number, work, left_ms = note.get("slot"), note.get("work"), note.get("left_ms")
     if type(number) is not int or type(left_ms) is not int or work not in (RUNNING, DONE):
         return None
-    if (
-        not 0 <= number <= MAX_SLOT_NUMBER or abs(left_ms) > MAX_SLOT_NUMBER
-    ):  # forged, and maybe too large to calculate with
+    if not 0 <= number <= MAX_SLOT_NUMBER or abs(left_ms) > MAX_SLOT_NUMBER:  # forged, and may overflow a float
         return None
     ends = received + min(max(left_ms, -FAR_MS) / 1000, length)
     return Slot(number, ends, work == DONE, read_failures(note), read_attempts(note), read_success(note))
@@ -128,36 +129,36 @@ def count_crash(attempts: Attempts, failures: Failures, *, rerun: bool) -> tuple
 
 
 def read_failures(note: Mapping[str, Any]) -> Failures:
-    """Return how the work has failed, by the metadata of a record."""
+    """Return the failures in a record's metadata."""
     count, error = note.get(FAILURES), note.get(ERROR)
     if type(count) is not int or not 0 < count <= MAX_SLOT_NUMBER:
         return Failures()
     return Failures(count, first_line(error, MAX_ERROR_BYTES) if isinstance(error, str) else "")
 
 
-def first_line(error: str, room: int) -> str:
-    """Return the first line of an error. If that takes more than `room` bytes as JSON, it is cut, and ends with `…`."""
+def first_line(error: str, max_bytes: int) -> str:
+    """Return the first line of an error, truncated with `…` to at most `max_bytes` bytes of JSON."""
     line = error.strip().partition("\n")[0]
-    if len(line) < room and len(json.dumps(line)) <= room:
+    if len(line) < max_bytes and len(json.dumps(line)) <= max_bytes:
         return line
-    line = line[:room]
-    while len(json.dumps(f"{line}…")) > room:
+    line = line[:max_bytes]
+    while len(json.dumps(f"{line}…")) > max_bytes:
         line = line[:-1]
     return f"{line}…"
 
 
 def merge(known: Slot | None, seen: Slot | None) -> Slot | None:
-    """Return what is known after one more look. The latest look counts, but a slot that was done stays done."""
+    """Combine the known slot with a newly read one. The new one wins, but a slot that is done stays done."""
     if known is None or seen is None or known.number != seen.number:
         return seen or known
     return replace(seen if seen.done >= known.done else known, ends=min(known.ends, seen.ends))
 
 
 def learn(known: Slot | None, view: View, me: str, length: float) -> Slot | None:
-    """Return what the candidate `me` knows of the present slot, of `length` seconds, after it has seen `view`.
+    """Return what the candidate `me` knows of the current slot after reading `view`.
 
-    Two things teach it nothing: a takeover of its own that the store did not confirm, since that work has not begun;
-    and an earlier slot that the store has brought back.
+    Two records are ignored: its own unconfirmed takeover, whose job has not started, and an older slot that the store
+    has resurrected.
     """
     if view.record is None or is_own_takeover(view, me):
         return known
@@ -168,13 +169,13 @@ def learn(known: Slot | None, view: View, me: str, length: float) -> Slot | None
 
 
 def may_be_lost(known: bool, view: View, policy: LeasePolicy, now: float) -> bool:
-    """Return whether a leader may have begun a slot that nobody else knows of, and was lost together with its record.
+    """Return whether a leader may have started an unknown slot, and then been lost together with its record.
 
-    That is only possible if the cell is empty or vacant, and if one of two things is true: an earlier slot is `known`,
-    or the candidate had to wait because the store could not say that it remembers. Otherwise nobody has led before.
+    This requires an empty or vacant key, and either an earlier `known` slot or a candidate that had to wait because the
+    store could not vouch for its memory. Otherwise there has never been a leader.
 
-    A new leader asks this for its first slot only. A later one may still have the number of a slot that the lost leader
-    has begun, if the store was silent for some slots before the record was lost. That one is not marked as a takeover.
+    A new leader only checks this for its first slot. If the store was unreachable for several slots before it lost the
+    record, a later slot may reuse a number that the lost leader started. That slot is not marked as a takeover.
     """
     if view.record is not None and view.record.state is not State.VACANT:
         return False
@@ -183,40 +184,38 @@ def may_be_lost(known: bool, view: View, policy: LeasePolicy, now: float) -> boo
 
 
 def is_done(*, failed: bool, retry: bool) -> bool:
-    """Return whether a slot is done once its work has ended by itself; `failed`: by an error.
+    """Return whether a slot is done after its job has returned or `failed`.
 
-    By default it is done all the same, since an error that comes again each time must not stop all later slots. With
-    `retry` it is not: this process may be out of memory, say, and another one could do the work. Then the record still
-    says that the slot was begun and is not done, so the next leader runs it as a takeover.
+    By default a failed slot is done, because a recurring error must not block all later slots. With `retry` the record
+    keeps showing it as running, so the next leader reruns it as a takeover. That helps if, say, this host is out of
+    memory.
     """
     return not (failed and retry)
 
 
 def should_yield(failures: int, *, rivals: bool) -> bool:
-    """Return whether a leader hands over, since its work has failed so many times in a row.
+    """Return whether a leader releases the lease after this many consecutive failures.
 
-    The fault may be in its process: a full disk, a broken installation, a terminal that is gone. If it does not know of
-    `rivals`, it hands over after the fourth failure, the eighth, the sixteenth and so on, and goes on if nobody comes.
+    The fault may be local: a full disk, a broken installation, a closed terminal. With no known `rivals` it yields only
+    after 4, 8, 16, ... failures, and continues if no other worker takes over.
     """
     return failures >= FAILURES_BEFORE_YIELDING and (rivals or failures & (failures - 1) == 0)
 
 
 def failure_backoff(failures: int, *, poll: float, longest: float) -> float:
-    """Return for how many seconds a process leaves what is free to others, after so many failures in a row.
+    """Return how many seconds a process leaves a free lease to others after this many consecutive failures.
 
-    So one that works well is always first, and of two that fail the one that has failed less often. If nobody else
-    comes, the process goes on, a moment later. So the group never stands still.
+    A healthy process therefore wins the race, and otherwise the one with the fewest failures. If there is no other
+    process, this one continues after the delay, so the group never stalls.
 
     Args:
-        failures: how often.
-        poll: seconds between two looks of a standby.
-        longest: seconds, at most.
+        failures: the number of consecutive failures.
+        poll: a standby's poll interval in seconds.
+        longest: the maximum delay in seconds.
     """
-    return (
-        min(longest, 4 * poll * 2.0 ** min(failures - FAILURES_BEFORE_YIELDING, 10))
-        if failures >= FAILURES_BEFORE_YIELDING
-        else 0.0
-    )
+    if failures < FAILURES_BEFORE_YIELDING:
+        return 0.0
+    return min(longest, 4 * poll * 2.0 ** min(failures - FAILURES_BEFORE_YIELDING, 10))
 
 
 def next_turn(
@@ -229,19 +228,19 @@ def next_turn(
     crashed: bool = False,
     paused: bool = False,
 ) -> Turn:
-    """Return what to do as the new leader at `now`, or as the old one when the slot has ended.
+    """Decide what a new leader does at `now`, or a sticky leader when its slot has ended.
 
-    Slots keep to one grid: those that have passed meanwhile are skipped, and the present one starts at once.
+    Slots stay on a fixed grid: those that have passed are skipped, and the current one starts immediately.
 
     Args:
-        known: the last slot that is known of. If it was left running, it was interrupted.
-        length: of a slot, in seconds.
-        now: the time.
-        rerun: an interrupted slot is run again, even after its end. Otherwise it counts as done.
-        lost: what `may_be_lost` says. If it is true, the present slot counts as interrupted too. But if no slot is
-            known at all, it is run in any case: otherwise the first slot of a group might never be run.
-        crashed: what `implies_crash` returned. It counts against an interrupted slot.
-        paused: an interrupted slot is not run again.
+        known: the last known slot. If it is not done, it was interrupted.
+        length: the slot length in seconds.
+        now: the current time.
+        rerun: an interrupted slot runs again, even after its end. Otherwise it counts as done.
+        lost: the result of `may_be_lost`. The current slot then counts as interrupted. If no slot is known, it runs
+            regardless of `rerun`, or a group might never run its first slot.
+        crashed: the result of `implies_crash`. It counts against an interrupted slot.
+        paused: an interrupted slot does not run again.
     """
     if known is None:
         return Turn(Slot(1, now + length), run=True, takeover=lost)
@@ -273,34 +272,32 @@ def next_turn(
 
 @dataclass(slots=True)
 class Rivals:
-    """Whether there may be other candidates than `me`, to which a worker gives way after its slot.
+    """Tracks whether there may be other candidates than `me`, to which a worker should yield after its slot.
 
-    To give way is to pause for a little more than a poll before the next look at the lease. A worker that is alone does
-    not do it, because each of its slots would begin that much later for nothing.
-
-    Some candidates are neither heard nor seen: those that do not announce themselves, and have not written the record,
-    since standing by writes nothing. So a worker also gives way after every tenth slot in a row.
+    Yielding means pausing for a little more than one poll. A lone worker skips the pause, which would only delay its
+    slots. A standby that does not announce itself is invisible, because standing by writes nothing. So a worker also
+    yields after every tenth consecutive slot.
     """
 
     me: str
     first: tuple[str, int, int] | None = None
-    """The key of the record that the first look found. Its writer may be gone."""
-    looked: bool = False
+    """The key of the record at the first poll, whose writer may be gone."""
+    polled: bool = False
     seen: bool = False
-    alone: int = 0
+    slots_alone: int = 0
 
     def observe(self, record: Record | None) -> None:
-        """Learn who has written the record that is there now."""
+        """Note who wrote the current record."""
         key = record.key if record else None
-        if not self.looked:
-            self.looked, self.first = True, key
+        if not self.polled:
+            self.polled, self.first = True, key
         elif record and record.holder != self.me and key != self.first:
-            self.seen, self.alone = True, 0
+            self.seen, self.slots_alone = True, 0
 
     def may_exist(self, *, has_peers: bool) -> bool:
-        """Return whether to give way after a slot of ours; `heard`: other members announce themselves."""
-        self.alone += 1
-        if self.alone >= MAX_SLOTS_WITHOUT_YIELDING:
-            self.seen, self.alone = False, 0
+        """Count one more slot of ours, and return whether to yield after it."""
+        self.slots_alone += 1
+        if self.slots_alone >= MAX_SLOTS_WITHOUT_YIELDING:
+            self.seen, self.slots_alone = False, 0
             return True
         return has_peers or self.seen

@@ -1,4 +1,4 @@
-"""What the work of one slot or tick is given."""
+"""`Term`: the argument that a job receives."""
 
 from collections.abc import Mapping
 from typing import Any, Protocol
@@ -8,7 +8,7 @@ from politics.worker.agenda import Assignment
 
 
 class Lease(Protocol):
-    """What a term rests on: a `LeaseTerm`, or an item that the coordinator has assigned to us."""
+    """What backs a term: a `LeaseTerm`, or an item that a coordinator has assigned to this worker."""
 
     name: str
     fence: int
@@ -27,27 +27,35 @@ class Lease(Protocol):
 
 
 class Term:
-    """What the work of one slot or tick is given. All members may be used from any thread."""
+    """The leadership under which one iteration of a job runs. Thread-safe.
 
-    def __init__(self, lead: Lease, assignment: Assignment) -> None:
-        self._lease = lead
-        self.name = lead.name
-        """The name of the lease: a group, or a job of a `Scheduler`."""
-        self.fence = lead.fence
-        """A number that is larger than in every earlier leader's term. Where effects land, refuse a smaller one."""
+    def perform(self, term):
+        for invoice in unpaid_invoices():
+            term.check()
+            charge(invoice, fence=term.fence)
+    """
+
+    def __init__(self, lease: Lease, assignment: Assignment) -> None:
+        self._lease = lease
+        self.name = lease.name
+        """The lease name: the group, or the job of a `Scheduler`."""
+        self.fence = lease.fence
+        """The fencing token, which is larger than any previous leader's. A resource should reject smaller ones."""
         self.iteration = assignment.number
-        """The number of the slot; with a schedule that of the tick, its milliseconds since 1970."""
+        """The slot number. With a schedule, the tick's scheduled time in Unix milliseconds."""
         self.tick = assignment.tick
-        """The scheduled instant, in UTC; None where no tick of a schedule is run."""
+        """The scheduled time in UTC, or None without a schedule."""
         self.event_fields, self.label = assignment.event_fields, assignment.label
-        """How events and logs name the work: the fields of an event, and a text for people."""
+        """The fields that identify this iteration in events, and its name in logs."""
         self.takeover = assignment.takeover
-        """Whether an earlier leader may have begun this work. It is true if that leader was interrupted, and also if
-        the store has lost the record together with its leader. If it is false, no earlier leader has begun it. Slots
-        have an exception, if the store falls silent and then loses the record: see `may_be_lost` in `slots.py`."""
-        self.lost = lead.lost
-        """An event that is set when leadership is no longer proven, or the worker is to stop. Check it, or wait for it
-        to be set."""
+        """Whether a previous leader may have started this iteration.
+
+        It is true if that leader was interrupted, or if the store lost the record together with the leader. False means
+        that no leader has started it, with one exception for slots: an outage followed by the loss of the record. See
+        `may_be_lost` in `slots.py`.
+        """
+        self.lost = lease.lost
+        """An event that is set when the lease may have expired or the worker is stopping. Poll it or wait on it."""
 
     @property
     def about(self) -> Mapping[str, Any]:
@@ -56,19 +64,19 @@ class Term:
 
     @property
     def valid(self) -> bool:
-        """Whether leadership is proven now. Once it is false it stays so."""
+        """Whether the lease is certainly still held. Once false, it stays false."""
         return self._lease.valid
 
     def remaining(self) -> float:
-        """Return the seconds for which leadership is proven if no renewal succeeds any more."""
+        """Return the seconds until the lease expires if it is not renewed."""
         return self._lease.remaining()
 
     def check(self) -> None:
-        """Return while this worker leads, raise when it does not.
+        """Raise if the job should stop. Call this before each side effect.
 
         Raises:
-            LeadershipLost: leadership can no longer be proven, or the worker was asked to stop. Do not catch it: the
-                slot then counts as interrupted, and the next leader learns of it.
+            LeadershipLost: the lease may have expired, or the worker is stopping. Let it propagate, so that the
+                iteration counts as interrupted and the next leader knows.
         """
         self._lease.check()
 

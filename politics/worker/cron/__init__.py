@@ -1,1 +1,1 @@
-"""Schedules: when ticks are due (`schedule.py`), and which of them run (`ticks.py`)."""
+"""Schedules. `schedule.py` computes tick times, `ticks.py` decides which ticks run, and `agenda.py` holds the state."""

@@ -1,7 +1,4 @@
-"""What a cron expression and a time zone do that people who write them often do not expect. Pure.
-
-Each of these is allowed, and does what it does in cron.
-"""
+"""Detects valid cron expressions and time zones that probably do not do what their author expects. Pure."""
 
 import re
 from collections.abc import Iterator
@@ -14,13 +11,13 @@ _FIELDS = (
     ("month", 12, None, "year"),
     ("day", 7, 86_400, "week"),
 )
-"""What each field counts, how many there are (None: that varies), how many seconds one lasts, and in what it counts."""
+"""For each field: unit, number of values, length in seconds (None if they vary), and enclosing unit."""
 
 _ZONES_WITHOUT_DST = {"EST": "America/New_York", "MST": "America/Denver"}
 
 
 def find_pitfalls(fields: str) -> Iterator[str]:
-    """Yield a sentence for each surprise in a cron expression of five or six fields that is right."""
+    """Yield a warning for each pitfall in a valid expression of five or six fields."""
     parts = fields.split()
     parts = ["0"] * (len(parts) == 5) + parts
     for part, (unit, size, seconds, whole) in zip(parts, _FIELDS, strict=True):
@@ -28,24 +25,24 @@ def find_pitfalls(fields: str) -> Iterator[str]:
         step = int(found[2]) if found else 1
         if step == 1 or (size and size % step == 0):
             continue
-        instead = f"so it is not every {step} {unit}s"
+        instead = f"it does not fire every {step} {unit}s"
         if seconds:
             length = step * seconds
-            instead = f"for every {step} {unit}s write iteration_length = {length}, or every({length}) in a Scheduler"
-        yield f"{part} counts anew in each {whole}; {instead}"
+            instead = f"for every {step} {unit}s use iteration_length = {length}, or every({length}) in a Scheduler"
+        yield f"{part} restarts every {whole}; {instead}"
     for part, larger, (unit, _, _, whole) in zip(parts, parts[1:3], _FIELDS, strict=False):
         if part == "*" and re.fullmatch(r"\d+|(\*|\d+)/\d+", larger):
-            yield f"the * for the {unit} means each {unit} of that {whole}; write 0 to run it once"
+            yield f"the * in the {unit} field fires every {unit} of that {whole}; use 0 to fire once"
     day, month, weekday = parts[3:]
     if not day.startswith("*") and not weekday.startswith("*"):
-        yield f"a day that matches one of {day} and {weekday} is enough; the second Friday of a month is 5#2"
+        yield f"it fires on days that match either {day} or {weekday}; the second Friday of a month is 5#2"
     if day in ("29", "30", "31") and month == weekday == "*":
-        yield f"months without a day {day} are left out; L is the last day of each month"
+        yield f"months without a day {day} are skipped; L is the last day of each month"
 
 
 def find_zone_pitfalls(name: str) -> Iterator[str]:
-    """Yield a sentence if the hours of a time zone are not those that its name lets people expect."""
+    """Yield a warning if a time zone's offset is not what its name suggests."""
     if name in _ZONES_WITHOUT_DST:
-        yield f"{name} has no summer time, unlike {_ZONES_WITHOUT_DST[name]}"
+        yield f"{name} has no DST, unlike {_ZONES_WITHOUT_DST[name]}"
     elif found := re.fullmatch(r"Etc/GMT([+-])(\d+)", name):
         yield f"{name} is {found[2]} h {'behind' if found[1] == '+' else 'ahead of'} UTC"

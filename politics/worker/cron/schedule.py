@@ -1,6 +1,6 @@
-"""When ticks come due: cron expressions in a time zone, and intervals. Pure.
+"""Computes tick times from cron expressions and intervals. Pure.
 
-Instants are whole milliseconds since 1970 in UTC, as in `term.iteration` and in the metadata of the lease.
+An instant is a whole number of Unix milliseconds, as in `term.iteration` and the lease record.
 """
 
 import contextlib
@@ -19,24 +19,24 @@ from election.errors import BadPolicy
 from politics.worker.cron.pitfalls import find_pitfalls, find_zone_pitfalls
 
 YEAR_9999_MS = 253_370_764_800_000
-"""The beginning of the year 9999. No tick is that late, so that each has a date that Python can show."""
+"""9999-01-01. Every tick is earlier, so it can be converted to a `datetime`."""
 
 _FIELD_RANGES = {
     "Bad second": "0 to 59",
     "Bad minute": "0 to 59",
-    "Bad hour": "0 to 23; the night is 22-23,0-5",
+    "Bad hour": "0 to 23; for overnight, use 22-23,0-5",
     "Bad day-of-month": "1 to 31, or L for the last day",
     "Bad month": "1 to 12, or JAN to DEC",
-    "Bad day-of-week": "0 to 7, or SUN to SAT; the weekend is 6-7",
+    "Bad day-of-week": "0 to 7, or SUN to SAT; for the weekend, use 6-7",
 }
-"""What a field may have, by what cronsim says if it has something else."""
+"""cronsim's error message -> the values that the field accepts."""
 _FOREIGN_SYNTAX = {
-    r"TZ=": "write the time zone by itself, as in timezone='Europe/Berlin'",
-    r"^@every": "for an interval write iteration_length without a schedule, or every() in a Scheduler",
-    r"\?": "write five fields (minute hour day month weekday), * and not ?, and 0 for Sunday",
-    r"^H\b": "write a minute, and set jitter if many must not begin at once",
+    r"TZ=": "Set the time zone separately, as in timezone='Europe/Berlin'",
+    r"^@every": "For an interval, use iteration_length without a schedule, or every() in a Scheduler",
+    r"\?": "Use five fields (minute hour day month weekday), * instead of ?, and 0 for Sunday",
+    r"^H\b": "Use a fixed minute, and set jitter to spread the load",
 }
-"""What other programs understand, and what to write here."""
+"""Pattern for another scheduler's syntax -> what to write instead."""
 _TYPO_SIMILARITY = 0.8
 _WEEKDAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 _SOME_DAY = datetime(2000, 1, 1, tzinfo=UTC)
@@ -53,32 +53,31 @@ NICKNAMES = {
 
 
 class Schedule(Protocol):
-    """Says when ticks come due. All members of a group must have the same one."""
+    """A sequence of tick times. Every worker in a group must have the same one."""
 
     zone: tzinfo
-    """The time zone in which people read them."""
+    """The time zone for displaying ticks."""
     surprises: Sequence[str]
-    """What people may not expect of it, a sentence for each."""
+    """A warning for each common pitfall in this schedule. See `pitfalls.py`."""
 
     def after(self, instant: int) -> Iterator[int]:
-        """Yield the instants after this one, in order, for ever or until the year 9999."""
+        """Yield the later instants in order, up to at least the year 9999."""
         ...
 
 
 class Cron:
-    """The instants of a cron expression, by the rules of Debian's cron, as cronsim has them.
+    """The ticks of a cron expression, following Debian's cron as implemented by cronsim.
 
-    If neither the minute nor the hour begins with `*`, and there is no field for seconds, each day has all its ticks
-    once: a time that the clocks skip in spring comes due when they have been put forward, and one that they show twice
-    in autumn comes due once. All other expressions follow elapsed time.
+    With a fixed minute and hour and no seconds field, each tick fires once per day across DST changes. A time that is
+    skipped in spring fires right after the change, and a time that is repeated in autumn fires once. Other expressions
+    follow elapsed time.
 
     Args:
-        expression: five fields, or six, of which the first is for seconds; or `@hourly`, `@daily`, `@weekly`,
-            `@monthly`, `@yearly`.
-        timezone: a name such as "Europe/Berlin".
+        expression: five fields, six with seconds first, or one of `NICKNAMES`.
+        timezone: an IANA name such as "Europe/Berlin".
 
     Raises:
-        BadPolicy: one of the two is wrong, or the expression never fires; the message names it.
+        BadPolicy: an argument is invalid, or the expression never fires.
     """
 
     def __init__(self, expression: str, timezone: str = "UTC") -> None:
@@ -89,12 +88,12 @@ class Cron:
             CronSim(self._fields, _SOME_DAY)
         except CronSimError as exc:
             if schedule := _before_command(self._fields):  # the command is not quoted: it may contain a password
-                raise BadPolicy(f"schedule {schedule!r} is followed by a command, as in a crontab: remove it") from exc
+                raise BadPolicy(f"schedule {schedule!r} is followed by a command, as in a crontab. Remove it") from exc
             raise BadPolicy(f"schedule {expression!r} {_describe_error(self._fields, exc)}") from exc
         try:
             next(CronSim(self._fields, _SOME_DAY))
         except StopIteration as exc:
-            raise BadPolicy(f"schedule {expression!r} never fires: no date is like that within fifty years") from exc
+            raise BadPolicy(f"schedule {expression!r} never fires: no date matches within 50 years") from exc
         self.surprises: Sequence[str] = (*find_pitfalls(self._fields), *find_zone_pitfalls(timezone))
 
     def after(self, instant: int) -> Iterator[int]:
@@ -102,7 +101,7 @@ class Cron:
         last = instant
         with contextlib.suppress(OverflowError):  # there is no year 10000
             for at in CronSim(self._fields, datetime.fromtimestamp(instant // 1000, self.zone)):
-                # In an hour that the clocks show twice, cronsim may begin with an instant before this one.
+                # In a repeated DST hour, cronsim may start before `instant`.
                 if (found := int(at.timestamp()) * 1000) > last:
                     yield (last := found)
 
@@ -111,20 +110,20 @@ class Cron:
 
 
 class Every:
-    """The instants that are a whole number of intervals after the beginning of 1970, in UTC.
+    """Ticks at every multiple of an interval since the Unix epoch.
 
     Args:
-        seconds: the interval; from a tenth of a second to a year, in whole milliseconds.
+        seconds: the interval, from 0.1 seconds to a year. It is rounded to milliseconds.
 
     Raises:
-        BadPolicy: it is not such an interval.
+        BadPolicy: the interval is out of range.
     """
 
     def __init__(self, seconds: Duration) -> None:
         seconds = total_seconds(seconds)
         right = isinstance(seconds, int | float) and not isinstance(seconds, bool) and 0.1 <= seconds <= 366 * 86400
         if not right:
-            raise BadPolicy(f"an interval must be a number of seconds from 0.1 to a year, not {seconds!r}")
+            raise BadPolicy(f"An interval must be a number of seconds from 0.1 to a year, not {seconds!r}")
         self.zone: tzinfo = UTC
         self.surprises: Sequence[str] = ()
         self._step, self._text = round(seconds * 1000), f"every {seconds:g} s"
@@ -138,7 +137,7 @@ class Every:
 
 
 class Prefixed:
-    """A schedule whose first tick is given: it has that one, and those of another schedule after it."""
+    """One given tick, followed by the later ticks of another schedule."""
 
     def __init__(self, first: int, then: Schedule) -> None:
         self.zone: tzinfo = then.zone
@@ -153,22 +152,22 @@ class Prefixed:
 
 
 def find_zone(name: str) -> tzinfo:
-    """Return the time zone of this name.
+    """Return the time zone with this name.
 
     Raises:
-        BadPolicy: there is none; the message names a similar one, if there is one.
+        BadPolicy: the zone is unknown. The message suggests a similar name if there is one.
     """
     try:
         return UTC if name == "UTC" else zoneinfo.ZoneInfo(name)
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, TypeError, OSError) as exc:
         known = zoneinfo.available_timezones()
         if not known:
-            raise BadPolicy(f"this machine has no time zones, so not {name!r} either: pip install tzdata") from exc
-        meant = _suggest_zone(str(name), known)
-        hint = f": did you mean {meant!r}?" if meant else ": write a region and a city, as in 'Europe/Berlin'"
-        if not meant and "US/Pacific" not in known:  # Debian and Ubuntu have moved such names into a package of its own
-            hint += " (for old names, such as US/Pacific: pip install tzdata)"
-        raise BadPolicy(f"there is no time zone {name!r}{hint}") from exc
+            raise BadPolicy(f"Cannot load {name!r}: this host has no time zones. Run: pip install tzdata") from exc
+        suggestion = _suggest_zone(str(name), known)
+        hint = f": did you mean {suggestion!r}?" if suggestion else ". Use a region and a city, as in 'Europe/Berlin'"
+        if not suggestion and "US/Pacific" not in known:  # Debian and Ubuntu package the legacy names separately
+            hint += " (for legacy names such as US/Pacific: pip install tzdata)"
+        raise BadPolicy(f"Unknown time zone {name!r}{hint}") from exc
 
 
 def _suggest_zone(name: str, known: set[str]) -> str | None:
@@ -196,7 +195,7 @@ def _suggest_zone(name: str, known: set[str]) -> str | None:
 
 
 def to_datetime(instant: int) -> datetime:
-    """Return an instant in milliseconds as a date and time in UTC."""
+    """Convert Unix milliseconds to a UTC `datetime`."""
     return datetime.fromtimestamp(instant / 1000, UTC)
 
 
@@ -217,20 +216,20 @@ def _before_command(line: str) -> str:
 
 
 def _describe_error(fields: str, exc: CronSimError) -> str:
-    """Return what is wrong with an expression, as the end of a sentence."""
+    """Return the rest of an error message that starts with the invalid expression."""
     parts = fields.split()
     if not parts:
-        return "is empty: write five fields, such as '0 3 * * *'"
+        return "is empty. Use five fields, such as '0 3 * * *'"
     for pattern, advice in _FOREIGN_SYNTAX.items():
         if re.search(pattern, fields):
-            return f"is written for another program: {advice}"
+            return f"uses another scheduler's syntax. {advice}"
     if parts[0].startswith("@"):
-        return f"is none that we know: there are {', '.join(NICKNAMES)}"
+        return f"is an unknown alias. Supported: {', '.join(NICKNAMES)}"
     if re.search(r"[,/-]\s+\S|\S\s+[,/-]", fields):
-        return "has a space inside a field: spaces separate fields, so write 8,20 or 1-5 without one"
+        return "has a space inside a field. Write lists and ranges without spaces, as in 8,20 or 1-5"
     if len(parts) not in (5, 6):
-        return f"has {len(parts)} fields; there are five: minute hour day month weekday, or six with seconds first"
-    six = " (it has six fields, so the first is the second; there is no year field)"
+        return f"has {len(parts)} fields. Use five (minute hour day month weekday), or six with seconds first"
+    six = " (it has six fields, so the first one is seconds; there is no year field)"
     note = six if len(parts) == 6 and str(exc) != "Bad second" else ""
     try:
         CronSim(" ".join([*parts[:-2], "*", parts[-1]]), _SOME_DAY)
@@ -238,9 +237,9 @@ def _describe_error(fields: str, exc: CronSimError) -> str:
         return _describe_field_error(str(exc)) + note
     if str(exc) == "Bad month":
         return _describe_field_error(str(exc)) + note
-    return "never fires: no month that it names has such a day"
+    return "never fires: none of its months has such a day"
 
 
-def _describe_field_error(trouble: str) -> str:
-    allowed = f": it is {_FIELD_RANGES[trouble]}" if trouble in _FIELD_RANGES else ""
-    return f"is no cron expression: {trouble[:1].lower()}{trouble[1:]}{allowed}"
+def _describe_field_error(error: str) -> str:
+    allowed = f". Allowed: {_FIELD_RANGES[error]}" if error in _FIELD_RANGES else ""
+    return f"is not a valid cron expression: {error[:1].lower()}{error[1:]}{allowed}"

@@ -1,14 +1,13 @@
-"""Which tick of a schedule is due, and whether its work is run. Pure.
+"""Decides which tick of a schedule is due, and whether its job runs. Pure. Start at `next_turn`.
 
-A tick is named by its scheduled instant, in milliseconds since 1970. The metadata in the lease's record says what is
-known of the last one: `{"tick": 1764036000000, "work": "ran", "next": 1764122400000}`. `Tick` has all fields.
+A tick is identified by its scheduled time in Unix milliseconds. The lease record's metadata describes the last one:
+`{"tick": 1764036000000, "work": "ran", "next": 1764122400000}`. See `Tick` for all the fields.
 
-- Wall clocks decide when a tick is run. They never decide who runs it, nor whether it is run again. docs/proof.md shows
-  that no tick is run twice without `takeover`.
-- If the schedule is changed, `next` in that metadata says what the old one would have run: see `after_change`.
-- Every tick is accounted for. If it is run, one event says how that ended. If not, it is skipped for one of
-`SKIP_REASONS`,
-  and an event says so. It gets a second event only if it was interrupted, or with `takeover`.
+- Wall clocks decide when a tick runs, but never who runs it or whether it runs again. docs/proof.md shows that no tick
+  runs twice without `takeover`.
+- After a schedule change, `next` shows what the old schedule would have run. See `after_change`.
+- Every tick gets one event, with its outcome or one of `SKIP_REASONS`. It gets a second event only after an
+  interruption, or with `takeover`.
 """
 
 import hashlib
@@ -23,14 +22,13 @@ from politics.worker.attempts import MAX_CRASHES, Attempts, read_attempts
 from politics.worker.cron.schedule import YEAR_9999_MS, Prefixed, Schedule
 from politics.worker.slots import FAILURES, Failures, count_crash, read_failures, read_success, success_note
 
-YEAR = 366 * 24 * 3600.0
 RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE = "running", "ran", "failed", "interrupted", "skipped", "none"
 STATES = (RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE)
 CATCH_UP = ("latest", "all", "skip")
 SKIP_REASONS = {
     "interrupted": "it was interrupted, and is not run again",
     "crashed": Attempts(MAX_CRASHES).error,
-    "doubt": "a leader that was lost with its record may have begun it, and it is not run again",
+    "doubt": "a leader that was lost with its record may have started_at it, and it is not run again",
     "overrun": "it came due while the one before still ran",
     "paused": "the group is paused",
     "deadline": "it could not begin within its deadline",
@@ -38,29 +36,34 @@ SKIP_REASONS = {
     "later": "a later one is run in its place",
     "many": "a hundred later ones are made up for, and no more",
 }
-"""Why ticks are not run: the word in the metadata, and a sentence for people."""
+"""Why a tick is skipped: the code in the metadata -> the `reason` of its event. Both are API."""
 MAX_SKIP_ENTRIES = 4
-"""The most entries for skipped ticks in the metadata, so that it fits into a record of 1 KB."""
+"""The maximum number of skip entries in the metadata, which must runnable in a 1 KB record."""
 MAX_SKIPS_READ = 6
 """Older versions write up to this many entries."""
 MAX_TRIGGER_LENGTH = 64
-"""The most characters in the name of an order to run at once. All are printable ASCII, so that the record has room."""
+"""The maximum length of a trigger id. Ids are printable ASCII, so they runnable in the record."""
 MAX_CATCH_UP_TICKS = 100
-"""How many missed ticks are made up for, at most."""
+"""The maximum number of missed ticks that `catch_up="all"` runs."""
 DOUBT_MS = 60_000
-"""We assume that no two wall clocks of a group differ by more. So a leader that was lost together with its record may
-have begun the ticks of the next minute."""
+"""The assumed maximum clock skew in a group. A leader that was lost together with its record may have started ticks
+this far in our future.
+"""
 EARLIEST_VALID_CLOCK_MS = 1_735_689_600_000
-"""The beginning of 2025. A clock that shows an earlier time has not been set since its machine was started."""
+"""2025-01-01. A clock that shows an earlier time has not been set since boot."""
 LATENESS_MS = 2000
-"""A tick is on time if it begins within one lease and this many milliseconds. So a failover misses nothing."""
+"""A tick is on time if it starts within one lease plus this long, so a failover misses nothing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Skip:
-    """Ticks that follow each other and are not run: the last of them, how many (None: not counted), and why.
+    """Consecutive ticks that are skipped for the same reason.
 
-    `reason` is one of `SKIP_REASONS`. `again`: an earlier leader may have reported them.
+    Args:
+        last: the last of the ticks.
+        count: how many there are, or None if they were not counted.
+        reason: a key of `SKIP_REASONS`.
+        again: a previous leader may already have reported them.
     """
 
     last: int
@@ -71,18 +74,18 @@ class Skip:
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """The last tick that was begun or skipped. Before there is one, `at` is the moment of the first election.
+    """The last tick that was started or skipped. Until there is one, `at` is the time of the first election.
 
     Args:
-        at: its name, the scheduled instant.
+        at: the scheduled time.
         work: one of `STATES`.
-        through: ticks up to this instant are accounted for; 0: those up to `at`.
-        doubt: ticks up to this instant may have been begun by a leader that was lost together with its record.
-        trigger: the last order to run at once that was carried out.
-        skipped: the ticks before it that are not run, until they have been reported.
-        following: the next tick, by the schedule of the process that wrote this; None: it is unknown.
-        due: when that comes due, with its jitter.
-        failures: what has failed up to now, whoever led.
+        through: ticks up to this time are accounted for. 0 means up to `at`.
+        doubt: ticks up to this time may have been started by a leader that was lost together with its record.
+        trigger: the id of the last manual trigger that was run.
+        skipped: earlier skipped ticks that have not been reported yet.
+        following: the next tick according to the writer's schedule, or None if unknown.
+        due: when that tick is due, including jitter.
+        failures: the consecutive failures, across leaders.
         attempts: the unsuccessful attempts at this tick.
         succeeded: when the last successful run started; 0 if none is recorded.
     """
@@ -101,40 +104,40 @@ class Tick:
 
     @property
     def passed(self) -> int:
-        """The instant up to which ticks are accounted for."""
+        """The time up to which ticks are accounted for."""
         return max(self.at, self.through)
 
     def note(self) -> dict[str, Any]:
-        """Return the metadata that tells others of this."""
-        told: dict[str, Any] = {"tick": self.at, "work": self.work}
+        """Return the metadata to store."""
+        note: dict[str, Any] = {"tick": self.at, "work": self.work}
         if self.following is not None:
-            told["next"] = self.following
+            note["next"] = self.following
         if self.through > self.at:
-            told["through"] = self.through
+            note["through"] = self.through
         if self.doubt > self.at:
-            told["doubt"] = self.doubt
+            note["doubt"] = self.doubt
         if self.trigger:
-            told["trigger"] = self.trigger
-        told |= self.attempts.note() | success_note(self.succeeded)
+            note["trigger"] = self.trigger
+        note |= self.attempts.note() | success_note(self.succeeded)
         if self.failures.count:  # always written, or a crash would clear the alert
-            told[FAILURES] = self.failures.count
+            note[FAILURES] = self.failures.count
         if self.skipped:
-            told["skipped"] = [[skip.last, skip.count, skip.reason] for skip in self.skipped]
-            return told  # what follows is for people. It can wait until there is room again
+            note["skipped"] = [[skip.last, skip.count, skip.reason] for skip in self.skipped]
+            return note  # the rest is only for monitoring, and can wait until there is room
         if self.due not in (None, self.following):
-            told["due"] = self.due
-        return told | self.failures.note()
+            note["due"] = self.due
+        return note | self.failures.note()
 
 
 @dataclass(frozen=True, slots=True)
 class TickTurn:
-    """What a leader does next: it writes `tick`, with the ticks that it skips, and then may run it.
+    """A leader's decision: record `tick` with its skips, and then perhaps run it.
 
     Args:
-        tick: what to write.
-        run: whether the work of the tick is run.
-        takeover: whether an earlier leader may have begun it.
-        news: whether anything has to be written.
+        tick: the state to record.
+        run: whether the job runs.
+        takeover: whether a previous leader may have started it.
+        needs_write: whether the record has to be updated.
     """
 
     tick: Tick
@@ -143,13 +146,13 @@ class TickTurn:
     needs_write: bool = True
 
     def note(self, *, reported: bool) -> dict[str, Any]:
-        """Return the metadata that tells others of this. What is skipped is in it until it has been `reported`."""
+        """Return the metadata to store. It includes the skips until they have been `reported`."""
         return (replace(self.tick, skipped=()) if reported else self.tick).note()
 
 
 @dataclass(frozen=True, slots=True)
 class TickPolicy:
-    """What a group does with its ticks: the settings of `TokenWorker`, in milliseconds."""
+    """A group's schedule settings, as described in `TokenWorker`. Durations are in milliseconds."""
 
     group: str
     schedule: Schedule
@@ -160,7 +163,7 @@ class TickPolicy:
     rerun: bool = True
 
     def due(self, tick: int) -> int:
-        """Return when a tick comes due. Its jitter is a hash of group and tick, so that all members agree on it."""
+        """Return when a tick is due. Jitter is a hash of the group and the tick, so all workers agree on it."""
         if not self.jitter:
             return tick
         digest = hashlib.sha256(f"{self.group} {tick}".encode()).digest()
@@ -172,7 +175,7 @@ class TickPolicy:
         return following if following is not None and following < YEAR_9999_MS else None
 
     def follow(self, tick: Tick) -> Tick:
-        """Return this tick with the one that comes after all that are accounted for."""
+        """Return `tick` with `following` and `due` set according to this schedule."""
         following = self.following(tick.passed)
         return replace(tick, following=following, due=None if following is None else self.due(following))
 
@@ -187,10 +190,10 @@ def make_rules(
     lease_ttl: float,
     rerun: bool,
 ) -> TickPolicy:
-    """Return the rules that these settings make; times are in seconds.
+    """Return the policy for these settings. Durations are in seconds.
 
     Raises:
-        BadPolicy: one of them cannot work; the message names it.
+        BadPolicy: a setting is invalid.
     """
     if catch_up not in CATCH_UP:
         raise BadPolicy(f"catch_up must be 'latest', 'all' or 'skip', not {catch_up!r}")
@@ -210,14 +213,12 @@ def make_rules(
 
 
 def read_note(note: Mapping[str, Any]) -> Tick | None:
-    """Return the tick in the metadata of a record; None if there is none."""
+    """Return the tick in a record's metadata, or None."""
     at, work, through, doubt = note.get("tick"), note.get("work"), note.get("through", 0), note.get("doubt", 0)
     if not all(map(_is_number, (at, through, doubt))) or work not in STATES:
         return None
     assert isinstance(at, int)
-    through, doubt = (
-        instant if instant > at else 0 for instant in (through, doubt)
-    )  # an earlier instant means nothing
+    through, doubt = (instant if instant > at else 0 for instant in (through, doubt))  # earlier ones mean nothing
     trigger, skipped = read_trigger(note.get("trigger")), _read_skipped(note.get("skipped"))
     known = Tick(at, work, through, doubt, trigger, skipped, failures=read_failures(note))
     known = replace(known, attempts=read_attempts(note), succeeded=read_success(note))
@@ -228,7 +229,7 @@ def read_note(note: Mapping[str, Any]) -> Tick | None:
 
 
 def _read_skipped(entries: object) -> tuple[Skip, ...]:
-    """Return the skipped ticks in the metadata; none if any of it is not as we write it."""
+    """Return the skips in the metadata, or none at all if any entry is malformed."""
     found = []
     for entry in entries if isinstance(entries, list) and len(entries) <= MAX_SKIPS_READ else []:
         match entry:
@@ -240,21 +241,21 @@ def _read_skipped(entries: object) -> tuple[Skip, ...]:
 
 
 def _is_number(value: object) -> TypeGuard[int]:
-    """Return whether it may be an instant of ours, or a number of ticks."""
+    """Return whether `value` is a valid tick time or tick count."""
     return type(value) is int and 0 <= value < YEAR_9999_MS
 
 
 def read_trigger(name: object) -> str:
-    """Return the name of an order to run at once; empty if the metadata has no room for it."""
+    """Return a trigger id, or an empty string if it is invalid or too long."""
     if not isinstance(name, str) or len(name) > MAX_TRIGGER_LENGTH:
         return ""
     return name if name.isascii() and name.isprintable() else ""
 
 
 def merge(known: Tick | None, seen: Tick | None, wall: int) -> Tick | None:
-    """Return what is known after one more look. Ticks only grow, and what has ended does not begin again.
+    """Combine the known tick with a newly read one. Ticks only advance, and a finished tick never restarts.
 
-    But what is far ahead of our clock is forgotten once the record has an earlier tick: see `is_void`.
+    The exception is a known tick far ahead of our clock, which an earlier recorded one replaces. See `is_void`.
     """
     if known is None or seen is None:
         return seen or known
@@ -267,10 +268,10 @@ def merge(known: Tick | None, seen: Tick | None, wall: int) -> Tick | None:
 
 
 def is_void(known: Tick, forgotten: object, wall: int) -> bool:
-    """Return whether to begin anew, as if the record had been lost with its leader.
+    """Return whether to discard the known tick, as if the record had been lost together with its leader.
 
-    That is so after an operator has ordered to forget this very tick, if our clock says too that it is far ahead. It
-    is also so if the tick was written by a clock that had not been set yet. A tick that was interrupted comes first.
+    That happens if an operator ran `politics forget` for this tick and it is far ahead of our clock too, or if an unset
+    clock wrote it. An interrupted tick is never discarded.
     """
     if known.work == RUNNING:
         return False
@@ -280,16 +281,15 @@ def is_void(known: Tick, forgotten: object, wall: int) -> bool:
 
 
 def after_change(known: Tick, rules: TickPolicy, wall: int, since: int) -> tuple[Tick, TickPolicy]:
-    """Return both in such a way that only what the schedule in force would have run counts as missed.
+    """Adjust the tick and the policy so that, after a schedule change, only the old schedule's ticks count as missed.
 
-    Whoever wrote `known` had another schedule if it names another next tick than ours. Before that tick nothing was
-    due, whatever our schedule says. If it has come due, it is missed, and our schedule counts after it. If not, ours
-    counts from `since`, when we saw the last sign of the other one. So no tick that both have is lost, and none is run
-    twice.
+    The writer of `known` had a different schedule if its next tick is not ours. Nothing was due before that tick. If it
+    has passed, it was missed and our schedule applies after it. Otherwise ours applies from `since`, when the old one
+    was last seen. A tick in both schedules is therefore neither lost nor run twice.
     """
     if known.following in (None, rules.following(known.passed)):
         return known, rules
-    # While our clock is behind the last tick, we cannot tell what is due, and leave everything as it is.
+    # While our clock is behind the last tick, we cannot tell what is due, so nothing changes.
     if wall < known.passed or rules.due(known.following) <= wall:
         return known, replace(rules, schedule=Prefixed(known.following, rules.schedule))
     return replace(known, through=max(known.passed, min(since, known.following - 1))), rules
@@ -306,23 +306,22 @@ def next_turn(
     paused: bool = False,
     trigger: str = "",
 ) -> TickTurn:
-    """Return what to do as the leader at `wall`, the wall clock in milliseconds.
+    """Decide what the leader does at `wall`.
 
     Args:
-        known: the last tick that is known of. If it was left running, it was interrupted, and is run again or skipped,
-            as the rules say. If none is known, the first one is the next to come: a new schedule has missed nothing.
-        rules: the group's.
-        wall: now.
-        since: when we saw the last write of another process; None: now. If the schedule was changed, ours counts from
-            then on.
-        lost: a leader may have been lost together with its record. Then the ticks that it may have begun are takeovers.
-        crashed: what `implies_crash` returned. It counts against an interrupted tick.
-        paused: due ticks are skipped, and so is an interrupted tick. A trigger is still carried out.
-        trigger: the name of the last order to run at once. It is carried out after the ticks that are due. The metadata
-            names the last order that was carried out, so none is carried out twice.
+        known: the last known tick. If it is still running, it was interrupted, and is rerun or skipped according to
+            `rules`. With no known tick the schedule is new, and has missed nothing.
+        rules: the group's policy.
+        wall: the wall clock in Unix milliseconds.
+        since: when another process's last write was seen (default: now). A changed schedule applies from then.
+        lost: a leader may have been lost together with its record. Ticks that it may have started are takeovers.
+        crashed: the result of `implies_crash`. It counts against an interrupted tick.
+        paused: due and interrupted ticks are skipped. A trigger still runs.
+        trigger: the id of the latest manual trigger. It runs after the due ticks, and only once, because its id is
+            recorded.
     """
-    news = known is None
-    # Only a group with ticks can get an order. So if no tick is known, the order is an old one, and counts as done.
+    needs_write = known is None
+    # Only a group with a recorded tick can be triggered, so without one the trigger is stale and counts as done.
     known = known or Tick(wall, NONE, trigger=trigger)
     known, rules = after_change(known, rules, wall, wall if since is None else since)
     if lost:
@@ -344,8 +343,8 @@ def next_turn(
         tick = replace(known, at=missed[-1].last, work=SKIPPED, through=0, attempts=Attempts())
     else:
         tick = known
-    news = news or lost or chosen is not None or bool(skipped)
-    return TickTurn(rules.follow(tick), chosen is not None, takeover, news)
+    needs_write = needs_write or lost or chosen is not None or bool(skipped)
+    return TickTurn(rules.follow(tick), chosen is not None, takeover, needs_write)
 
 
 def _after_interruption(tick: Tick, *, crashed: bool, rerun: bool) -> Tick:
@@ -366,26 +365,26 @@ def is_unrecorded(known: Tick | None, recorded: Tick | None) -> bool:
     return known.at == recorded.at and recorded.work == RUNNING and known.work != RUNNING
 
 
-def ended(tick: Tick, work: str, rules: TickPolicy, begun: int, wall: int) -> TickTurn:
-    """Return what to write when the work of a tick has ended as `work` says. It began at `begun`.
+def ended(tick: Tick, work: str, rules: TickPolicy, started_at: int, wall: int) -> TickTurn:
+    """Return what to record after a tick's job, which started at `started_at`, has finished in the state `work`.
 
-    Ticks that came due while it ran are skipped, whatever `catch_up` says: nobody has missed them. Ticks that were due
-    before it began stay due. Otherwise a long run would lose them.
+    Ticks that fired during the run are skipped regardless of `catch_up`, because they were not missed. Ticks that were
+    already due before it stay due, or a long run would lose them.
     """
-    tick, rules = after_change(tick, rules, wall, begun)
-    older, recent = _due(tick.passed, rules, wall)
+    tick, rules = after_change(tick, rules, wall, started_at)
+    backlog, recent = _due(tick.passed, rules, wall)
     tick = replace(tick, work=work, skipped=())
-    if recent and rules.due(older.first if older else recent[0]) > begun:
-        tick = replace(tick, through=recent[-1], skipped=_shorten(_skip(older, recent, lambda _tick: "overrun")))
+    if recent and rules.due(backlog.first if backlog else recent[0]) > started_at:
+        tick = replace(tick, through=recent[-1], skipped=_shorten(_skip(backlog, recent, lambda _tick: "overrun")))
     return TickTurn(rules.follow(tick), run=False)
 
 
 def tick_lead_ms(known: Tick | None, wall: int) -> int:
-    """Return by how many milliseconds the last tick is ahead of `wall`; 0 if the clocks of a group may differ so much.
+    """Return how far the last tick is ahead of `wall`, or 0 if clock skew can explain it.
 
-    If it is further ahead, either the record is wrong, because somebody's clock was fast, or our own clock is slow. A
-    process cannot tell which. So nothing is run until our clock has reached that tick. If a process believed its own
-    clock, one machine with a dead clock battery would run the ticks of a month again.
+    Either the record came from a fast clock or our own clock is slow, and a process cannot tell which. So nothing runs
+    until our clock reaches that tick. Trusting our own clock would let one host with a dead clock battery rerun a
+    month of ticks.
     """
     difference = known.passed - wall if known else 0
     return difference if difference > DOUBT_MS else 0
@@ -407,11 +406,11 @@ class _Backlog:
 
 
 def _choose(known: Tick, rules: TickPolicy, wall: int, paused: bool) -> tuple[int | None, list[Skip]]:
-    """Return the tick to run of those that are due, if any, and those before it that are skipped."""
-    older, recent = _due(known.passed, rules, wall)
+    """Return the due tick to run, if any, and the earlier ticks that are skipped."""
+    backlog, recent = _due(known.passed, rules, wall)
 
-    def unfit(tick: int) -> str:
-        """Return why a tick cannot be run; empty if it can."""
+    def skip_reason(tick: int) -> str:
+        """Return the reason for skipping a tick, or an empty string if it can run."""
         if paused:
             return "paused"
         if tick <= known.doubt and not rules.rerun:
@@ -422,17 +421,17 @@ def _choose(known: Tick, rules: TickPolicy, wall: int, paused: bool) -> tuple[in
             return "missed"
         return ""
 
-    fit = [tick for tick in recent if not unfit(tick)]
-    every = rules.catch_up == "all"
-    chosen = fit[0 if every else -1] if fit else None
+    runnable = [tick for tick in recent if not skip_reason(tick)]
+    run_all = rules.catch_up == "all"
+    chosen = runnable[0 if run_all else -1] if runnable else None
     passed = [tick for tick in recent if chosen is None or tick < chosen]
-    return chosen, _skip(older, passed, lambda tick: unfit(tick) or ("many" if every else "later"))
+    return chosen, _skip(backlog, passed, lambda tick: skip_reason(tick) or ("many" if run_all else "later"))
 
 
-def _skip(older: _Backlog | None, ticks: list[int], why: Callable[[int], str]) -> list[Skip]:
-    """Return entries for these ticks: one for all that follow each other and are skipped for the same reason."""
-    found = [Skip(older.last, older.count, why(older.last))] if older else []
-    for reason, group in itertools.groupby(ticks, why):
+def _skip(backlog: _Backlog | None, ticks: list[int], reason_for: Callable[[int], str]) -> list[Skip]:
+    """Return one entry for each series of consecutive ticks that are skipped for the same reason."""
+    found = [Skip(backlog.last, backlog.count, reason_for(backlog.last))] if backlog else []
+    for reason, group in itertools.groupby(ticks, reason_for):
         same = list(group)
         found.append(Skip(same[-1], len(same), reason))
     return found
@@ -449,9 +448,9 @@ def _shorten(skipped: list[Skip]) -> tuple[Skip, ...]:
 
 
 def _due(after: int, rules: TickPolicy, wall: int) -> tuple[_Backlog | None, list[int]]:
-    """Return the last `MAX_CATCH_UP_TICKS` ticks after `after` that are due, and what is known of older ones.
+    """Return the backlog and the last `MAX_CATCH_UP_TICKS` of the due ticks later than `after`.
 
-    After a long time millions may be due. So only those in a window before now are listed, and the others not counted.
+    Millions may be due after a long outage, so only a recent window is enumerated.
     """
 
     def since(instant: int) -> Iterator[int]:
@@ -471,14 +470,14 @@ def _due(after: int, rules: TickPolicy, wall: int) -> tuple[_Backlog | None, lis
 
 
 def _instant_for_trigger(after: int, rules: TickPolicy, wall: int) -> int | None:
-    """Return an instant to name a run that was ordered; None if there is none before the next tick: the order waits.
+    """Return the time that identifies a triggered run, or None if the trigger must wait for the next tick.
 
-    The instant is now if possible. It is after all ticks that are accounted for, and before the next tick, which may be
-    in the past already and wait for its jitter. It is never a whole second, since those name the ticks of a crontab.
+    It is as close to now as possible, after every tick that is accounted for and before the next one. That one may be
+    in the past, waiting for its jitter. It is never a whole second, because those identify cron ticks.
     """
-    name, following = max(after, wall) + 1, rules.following(after)
+    instant, following = max(after, wall) + 1, rules.following(after)
     end = YEAR_9999_MS if following is None else following
-    name = min(name, end - 1)
-    if name % 1000 == 0:
-        name += 1 if name + 1 < end else -1
-    return name if name > after else None
+    instant = min(instant, end - 1)
+    if instant % 1000 == 0:
+        instant += 1 if instant + 1 < end else -1
+    return instant if instant > after else None
