@@ -216,7 +216,7 @@ class SharedLoop:
                     loop.run_forever()
 
     def leave(self, run: Run) -> None:
-        """Cancel a run's jobs. After the last run, also cancel all tasks, close async generators and stop the loop."""
+        """Cancel a run's jobs. After the last run, cancel all tasks, close async generators and stop the loop."""
         with _loops_lock:
             self.users.discard(run)
             self._closing = not self.users

@@ -352,7 +352,7 @@ def stop_runs_before_exit(
 
     Args:
         runs, reason, grace: as for `stop_runs`.
-        earlier_children: all children except these belong to the jobs. None: only those of the runs' threads do.
+        earlier_children: all children except these belong to the jobs. None: only children of the runs' threads.
     """
     waited_for = _stop_and_wait(runs, reason, grace)
     for run in runs:

@@ -247,7 +247,7 @@ def _frames_in(thread: int) -> list[FrameType]:
     last = frame_of(thread)
     frames = [frame for frame, _ in traceback.walk_stack(last)][::-1] if last else []
     start = next((index for index, frame in enumerate(frames) if package_of(frame) == "politics"), 0)
-    # Frames above start may belong to a tracing library.
+    # Frames above ours may belong to a tracing library.
     return list(itertools.dropwhile(lambda frame: package_of(frame) in _CALLER_PACKAGES, frames[start:]))
 
 

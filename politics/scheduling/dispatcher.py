@@ -95,7 +95,7 @@ class JobWatch(LeaseWatch):
         self.agenda.check_clock()
 
     def plan(self, view: View, free: bool, now: float) -> Note | None:
-        """Update the agenda from the record. Return the metadata to write when taking the lease, or None to stand by."""
+        """Update the agenda from the record. Return the metadata for taking the lease, or None to stand by."""
         me = self.candidate.id
         self.agenda.learn(view, me)
         if self.assignment is None or not is_own_takeover(view, me):

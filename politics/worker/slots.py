@@ -28,7 +28,7 @@ FAILURES, ERROR = "failures", "error"
 SUCCEEDED = "ok_ms"
 """The metadata key for the start of the last successful run, in milliseconds since 1970. Ticks use it too."""
 MAX_ERROR_BYTES = 100
-"""The maximum JSON size of an error in the record, which must leave max_bytes for operator commands."""
+"""The maximum JSON size of an error in the record, which must leave room for operator commands."""
 MAX_SLOT_NUMBER = 2**53 - 1
 """Slot numbers wrap to 1 after this, so a leader never writes one that readers reject."""
 FAR_MS = 2**42

@@ -38,11 +38,11 @@ SKIP_REASONS = {
 }
 """Why a tick is skipped: the code in the metadata -> the `reason` of its event. Both are API."""
 MAX_SKIP_ENTRIES = 4
-"""The maximum number of skip entries in the metadata, which must runnable in a 1 KB record."""
+"""The maximum number of skip entries in the metadata, which must fit in a 1 KB record."""
 MAX_SKIPS_READ = 6
 """Older versions write up to this many entries."""
 MAX_TRIGGER_LENGTH = 64
-"""The maximum length of a trigger id. Ids are printable ASCII, so they runnable in the record."""
+"""The maximum length of a trigger id. Ids are printable ASCII, so they fit in the record."""
 MAX_CATCH_UP_TICKS = 100
 """The maximum number of missed ticks that `catch_up="all"` runs."""
 DOUBT_MS = 60_000
