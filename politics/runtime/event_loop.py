@@ -233,7 +233,7 @@ class SharedLoop:
             self._loop.stop()
 
     def join(self) -> None:
-        """Wait for the loop to close after the last run. The wait is bounded, because a task may ignore cancellation."""
+        """Wait for the loop to close after the last run. Time out if a task ignores cancellation."""
         if self._closing:
             join_thread(self.thread, CLOSE_TIMEOUT_SECONDS)
             if self.thread.is_alive():
