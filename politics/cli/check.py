@@ -16,8 +16,8 @@ import typer
 from election import BadPolicy, BadStoreURL, ElectionError
 from election.clock import SystemClock
 from politics.cli.common import printable
-from politics.ops.overview.groups import Rows
-from politics.ops.overview.health_check import Status, line, ours, verdict, verdict_on_runs
+from politics.ops.overview.groups import GroupPoller
+from politics.ops.overview.health_check import Status, check_incidents, check_recent_runs, format_result, own_groups
 from politics.ops.overview.timeline import History
 
 TIMEOUT_SECONDS = 7.0
@@ -34,12 +34,12 @@ now = SystemClock().now
 
 def exit_with(status: Status, text: str) -> NoReturn:
     """Print the plugin's output line and exit with `status`."""
-    print(printable(line(status, text)), flush=True)
+    print(printable(format_result(status, text)), flush=True)
     raise typer.Exit(status)
 
 
 def check(
-    open_rows: Callable[[], AbstractContextManager[Rows]],
+    open_rows: Callable[[], AbstractContextManager[GroupPoller]],
     groups: list[str],
     possible_cause: str = "",
     ran_within: float | None = None,
@@ -54,7 +54,7 @@ def check(
         possible_cause: a possible cause, appended to any result other than OK.
         ran_within: require a successful run in this many seconds, instead of a leader.
     """
-    results, readers = queue.SimpleQueue[tuple[Status, str]](), list[Rows]()
+    results, readers = queue.SimpleQueue[tuple[Status, str]](), list[GroupPoller]()
 
     def run_check() -> None:
         try:
@@ -63,7 +63,7 @@ def check(
                 if ran_within is None:
                     results.put(_poll_until_settled(rows, groups))
                 else:
-                    results.put(verdict_on_runs(rows.look(), ran_within, rows.now))
+                    results.put(check_recent_runs(rows.poll(), ran_within, rows.now))
         except (BadStoreURL, BadPolicy) as exc:
             results.put((Status.UNKNOWN, str(exc)))
         except ElectionError as exc:
@@ -78,7 +78,7 @@ def check(
         try:
             status, text = results.get(timeout=TIMEOUT_SECONDS)
         except queue.Empty:
-            if readers and now() - readers[0].answered < UNRESPONSIVE_SECONDS:
+            if readers and now() - readers[0].responded_at < UNRESPONSIVE_SECONDS:
                 status = Status.UNKNOWN
                 text = f"The store has too many leases to read in {TIMEOUT_SECONDS:g} s. Name the groups to check."
             else:
@@ -91,19 +91,19 @@ def check(
                 os._exit(status)
 
 
-def _poll_until_settled(rows: Rows, groups: list[str]) -> tuple[Status, str]:
+def _poll_until_settled(rows: GroupPoller, groups: list[str]) -> tuple[Status, str]:
     """Poll until nothing is critical or `RECHECK_SECONDS` has passed, and return the last result."""
-    history, until = History(wanted=groups), now() + RECHECK_SECONDS
+    history, until = History(required=groups), now() + RECHECK_SECONDS
     while True:
-        found = rows.look() if groups else ours(rows.look())
-        history.see(found, rows.now)
-        status, text = verdict(history.wrong(rows.now), found)
-        if status is Status.UNKNOWN and rows.trouble:
-            return status, f"{rows.trouble}."
+        found = rows.poll() if groups else own_groups(rows.poll())
+        history.update(found, rows.now)
+        status, text = check_incidents(history.open_incidents(rows.now), found)
+        if status is Status.UNKNOWN and rows.error:
+            return status, f"{rows.error}."
         if status is not Status.CRITICAL:
-            return status, " ".join(filter(None, [text, rows.unheard, rows.trouble]))
+            return status, " ".join(filter(None, [text, rows.listing_warning, rows.error]))
         if now() >= until:
-            idle = {trouble.about for trouble in history.wrong(rows.now) if trouble.kind == "leaderless"}
+            idle = {trouble.about for trouble in history.open_incidents(rows.now) if trouble.kind == "leaderless"}
             jobs = [row["group"] for row in found if "tick" in row and row["group"] in idle and not row["members"]]
             if jobs and not groups:
                 return status, f"{text} If {jobs[0]} was removed, run: politics forget {shlex.quote(jobs[0])}"

@@ -88,18 +88,18 @@ def dashboard(
         register, parts = stack.enter_context(existing_register(store, servers)), PageParts()
         where = store_address(store, servers)
         pollers = [
-            sources.groups(parts, stack, register, where, groups or []),
-            sources.services(parts, stack, register),
+            sources.group_poller(parts, stack, register, where, groups or []),
+            sources.service_poller(parts, stack, register),
         ]
         admin = _open_job_admin(database or os.environ.get("POLITICS_JOBS", ""), stack)
         if admin:
-            pollers.append(sources.jobs(parts, admin))
+            pollers.append(sources.job_poller(parts, admin))
         page = Dashboard(parts, Actions(register, admin), token, name or [])
         try:
             bound_port = stack.enter_context(serving(page, host, port))
         except OSError as exc:
             raise typer.BadParameter(f"Cannot listen on --host {host} --port {port}: {bind_error_reason(exc)}") from exc
-        stack.enter_context(sources.looking(*pollers))
+        stack.enter_context(sources.polling(*pollers))
         url_host = {"0.0.0.0": socket.gethostname(), "::": socket.gethostname()}.get(host, host)
         url_host = f"[{url_host}]" if ":" in url_host else url_host
         out.print(f"dashboard on http://{url_host}:{bound_port}/")

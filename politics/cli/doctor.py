@@ -20,10 +20,10 @@ from election.stores import address_of
 from politics.cli.common import ServersOption, StoreOption, err, open_store, out, styled, wrapped
 from politics.cli.durations import DURATION, duration
 from politics.ops.doctor import clocks, findings, network_probe, probe
-from politics.ops.doctor.checks import of_store
+from politics.ops.doctor.checks import check_store
 from politics.ops.doctor.findings import Finding, Level
-from politics.ops.doctor.host import of_machine
-from politics.ops.doctor.network import of_network
+from politics.ops.doctor.host import check_host
+from politics.ops.doctor.network import check_network
 from politics.peers.directory import listening
 from politics.peers.peer import Peer
 from politics.settings import interfaces
@@ -59,15 +59,15 @@ def doctor(
         _discover_peers(register) as store_peers,
     ):
         (discovered, trouble), (peers, _) = network(), store_peers()
-        before = probe.looks(register, peers)
+        before = probe.read_held_leases(register, peers)
         mdns_hosts, all_hosts = ({peer.host for peer in item} - {socket.gethostname()} for item in (discovered, peers))
-        measured = network_probe.network(
+        measured = network_probe.measure_network(
             address_of(register), len(mdns_hosts), len(all_hosts - mdns_hosts), services=services.is_set()
         )
-        found = [*of_machine(probe.machine()), *of_network(measured)]
-        found += of_store(register, configured, ttl, peers)
-        found += clocks.of_clocks([*clocks.compare(before, probe.looks(register, peers))])
-        found += findings.of_records(probe.unreadable(register, peers))
+        found = [*check_host(probe.measure_host()), *check_network(measured)]
+        found += check_store(register, configured, ttl, peers)
+        found += clocks.check_clocks([*clocks.compare(before, probe.read_held_leases(register, peers))])
+        found += findings.check_records(probe.unreadable(register, peers))
         found += findings.check_peers(peers, probe.identities(register, peers), "" if peers else trouble)
     if as_json:
         out.print(json.dumps([dataclasses.asdict(item) for item in found]))

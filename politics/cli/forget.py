@@ -18,7 +18,7 @@ from election.removal import find_removable, remove
 from politics.cli.common import ServersOption, StoreOption, open_store, out, print_error, print_wrapped, store_options
 from politics.cli.durations import DURATION, duration
 from politics.ops.command.leases import is_unused
-from politics.ops.overview.control import give_orders, meant, retire
+from politics.ops.overview.control import retire, send_commands, suggest_group
 from politics.ops.overview.row import lease_left
 from politics.worker.agenda import VOID, format_instant
 from politics.worker.cron.ticks import EARLIEST_VALID_CLOCK_MS, Tick, read_note, tick_lead_ms
@@ -82,7 +82,7 @@ def forget(
     with open_store(store, servers) as register:
         cell = register.shard(group).read(check_name(group))
         if cell is None:
-            print_error(f"No record of {group!r} in this store{meant(register, group)}")
+            print_error(f"No record of {group!r} in this store{suggest_group(register, group)}")
             raise typer.Exit(1)
         if is_usable(group, cell.data):
             record = decode(group, cell.data)
@@ -153,7 +153,7 @@ def _forget_tick(register: Register, group: str, tick: Tick, where: str, *, yes:
     print_wrapped(f"the last tick of {group} is {format_instant(tick.passed)}, {left} ahead of this host's clock")
     if not yes:
         _confirm(f"Is this host's clock correct? Discard the last tick of {group}?", "discard the tick")
-    give_orders(register, group, {VOID: tick.passed}, scheduled=True)
+    send_commands(register, group, {VOID: tick.passed}, scheduled=True)
     print_wrapped(
         f"{group} will discard that tick and continue with the next one: see `politics status {quote(group)}{where}`"
     )

@@ -15,7 +15,7 @@ import typer
 from discovery.signals import SignalQueue
 from election.clock import SystemClock
 from politics.cli.common import print_error
-from politics.ops.command.process_group import RunningCommand, why_it_cannot_run
+from politics.ops.command.process_group import RunningCommand, explain_start_error
 from politics.runtime.systemd import ServiceManager
 from politics.settings import service_manager
 
@@ -108,7 +108,7 @@ def run_while(
         print_error(f"{held.name}: not renewed in time, so the command was not started")
         return EXIT_LEASE_LOST
     except OSError as exc:
-        print_error(f"Cannot run {command[0] or 'the command'}: {why_it_cannot_run(command[0], exc)}")
+        print_error(f"Cannot run {command[0] or 'the command'}: {explain_start_error(command[0], exc)}")
         # Raise to bypass `--hold`: nothing ran here, and another host may have the command.
         raise typer.Exit(EXIT_NOT_FOUND if isinstance(exc, FileNotFoundError) else EXIT_NOT_EXECUTABLE) from exc
     try:
@@ -119,7 +119,7 @@ def run_while(
         _wait_for_background(child, held, ttl, signals)
         return status
     finally:
-        child.clear()
+        child.clean_up()
 
 
 def _supervise(child: RunningCommand, held: Held, ttl: float, signals: SignalQueue, end: float) -> int | None:
@@ -132,7 +132,7 @@ def _supervise(child: RunningCommand, held: Held, ttl: float, signals: SignalQue
     while (status := child.poll()) is None:
         late = clock.now() >= end
         until = min(end + GRACE_SECONDS, clock.now() + held.remaining() - ttl / 6)
-        child.until(until)
+        child.set_deadline(until)
         if not stop_requested and (late or held.lost.is_set() or held.remaining() < ttl / 3):
             stop_requested = True
             why = "time limit exceeded" if late else held.reason
@@ -165,7 +165,7 @@ def _wait_for_background(child: RunningCommand, held: Held, ttl: float, signals:
                 f"{held.name}: killing processes left in the background. Use setsid for those that must survive"
             )
             return
-        child.until(clock.now() + held.remaining() - ttl / 6)
+        child.set_deadline(clock.now() + held.remaining() - ttl / 6)
         pause = min(2 * pause, ttl / 20, 0.2)
         with contextlib.suppress(queue.Empty):
             _forward_signal(signals.get(timeout=pause), child)

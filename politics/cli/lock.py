@@ -29,7 +29,15 @@ from election.rules import View
 from politics.cli.common import ServersOption, StoreOption, open_store, pause, print_error
 from politics.cli.durations import DURATION, duration
 from politics.cli.leased_command import notifying_systemd, require_watchdog, run_while, signals_to_handle
-from politics.ops.command.leases import LONGEST, ON_TIME, SLACK, after_success, carried_on, held_since, ran_within
+from politics.ops.command.leases import (
+    MAX_PERIOD_SECONDS,
+    ON_TIME_KEY,
+    PERIOD_SLACK,
+    held_since,
+    last_run_metadata,
+    metadata_after_success,
+    ran_within,
+)
 
 # 69 and 75 come from sysexits.h; 77 is the conventional code for a skipped test.
 EXIT_STORE_UNAVAILABLE, EXIT_NOT_ACQUIRED, EXIT_SKIPPED = 69, 75, 77
@@ -46,7 +54,7 @@ class Skipped(Exception):
     """A successful run already started within the `--once-per` period."""
 
 
-parse_period = duration(0.001, LONGEST)
+parse_period = duration(0.001, MAX_PERIOD_SECONDS)
 """Parses a duration, which must be shorter than the lifetime of a lock's record."""
 
 WaitOption = Annotated[
@@ -178,7 +186,7 @@ def lock(
         nonlocal history
         if age := ran_within(view.record, once_per, wall_ms(), SystemClock().now() - started, utc_offset):
             raise Skipped(f"Skipping {name}: a run that started {age} succeeded")
-        history = carried_on(view.record)
+        history = last_run_metadata(view.record)
         return history
 
     with open_store(store, servers) as register, SignalQueue(*signals_to_handle()) as signals, notifying_systemd():
@@ -221,10 +229,10 @@ def lock(
 
             def record(status: int) -> None:
                 if status == 0 and once_per:
-                    runs = after_success(history, once_per, acquired_ms, acquired_at - started)
+                    runs = metadata_after_success(history, once_per, acquired_ms, acquired_at - started)
                     record_success(term, runs)
-                    if ON_TIME not in runs and sys.stderr.isatty():  # probably a manual test of a new crontab line
-                        quiet_period = format_duration(once_per * (1 - SLACK))
+                    if ON_TIME_KEY not in runs and sys.stderr.isatty():  # probably a manual test of a new crontab line
+                        quiet_period = format_duration(once_per * (1 - PERIOD_SLACK))
                         print_error(f"{name}: this run counts, so further runs are skipped for {quiet_period}")
                 elif status == 0 and hold and not shared and permits is None:
                     record_success(term, {**history, LAST_HOLD_KEY: acquired_ms})

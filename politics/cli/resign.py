@@ -19,7 +19,7 @@ from politics.cli.common import (
     store_retry_policy,
 )
 from politics.cli.durations import DURATION, duration
-from politics.ops.overview.control import meant
+from politics.ops.overview.control import suggest_group
 
 POLL_SECONDS = 0.1
 MAX_RETRY_SECONDS = 2.0
@@ -53,7 +53,9 @@ def resign(
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
         leader = ask_to_resign(register, group)
         if leader is None:
-            print_error(f"Group {group!r} has no leader{'' if look(register, group) else meant(register, group)}")
+            print_error(
+                f"Group {group!r} has no leader{'' if look(register, group) else suggest_group(register, group)}"
+            )
             raise typer.Exit(1)
         print_wrapped(f"asked {leader} to hand over {group} …")
         end = now() + timeout

@@ -34,7 +34,7 @@ from politics.cli.common import (
 )
 from politics.cli.durations import DURATION, duration
 from politics.cli.run import load, reporting_user_errors
-from politics.ops.overview.control import give_orders
+from politics.ops.overview.control import send_commands
 from politics.ops.overview.row import lease_left
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
@@ -179,7 +179,7 @@ def pause(group: GroupArgument, store: StoreOption = None, servers: ServersOptio
     The pause survives failovers. If the store loses it, running workers restore it.
     """
     with open_store(store, servers) as register:
-        if give_orders(register, group, {PAUSED: True}).get(PAUSED):
+        if send_commands(register, group, {PAUSED: True}).get(PAUSED):
             print_wrapped(f"{group} is already paused")
         else:
             again = f"politics resume {quote(group)}{store_options(store, servers)}"
@@ -192,7 +192,7 @@ def resume(group: GroupArgument, store: StoreOption = None, servers: ServersOpti
     The leader notices within a second or two. Skipped runs are not caught up.
     """
     with open_store(store, servers) as register:
-        if give_orders(register, group, {PAUSED: None}).get(PAUSED):
+        if send_commands(register, group, {PAUSED: None}).get(PAUSED):
             print_wrapped(f"{group} is resumed")
         else:
             print_wrapped(f"{group} is not paused")
@@ -228,7 +228,7 @@ def trigger(
     """
     identity = secrets.token_hex(4)
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
-        give_orders(register, group, {TRIGGER: identity}, scheduled=True)
+        send_commands(register, group, {TRIGGER: identity}, scheduled=True)
         print_wrapped(f"triggered {group}")
         if wait != 0:
             raise typer.Exit(_TriggeredRun(register, group, identity, signals).follow(wait))

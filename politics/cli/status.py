@@ -30,9 +30,9 @@ from politics.cli.lock import parse_period
 from politics.cli.readonly import existing_register, without_creating
 from politics.cli.status_view import render_status, render_to_fit
 from politics.ops.overview.announced import STORE, from_announcements, is_announced
-from politics.ops.overview.groups import FEW, Rows
+from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.health_check import Status
-from politics.ops.overview.row import TIMES
+from politics.ops.overview.row import INTERNAL_KEYS
 from politics.ops.overview.timeline import History
 from politics.peers.directory import listening
 from politics.peers.peer import Peer
@@ -93,10 +93,10 @@ def status(
     configured = store is not None or bool(servers) or "POLITICS_STORE" in os.environ
 
     @contextlib.contextmanager
-    def open_rows() -> Iterator[Rows]:
+    def open_rows() -> Iterator[GroupPoller]:
         with _store(store, servers, configured=configured) as (register, where), discover_peers(register) as peers:
             # JSON includes every row, because a script cannot read the hint about hidden ones.
-            yield Rows(register, where, groups, peers, math.inf if as_json else FEW)
+            yield GroupPoller(register, where, groups, peers, math.inf if as_json else SHOW_ALL_LIMIT)
 
     if checks:
         if watch or wide or as_json:
@@ -111,22 +111,22 @@ def status(
         history, live = History(), watch and not as_json and out.is_live
 
         def show(recheck_seconds: float = 0.0) -> Text | str:
-            found, until = rows.look(), time.monotonic() + recheck_seconds
+            found, until = rows.poll(), time.monotonic() + recheck_seconds
             while time.monotonic() < until and any(row["state"] == "silent" for row in found):
-                history.see(found, rows.now)  # it may only be clock skew: wait for a renewal
+                history.update(found, rows.now)  # it may only be clock skew: wait for a renewal
                 time.sleep(POLL_SECONDS)
-                found = rows.look()
+                found = rows.poll()
             found = [rows.with_suggestion(row if configured else from_announcements(row)) for row in found]
             if as_json:
                 return json.dumps([json_row(row) for row in found])
-            history.see([row for row in found if not is_announced(row)], rows.now)
+            history.update([row for row in found if not is_announced(row)], rows.now)
             nothing = not configured and all(row["state"] == "unknown" and "similar" not in row for row in found)
-            view = found, rows.hint or (NOTHING_FOUND if nothing else ""), history.wrong(rows.now)
+            view = found, rows.hint or (NOTHING_FOUND if nothing else ""), history.open_incidents(rows.now)
             return render_to_fit(*view, wide=wide) if live else render_status(*view, wide=wide)
 
         first = show(0.0 if watch else RECHECK_SECONDS)
-        if rows.trouble:
-            print_error(rows.trouble)
+        if rows.error:
+            print_error(rows.error)
         if not watch:
             out.print(first)
             raise typer.Exit(rows.status)
@@ -173,4 +173,4 @@ def discover_peers(register: Register) -> Iterator[Callable[[], list[Peer]]]:
 
 def json_row(row: dict[str, Any]) -> dict[str, Any]:
     """Return a row as `--json` prints it."""
-    return {key: value for key, value in row.items() if key not in TIMES} | {"source": row.get("source", STORE)}
+    return {key: value for key, value in row.items() if key not in INTERNAL_KEYS} | {"source": row.get("source", STORE)}

@@ -10,11 +10,11 @@ from rich.text import Text
 from election.durations import format_duration
 from politics.cli.common import CONTINUATION_INDENT, aligned, fits, out, screen_lines, styled, wrapped
 from politics.ops.overview.announced import is_announced
-from politics.ops.overview.incidents import Trouble
-from politics.ops.overview.summaries import remarks, work_of
+from politics.ops.overview.incidents import Incident
+from politics.ops.overview.summaries import detail_lines, run_outcome
 
 KINDS_IN_REMARKS = ("unreadable", "shards", "split", "elsewhere", "paused")
-"""The kinds of problem that `remarks` already describes."""
+"""The kinds of problem that `detail_lines` already describes."""
 
 STATE_COLOURS = {
     **dict.fromkeys(("led", "sharded", "running"), "green"),
@@ -25,7 +25,7 @@ STATE_COLOURS = {
 Row = dict[str, Any]
 
 
-def render_status(rows: list[Row], hint: str = "", troubles: Sequence[Trouble] = (), *, wide: bool = False) -> Text:
+def render_status(rows: list[Row], hint: str = "", troubles: Sequence[Incident] = (), *, wide: bool = False) -> Text:
     """Render one line per group, with its problems and members below it. Nothing is truncated."""
     table = _table(rows, wide)
     below = out.is_screen and not fits(table)
@@ -36,7 +36,7 @@ def render_status(rows: list[Row], hint: str = "", troubles: Sequence[Trouble] =
         problems = [item.text for item in troubles if item.about == row["group"] and item.kind not in KINDS_IN_REMARKS]
         alone = below and row["leader"] and not any(member["leads"] for member in row["members"])
         reason = {"trouble": ""} if row["state"] == "unreachable" else {}  # shown once, in the footer
-        details = [*problems, *([f"{leader(row)} leads"] if alone else ()), *remarks(row | reason, wide)]
+        details = [*problems, *([f"{leader(row)} leads"] if alone else ()), *detail_lines(row | reason, wide)]
         _colour_state(line, row, troubled=bool(problems))
         line.append_text(_details([*details, *_announced_store(row)]))
     lines = lines if rows else [styled(("no groups", "bold"))]
@@ -46,7 +46,7 @@ def render_status(rows: list[Row], hint: str = "", troubles: Sequence[Trouble] =
     return Text("\n").join([*lines, *_footer(rows, hint)])
 
 
-def render_to_fit(rows: list[Row], hint: str, troubles: Sequence[Trouble], *, wide: bool = False) -> Text:
+def render_to_fit(rows: list[Row], hint: str, troubles: Sequence[Incident], *, wide: bool = False) -> Text:
     """Render the status to fit the screen. If it is too long, show only leaders and problems, worst first."""
     room = out.size.height - 1  # leave a line for the cursor
     if len(whole := screen_lines(render_status(rows, hint, troubles, wide=wide))) <= room:
@@ -130,7 +130,7 @@ def _footer(rows: list[Row], hint: str) -> list[Text]:
 
 def cells(row: Row, wide: bool) -> tuple[str, ...]:
     """Return a group's cells. The leader comes last because it may be long."""
-    slot = [str(item) for item in (row.get("slot"), work_of(row)) if item]
+    slot = [str(item) for item in (row.get("slot"), run_outcome(row)) if item]
     if "tick" in row:
         slot = ["tick", slot[-1]] if row["tick"] else []
     if "shards" in row:

@@ -336,7 +336,7 @@ def test_swaps_and_doctor_tolerate_response_variants(own_memcached: Memcached, a
         assert register.swap("a", b"2", version) is not None
         assert register.swap_many([Swap("a", b"3", version), Swap("b", b"1", None)]) == [None, register.version("b")]
         assert isinstance(register, MemcachedRegister)
-        found = probe.server(register, 0.0, threading.Event())
+        found = probe.measure_memcached(register, 0.0, threading.Event())
         assert (found.error, found.commands, found.ours) == ("", "", 4)
         assert "is version" in "".join(
             finding.text for finding in check_memcached_server(found, 10.0) if finding.level == "fine"

@@ -93,7 +93,7 @@ def works(url: str) -> bool:
         assert None not in register.versions(["a"] * 300)
         assert register.identity() == register.identity()
         assert not register.remembers(1000)
-        found = probe.server(register, 0.05, threading.Event())
+        found = probe.measure_memcached(register, 0.05, threading.Event())
         assert (found.error, found.commands, found.reached) == ("", "", True)
         assert "ss/w" not in repr(found)
         cell = register.read("a")
@@ -109,7 +109,7 @@ def test_wrong_or_missing_password_is_a_permanent_error(auth_options: tuple[str,
             assert "rejected" in message
         assert "requires a password" in permanent_error(server.url)
         with client(f"memcached://app:wrong@{server.address}") as register:
-            found = probe.server(register, 0.05, threading.Event())  # type: ignore[arg-type]
+            found = probe.measure_memcached(register, 0.05, threading.Event())  # type: ignore[arg-type]
             assert "rejected" in found.error
             assert found.address == server.address
 
@@ -160,7 +160,7 @@ def test_doctor_closes_earlier_connections_when_a_later_one_fails(memcached: Mem
 
     monkeypatch.setattr(ServerAccess, "connect", fail_in_the_end)
     with client(memcached.url) as register:
-        assert probe.server(register, 0.05, threading.Event()).error == "timed out"  # type: ignore[arg-type]
+        assert probe.measure_memcached(register, 0.05, threading.Event()).error == "timed out"  # type: ignore[arg-type]
     assert [each.sock for each in made] == [None, None]
 
 
@@ -227,7 +227,7 @@ def test_connection_limit_is_a_temporary_error(kind, request, directory):
         with pytest.raises(StoreUnavailable, match="connection limit") as caught:
             register.read("a")
         assert not caught.value.permanent
-        (finding,) = findings.check_memcached_server(probe.server(register, 0.05, threading.Event()), 10)
+        (finding,) = findings.check_memcached_server(probe.measure_memcached(register, 0.05, threading.Event()), 10)
         assert "-c" in finding.remedy
         for other in others:
             other.close()

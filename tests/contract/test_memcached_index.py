@@ -54,5 +54,5 @@ def test_doctor_reports_memory_held_by_slab_classes():
     ):
         for step in range(14):
             raw.set("growing", b"x" * int(200 * 1.3**step), noreply=False)
-        found = findings.check_memcached_server(probe.server(register, 0.05, threading.Event()), 10)
+        found = findings.check_memcached_server(probe.measure_memcached(register, 0.05, threading.Event()), 10)
         assert [each.level for each in found if "slab" in each.text] == ["advice"]

@@ -80,7 +80,7 @@ def test_cross_site_requests_can_only_link_to_the_page(port: int) -> None:
 @pytest.mark.parametrize("given", ["", "Bearer", "Bearer ", f"Bearer {TOKEN[:-1]}", f"Bearer {TOKEN}x", "Bearer \xff"])
 def test_action_requires_the_token(port: int, given: str) -> None:
     status, _, said = ask(port, "/act", "POST", PAUSE, authorization=given)
-    assert (status, "not the token" in said) == (403, True)
+    assert (status, "Invalid token" in said) == (403, True)
 
 
 def test_log_names_the_proxy_user_but_not_the_password(port: int, caplog: pytest.LogCaptureFixture) -> None:

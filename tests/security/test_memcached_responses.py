@@ -91,7 +91,7 @@ def test_endless_response_times_out(fake_memcached: FakeMemcached) -> None:
 def test_doctor_survives_an_endless_response(fake_memcached: FakeMemcached, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(probe, "RESPONSE_TIMEOUT_SECONDS", 0.2)
     started = time.monotonic()
-    found = probe.server(MemcachedRegister("127.0.0.1", fake_memcached.port, 0.2), 0.1, threading.Event())
+    found = probe.measure_memcached(MemcachedRegister("127.0.0.1", fake_memcached.port, 0.2), 0.1, threading.Event())
     assert time.monotonic() - started < 2 * SOON
     assert not found.stats
     assert found.error or found.commands

@@ -83,8 +83,8 @@ def test_fence_file_is_private(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("file_mode", "directory_mode", "level", "expected"),
     [
-        (0o600, 0o777, "danger", "can be written by everybody"),
-        (0o666, 0o700, "danger", "can be written by everybody"),
+        (0o600, 0o777, "danger", "world-writable"),
+        (0o666, 0o700, "danger", "world-writable"),
         (0o660, 0o770, "advice", "can be written by other users (0660)"),
         (0o644, 0o755, "advice", "can be read by other users (0644)"),
         (0o600, 0o1777, "fine", "keeps 1 lease,"),

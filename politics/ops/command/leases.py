@@ -24,7 +24,7 @@ from election.locks.rules import (
 )
 from election.record import Record, State
 
-SLACK = 0.1
+PERIOD_SLACK = 0.1
 """Fraction of `--once-per` by which a run may be early. Without it, `--once-per 1d` would skip a daily job whenever
 cron fires a second early or the day has 23 hours. For the same reason, the period counts from the start of a run."""
 
@@ -34,7 +34,7 @@ LATE_RUN_FRACTION = 1 / 3
 ON_TIME_TOLERANCE = 0.01
 """Fraction of `--once-per` by which an on-time run may deviate: about 15 minutes for a daily job."""
 
-ON_TIME = "on_time_ms"
+ON_TIME_KEY = "on_time_ms"
 """Metadata key: when the last on-time run was requested."""
 
 CATCH_UP_SECONDS = 300
@@ -43,7 +43,7 @@ CATCH_UP_SECONDS = 300
 UtcOffset = Callable[[float], float]
 """Returns the local UTC offset in seconds at a Unix time."""
 
-LONGEST = 28 * 86_400
+MAX_PERIOD_SECONDS = 28 * 86_400
 """Upper limit for `--once-per` and `--hold`. memcached expires a record 30 days after its last write."""
 
 
@@ -56,20 +56,22 @@ def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
     """
     if (
         record.note.keys()
-        - {LAST_SUCCESS_KEY, ON_TIME, LAST_HOLD_KEY, SHARERS_KEY, RESIGN_REQUESTED_KEY, CONTINUOUS_KEY}
+        - {LAST_SUCCESS_KEY, ON_TIME_KEY, LAST_HOLD_KEY, SHARERS_KEY, RESIGN_REQUESTED_KEY, CONTINUOUS_KEY}
         or record.orders
         or record.unknown
     ):
         return False
     last_run_ms = max(inherited_metadata(record).values(), default=0)
-    return max(record.at_ms, record.fence) < wall_ms - 1000 * seconds and last_run_ms < wall_ms - 1000 * LONGEST
+    return (
+        max(record.at_ms, record.fence) < wall_ms - 1000 * seconds and last_run_ms < wall_ms - 1000 * MAX_PERIOD_SECONDS
+    )
 
 
-def carried_on(record: Record | None) -> dict[str, Any]:
+def last_run_metadata(record: Record | None) -> dict[str, Any]:
     """Return the last-run metadata that the next `politics lock` inherits from `record`."""
     metadata = inherited_metadata(record)
-    on_time = record.note.get(ON_TIME) if record and LAST_SUCCESS_KEY in metadata else None
-    return metadata | ({ON_TIME: on_time} if type(on_time) is int and 0 < on_time < 2**53 else {})
+    on_time = record.note.get(ON_TIME_KEY) if record and LAST_SUCCESS_KEY in metadata else None
+    return metadata | ({ON_TIME_KEY: on_time} if type(on_time) is int and 0 < on_time < 2**53 else {})
 
 
 def _utc(_unix_time: float) -> float:
@@ -87,12 +89,12 @@ def ran_within(
     This compares the wall clocks of two hosts. A timestamp in the future is treated as equally far in the past, so even
     a wrong clock cannot block runs for more than twice the period.
     """
-    metadata = carried_on(record)
+    metadata = last_run_metadata(record)
     if LAST_SUCCESS_KEY not in metadata or once_per is None:
         return ""
     age_ms, requested_ms = wall_ms - metadata[LAST_SUCCESS_KEY], wall_ms - 1000 * waited
     blocking_ms = _blocking_ms(metadata, once_per, metadata[LAST_SUCCESS_KEY], requested_ms, utc_offset)
-    if requested_ms - metadata[LAST_SUCCESS_KEY] >= blocking_ms or -age_ms >= 1000 * once_per * (1 - SLACK):
+    if requested_ms - metadata[LAST_SUCCESS_KEY] >= blocking_ms or -age_ms >= 1000 * once_per * (1 - PERIOD_SLACK):
         return ""
     return f"{abs(age_ms) / 1000:.0f} s {'ago' if age_ms >= 0 else 'ahead of this clock'}"
 
@@ -115,11 +117,13 @@ def held_since(
     requested_ms = wall_ms - 1000 * waited
     period_ms = 1000 * (hold or 0.0)
     if once_per:
-        period_ms = _blocking_ms(carried_on(record), once_per, record.fence, requested_ms, utc_offset)
+        period_ms = _blocking_ms(last_run_metadata(record), once_per, record.fence, requested_ms, utc_offset)
     return (wall_ms - record.fence) / 1000 if requested_ms - record.fence >= period_ms else 0.0
 
 
-def after_success(before: Mapping[str, Any], once_per: float, started_ms: int, waited: float) -> dict[str, Any]:
+def metadata_after_success(
+    before: Mapping[str, Any], once_per: float, started_ms: int, waited: float
+) -> dict[str, Any]:
     """Return the metadata to store after a successful run.
 
     The crontab is unknown, so a run counts as on time if it starts a whole number of periods after an earlier run.
@@ -127,7 +131,7 @@ def after_success(before: Mapping[str, Any], once_per: float, started_ms: int, w
     preferred.
 
     Args:
-        before: The result of `carried_on`.
+        before: The result of `last_run_metadata`.
         once_per: The period in seconds.
         began: When the run started, as Unix time in milliseconds.
         waited: How many seconds the process waited for the lock.
@@ -135,11 +139,11 @@ def after_success(before: Mapping[str, Any], once_per: float, started_ms: int, w
     requested_ms = started_ms - round(1000 * waited)
     if any(
         abs(_period_offset(before.get(key), once_per, requested_ms)) <= ON_TIME_TOLERANCE
-        for key in (ON_TIME, LAST_SUCCESS_KEY)
+        for key in (ON_TIME_KEY, LAST_SUCCESS_KEY)
     ):
-        return {**before, LAST_SUCCESS_KEY: started_ms, ON_TIME: requested_ms}
-    early = -SLACK <= _period_offset(before.get(ON_TIME), once_per, requested_ms) < 0
-    return {key: value for key, value in before.items() if not (early and key == ON_TIME)} | {
+        return {**before, LAST_SUCCESS_KEY: started_ms, ON_TIME_KEY: requested_ms}
+    early = -PERIOD_SLACK <= _period_offset(before.get(ON_TIME_KEY), once_per, requested_ms) < 0
+    return {key: value for key, value in before.items() if not (early and key == ON_TIME_KEY)} | {
         LAST_SUCCESS_KEY: started_ms
     }
 
@@ -155,8 +159,8 @@ def _blocking_ms(
     shift = max(
         0.0, utc_offset(requested_ms / 1000) - utc_offset(min(started_ms, requested_ms) / 1000 - CATCH_UP_SECONDS)
     )
-    usual = max(once_per * (1 - SLACK) - shift, once_per * SLACK)
-    on_time = abs(_period_offset(metadata.get(ON_TIME), once_per, requested_ms)) <= ON_TIME_TOLERANCE
+    usual = max(once_per * (1 - PERIOD_SLACK) - shift, once_per * PERIOD_SLACK)
+    on_time = abs(_period_offset(metadata.get(ON_TIME_KEY), once_per, requested_ms)) <= ON_TIME_TOLERANCE
     return 1000 * (min(usual, once_per * LATE_RUN_FRACTION) if on_time else usual)
 
 

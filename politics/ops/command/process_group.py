@@ -39,14 +39,14 @@ class RunningCommand:
     Args:
         command: The command and its arguments.
         environment: The command's environment variables.
-        until: The initial deadline; see `until`.
+        deadline: The initial deadline; see `set_deadline`.
 
     Raises:
         TimeoutError: The deadline has already passed, so the command was not started.
         OSError: The command cannot be started.
     """
 
-    def __init__(self, command: Sequence[str], environment: Mapping[str, str], until: float) -> None:
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str], deadline: float) -> None:
         # SIGTTOU would stop us when we take the terminal back from the command. SIGTSTP (Ctrl-Z) could stop the
         # watchdog before it leaves our process group, and we would wait for it forever.
         self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU, signal.SIGTSTP})
@@ -70,7 +70,7 @@ class RunningCommand:
         previous_handler = signal.signal(signal.SIGTSTP, lambda signum, _: stops.append(signum))
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTSTP} - self._mask)
         try:
-            if SystemClock().now() >= until:  # this process or the host was paused
+            if SystemClock().now() >= deadline:  # this process or the host was paused
                 raise TimeoutError("The deadline passed before the command could start")
             self.group = _start(command, environment, self._mask)
             self._groups, self._exited, self._next_scan = {self.group}, False, 0.0
@@ -78,7 +78,7 @@ class RunningCommand:
             self._close()
             raise
         else:
-            self.until(until)
+            self.set_deadline(deadline)
             self._hand_terminal(os.getpgrp(), self.group)
         finally:
             signal.signal(signal.SIGTSTP, previous_handler)
@@ -86,10 +86,10 @@ class RunningCommand:
         if stops:
             self.send(signal.SIGTSTP)
 
-    def until(self, moment: float) -> None:
+    def set_deadline(self, deadline: float) -> None:
         """Set the deadline (on `SystemClock`) at which the group is killed, even if this process has died by then."""
         try:
-            os.write(self._pipe, watchdog.MESSAGE.pack(self.group, moment))
+            os.write(self._pipe, watchdog.MESSAGE.pack(self.group, deadline))
         except OSError:  # the watchdog is gone
             self.send(signal.SIGKILL)
 
@@ -136,7 +136,7 @@ class RunningCommand:
                     return True
         return False
 
-    def clear(self) -> None:
+    def clean_up(self) -> None:
         """Take the terminal back and kill any process that the command left running."""
         self._hand_terminal(self.group, os.getpgrp())
         for name, seconds in CLEANUP_SIGNALS.items():
@@ -243,7 +243,7 @@ def _start(command: Sequence[str], environment: Mapping[str, str], mask: Iterabl
         return spawn("/bin/sh", ["sh", path, *command[1:]])
 
 
-def why_it_cannot_run(program: str, exc: OSError) -> str:
+def explain_start_error(program: str, exc: OSError) -> str:
     """Explain why the command named `program` could not be started.
 
     The usual causes are shell syntax, and cron's `PATH` being shorter than that of a login shell.

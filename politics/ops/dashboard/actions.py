@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from election import Register, ask_to_resign
 from election.errors import BadPolicy
-from politics.ops.overview.control import give_orders
+from politics.ops.overview.control import send_commands
 from politics.worker.agenda import PAUSED, TRIGGER
 
 if TYPE_CHECKING:
@@ -31,13 +31,13 @@ class Actions:
                 leader = ask_to_resign(self._register, name)
                 return f"Asked {leader} to hand over." if leader else "The group has no leader."
             case "run":
-                give_orders(self._register, name, {TRIGGER: secrets.token_hex(4)}, scheduled=True)
+                send_commands(self._register, name, {TRIGGER: secrets.token_hex(4)}, scheduled=True)
                 return "Triggered. The leader runs the job once, after any current run."
             case "pause":
-                give_orders(self._register, name, {PAUSED: True})
+                send_commands(self._register, name, {PAUSED: True})
                 return "Paused. Scheduled runs are skipped until you resume."
             case "resume":
-                give_orders(self._register, name, {PAUSED: None})
+                send_commands(self._register, name, {PAUSED: None})
                 return "Resumed. The job continues with its next scheduled run."
             case "retry jobs" | "pause jobs" | "resume jobs" if self._admin:
                 return self._do_on_queue(self._admin, action, name)

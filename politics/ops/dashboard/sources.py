@@ -20,7 +20,7 @@ from election import ElectionError, Register
 from election.clock import SystemClock
 from election.retries import LogThrottle
 from politics.ops.dashboard.parts import PageParts
-from politics.ops.overview.groups import Rows
+from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.incidents import MIN_INCIDENT_SECONDS, IncidentLog
 from politics.ops.overview.services import describe_service
 from politics.ops.overview.timeline import History
@@ -47,22 +47,22 @@ Poller = Callable[[], float]
 
 
 @contextlib.contextmanager
-def looking(*pollers: Poller) -> Iterator[None]:
+def polling(*pollers: Poller) -> Iterator[None]:
     """Run each poller repeatedly in its own thread for the duration of the block."""
     stop = threading.Event()
-    for look in pollers:
-        threading.Thread(target=_repeat, args=(look, stop), name="politics-dashboard", daemon=True).start()
+    for poll in pollers:
+        threading.Thread(target=_repeat, args=(poll, stop), name="politics-dashboard", daemon=True).start()
     try:
         yield
     finally:
         stop.set()  # no join: a thread may be blocked on an unresponsive store
 
 
-def _repeat(look: Poller, stop: threading.Event) -> None:
+def _repeat(poll: Poller, stop: threading.Event) -> None:
     pause, failure = 0.0, LogThrottle(log, SystemClock())
     while not stop.wait(pause):
         try:
-            pause = look()
+            pause = poll()
         except Exception as exc:  # the page reports stale data
             if not stop.is_set() and failure.due(repr(exc)):
                 log.exception("dashboard: polling failed")
@@ -73,7 +73,7 @@ class _Members:
     """A callable that returns the peers discovered over mDNS or through the store. It retries if both fail."""
 
     def __init__(self, stack: contextlib.ExitStack, register: Register) -> None:
-        self.trouble = ""
+        self.error = ""
         self._discover: Callable[[], list[Peer]] = list
         self._attempted_at: float | None = -MULTICAST_RETRY_SECONDS
         self._stack, self._register = stack, register
@@ -83,13 +83,15 @@ class _Members:
             self._attempted_at = now()
             try:
                 self._discover = self._stack.enter_context(listening(self._register))
-                self._attempted_at, self.trouble = None, ""
+                self._attempted_at, self.error = None, ""
             except MulticastUnavailable as exc:
-                self.trouble = f"Members cannot be discovered: {exc}"
+                self.error = f"Members cannot be discovered: {exc}"
         return self._discover()
 
 
-def groups(parts: PageParts, stack: contextlib.ExitStack, register: Register, where: str, names: list[str]) -> Poller:
+def group_poller(
+    parts: PageParts, stack: contextlib.ExitStack, register: Register, where: str, names: list[str]
+) -> Poller:
     """Return the poller for groups.
 
     Args:
@@ -103,20 +105,20 @@ def groups(parts: PageParts, stack: contextlib.ExitStack, register: Register, wh
         BadPolicy: A group name is invalid.
     """
     members, history = _Members(stack, register), History()
-    rows = Rows(register, where, names, members)
+    rows = GroupPoller(register, where, names, members)
 
-    def look() -> float:
-        found = rows.look()
-        history.see(found, rows.now)
+    def poll() -> float:
+        found = rows.poll()
+        history.update(found, rows.now)
         unreachable = any(row["state"] == "unreachable" for row in found)
-        hints = [hint for hint in (members.trouble, rows.hint, "" if unreachable else rows.trouble) if hint]
+        hints = [hint for hint in (members.error, rows.hint, "" if unreachable else rows.error) if hint]
         parts.publish("store", {**history.to_json(rows.now), "where": where, "hints": hints}, time.time())
         return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / 4))
 
-    return look
+    return poll
 
 
-def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) -> Poller:
+def service_poller(parts: PageParts, stack: contextlib.ExitStack, register: Register) -> Poller:
     """Return the poller for services that are announced over mDNS or in the store.
 
     If `$POLITICS_SECRET` is set, only services signed with it are shown.
@@ -126,7 +128,7 @@ def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) 
     for registry in registries:
         stack.callback(registry.close)
 
-    def look() -> float:
+    def poll() -> float:
         found, hints = list[dict[str, Any]](), list[str]()
         for registry in registries:
             try:
@@ -136,18 +138,18 @@ def services(parts: PageParts, stack: contextlib.ExitStack, register: Register) 
         parts.publish("network", {"services": found, "hints": [] if found else hints}, time.time())
         return POLL_SECONDS
 
-    return look
+    return poll
 
 
-def jobs(parts: PageParts, admin: JobAdmin) -> Poller:
+def job_poller(parts: PageParts, admin: JobAdmin) -> Poller:
     """Return the poller for the job queues in a database."""
     from politics.jobs.tables import JobState
     from politics.jobs.validation import error_summary  # imported late: SQLAlchemy is optional
 
-    troubles = IncidentLog({"database": MIN_INCIDENT_SECONDS, "dead": 0.0, "paused": 0.0}, minor=("paused",))
+    incidents = IncidentLog({"database": MIN_INCIDENT_SECONDS, "dead": 0.0, "paused": 0.0}, minor=("paused",))
     queues, letters = list[dict[str, Any]](), list[dict[str, Any]]()
 
-    def look() -> float:
+    def poll() -> float:
         nonlocal queues, letters
         started, wall = now(), time.time()
         try:
@@ -158,11 +160,11 @@ def jobs(parts: PageParts, admin: JobAdmin) -> Poller:
                 else []
             )
         except ElectionError as exc:
-            troubles.see("", {"database": (None, f"The job queues cannot be read: {exc}")}, wall)
+            incidents.update("", {"database": (None, f"The job queues cannot be read: {exc}")}, wall)
         else:
-            troubles.see("", {}, wall)
+            incidents.update("", {}, wall)
             for entry in found:
-                troubles.see(entry.queue, dict(_queue_problems(entry)), wall)
+                incidents.update(entry.queue, dict(_queue_problems(entry)), wall)
             # Publish the oldest job's enqueue time, not its age, so that the part does not change on every poll.
             queues = [
                 {**entry._asdict(), "oldest": None if entry.oldest is None else round(wall - entry.oldest)}
@@ -177,12 +179,12 @@ def jobs(parts: PageParts, admin: JobAdmin) -> Poller:
                 }
                 for entry in dead
             ]
-        parts.publish("jobs", {"queues": queues, "letters": letters, **troubles.to_json(wall)}, time.time())
+        parts.publish("jobs", {"queues": queues, "letters": letters, **incidents.to_json(wall)}, time.time())
         return min(
             MAX_POLL_SECONDS, max(POLL_SECONDS, 20 * (now() - started))
         )  # counting millions of jobs is expensive
 
-    return look
+    return poll
 
 
 def _queue_problems(queue: QueueStats) -> Iterator[tuple[str, tuple[None, str]]]:

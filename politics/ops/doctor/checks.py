@@ -23,7 +23,7 @@ Check = Callable[[Any, bool, float, Sequence[Peer]], Iterator[Finding]]
 """Takes the register, whether the store was configured explicitly, the lease TTL and the discovered peers."""
 
 
-def of_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+def check_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
     """Measure a store and yield its findings. `Check` describes the arguments."""
     if path := ignored_path_of(register):
         yield findings.advice(
@@ -65,7 +65,7 @@ def _measure_all(servers: Sequence[MemcachedRegister]) -> Iterator[MemcachedServ
     stop = threading.Event()  # lets Ctrl-C abort the measurements, which the pool would wait for
     with ThreadPoolExecutor(len(servers)) as pool:
         try:
-            yield from pool.map(lambda server: probe.server(server, CLOCK_SAMPLE_SECONDS, stop), servers)
+            yield from pool.map(lambda server: probe.measure_memcached(server, CLOCK_SAMPLE_SECONDS, stop), servers)
         finally:
             stop.set()
 

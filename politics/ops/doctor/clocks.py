@@ -53,7 +53,7 @@ def compare(before: Sequence[TimedRead], after: Sequence[TimedRead]) -> Iterator
             yield ClockSkew(read.group, leader, ahead, ticks.read_note(read.record.note) is not None)
 
 
-def of_clocks(skews: Sequence[ClockSkew]) -> Iterator[Finding]:
+def check_clocks(skews: Sequence[ClockSkew]) -> Iterator[Finding]:
     """Yield the findings about clock skew."""
     for skew in skews:
         subject, size = f"wall clock of {skew.group}", abs(skew.ahead)

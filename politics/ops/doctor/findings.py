@@ -370,7 +370,7 @@ def _check_permissions(file: SQLiteFile, subject: str) -> Iterator[Finding]:
         )
 
 
-def of_records(unreadable: Sequence[str]) -> Iterator[Finding]:
+def check_records(unreadable: Sequence[str]) -> Iterator[Finding]:
     """Yield a finding if any group has an unreadable record."""
     if unreadable:
         more = f" and {len(unreadable) - MAX_LISTED_NAMES} more" if len(unreadable) > MAX_LISTED_NAMES else ""

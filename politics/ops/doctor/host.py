@@ -21,7 +21,7 @@ class Host:
     slept: float | None
 
 
-def of_machine(host: Host) -> Iterator[Finding]:
+def check_host(host: Host) -> Iterator[Finding]:
     """Yield the findings about this host."""
     if host.counts_sleep:
         yield fine("clock", f"leases are timed by {host.clock}, which keeps running during suspend")

@@ -47,7 +47,7 @@ class HostNetwork:
     asks_for_permission: bool = False
 
 
-def of_network(network: HostNetwork) -> Iterator[Finding]:
+def check_network(network: HostNetwork) -> Iterator[Finding]:
     """Yield the findings about the interfaces, the addresses and multicast."""
     if not network.available:
         remedy = "for systemd, add AF_NETLINK to RestrictAddressFamilies="

@@ -28,7 +28,7 @@ _GET_FLAGS, _MULTICAST = 0x8913, 0x1000  # Linux's SIOCGIFFLAGS and IFF_MULTICAS
 now = SystemClock().now
 
 
-def network(store: str = "", others: int = 0, store_only: int = 0, *, services: bool = False) -> HostNetwork:
+def measure_network(store: str = "", others: int = 0, store_only: int = 0, *, services: bool = False) -> HostNetwork:
     """Measure the interfaces in `$POLITICS_INTERFACES`, or all usable interfaces if it is unset.
 
     Args:

@@ -46,7 +46,7 @@ RESPONSE_TIMEOUT_SECONDS = 5.0
 now = SystemClock().now
 
 
-def machine() -> Host:
+def measure_host() -> Host:
     # These two clocks advance during suspend, and time.monotonic() does not.
     slept = now() - time.monotonic() if CLOCK_NAME in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW") else None
     return Host(CLOCK_NAME or "time.monotonic()", counts_sleep=CLOCK_NAME != "CLOCK_MONOTONIC", slept=slept)
@@ -79,7 +79,7 @@ def _read_groups(register: Register, peers: Sequence[Peer]) -> dict[str, Cell]:
     }
 
 
-def looks(register: Register, peers: Sequence[Peer]) -> list[TimedRead]:
+def read_held_leases(register: Register, peers: Sequence[Peer]) -> list[TimedRead]:
     """Read up to `MAX_COMPARED` held leases. Free locks are skipped, because a store may list thousands."""
     found = list[TimedRead]()
     with contextlib.suppress(StoreUnavailable):
@@ -240,7 +240,7 @@ class _Connection:
         return line.rstrip()
 
 
-def server(register: MemcachedRegister, seconds: float, stop: threading.Event) -> MemcachedServer:
+def measure_memcached(register: MemcachedRegister, seconds: float, stop: threading.Event) -> MemcachedServer:
     """Measure one memcached server, and watch its clock for `seconds`, or until `stop` is set."""
     address = register.access.path or Address("", register.host, register.port).place
     with contextlib.ExitStack() as stack:

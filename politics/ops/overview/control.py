@@ -21,11 +21,11 @@ from politics.worker.cron.ticks import read_note
 from politics.worker.slots import read_note as read_slot
 
 
-class NoOrder(ElectionError):
+class CommandRejected(ElectionError):
     """Raised when an operator command cannot be delivered to a group."""
 
 
-def give_orders(
+def send_commands(
     register: Register, group: str, orders: Mapping[str, Any], *, scheduled: bool = False
 ) -> Mapping[str, Any]:
     """Update a group's operator commands and return the previous ones.
@@ -46,19 +46,19 @@ def give_orders(
         nonlocal before
         other = read_slot(record.note, 0.0, math.inf)
         if record.state is State.HELD and read_note(record.note) is None and not other:
-            raise NoOrder(f"{group!r} is held by {record}, which is not a worker and would ignore the command")
+            raise CommandRejected(f"{group!r} is held by {record}, which is not a worker and would ignore the command")
         if record.state is State.OPEN and read_note(record.note) is None and not other and any(orders.values()):
-            raise NoOrder(
+            raise CommandRejected(
                 f"{group!r} is a lock, not a worker group, and ignores commands. To block its runs, hold it: "
                 f"politics lock {shlex.quote(group)} -- sleep 1d"
             )
         if scheduled and record.state is State.VACANT and not record.note:
-            raise NoOrder(
+            raise CommandRejected(
                 f"{group!r} has had no leader yet, because its store is new or lost the record. Try again in "
                 f"{record.ttl:g} s"
             )
         if scheduled and read_note(record.note) is None:
-            raise NoOrder(
+            raise CommandRejected(
                 f"{group!r} has no schedule: its workers run every iteration_length and cannot be triggered"
                 if other
                 else f"{group!r} has no schedule in its record: its workers have none, or it has had no leader "
@@ -77,12 +77,12 @@ def give_orders(
     except StoreUnavailable as exc:
         if before is None:
             raise
-        raise NoOrder(f"{exc}. The command may have been stored anyway; check `politics status`") from exc
+        raise CommandRejected(f"{exc}. The command may have been stored anyway; check `politics status`") from exc
     if record is None or before is None:
-        hint = meant(register, group) or (
+        hint = suggest_group(register, group) or (
             ". Start a worker for it, or configure its store. Scheduler jobs are named SCHEDULER/JOB, e.g. shop/bill"
         )
-        raise NoOrder(f"There is no record of {group!r} in this store{hint}")
+        raise CommandRejected(f"There is no record of {group!r} in this store{hint}")
     return before
 
 
@@ -91,7 +91,7 @@ def retire(register: Register, group: str, fence: int) -> None:
     write_orders(register, group, lambda record: {**record.orders, RETIRED: fence})
 
 
-def meant(register: Register, group: str) -> str:
+def suggest_group(register: Register, group: str) -> str:
     """Return a ": did you mean ...?" suffix for an unknown group, or "" if no name is similar."""
     try:
         names = [

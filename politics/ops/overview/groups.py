@@ -21,7 +21,7 @@ COORDINATOR_RETRY_SECONDS = 30.0
 """How long to wait before querying an unreachable coordinator again. Behind a firewall, each query times out."""
 REMEMBER_GROUP_SECONDS = 3600.0
 """How long a known group is still polled after it is no longer announced or listed."""
-FEW = 100
+SHOW_ALL_LIMIT = 100
 """Up to this many groups, all are shown. Beyond it, unused leases are only counted: every lock leaves a record, and
 thousands of them would bury the active groups."""
 UNUSED_LEASES_HINT = "Name one to see it, or remove the old ones: politics forget --unused-for 30d"
@@ -34,7 +34,7 @@ are still polled meanwhile, so a lost leader shows up immediately and a new lock
 clock = SystemClock()
 
 
-class Rows:
+class GroupPoller:
     """Builds one row per group from the store and the discovered peers.
 
     `politics status --json` prints these rows, without `INTERNAL_KEYS`.
@@ -48,7 +48,12 @@ class Rows:
     """
 
     def __init__(
-        self, register: Register, where: str, groups: list[str], discovered: Callable[[], list[Peer]], few: float = FEW
+        self,
+        register: Register,
+        where: str,
+        groups: list[str],
+        discovered: Callable[[], list[Peer]],
+        few: float = SHOW_ALL_LIMIT,
     ) -> None:
         self._register, self._where, self._groups, self._discover = (
             register,
@@ -57,10 +62,10 @@ class Rows:
             discovered,
         )
         self._few = few
-        self.trouble, self.status = "", 0
+        self.error, self.status = "", 0
         self.now = 0.0
         """The Unix time of the last poll."""
-        self.unheard = ""
+        self.listing_warning = ""
         """A warning that groups may be missing because the store cannot list them; empty if it can."""
         self._known: dict[str, float] = {}  # when each group last had a record
         self._free: set[str] = set()  # unused leases among the last rows
@@ -73,20 +78,20 @@ class Rows:
         self._coordinator_failed_at: dict[str, float] = {}  # when each group's coordinator last failed to respond
 
     @property
-    def answered(self) -> float:
+    def responded_at(self) -> float:
         """When the store last responded, on `SystemClock`. This advances during a long poll."""
-        return self._snapshot.answered
+        return self._snapshot.responded_at
 
     @property
     def hint(self) -> str:
         """A note about groups that may be missing from the last rows; empty if there are none."""
         if self._unused:
             return f"{len(self._unused):,} unused leases are not shown. {UNUSED_LEASES_HINT}"
-        return self.unheard
+        return self.listing_warning
 
-    def look(self) -> list[dict[str, Any]]:
+    def poll(self) -> list[dict[str, Any]]:
         """Return a row for each named group, or for every relevant group if none was named."""
-        self.trouble, self.status, self.unheard = "", 0, ""
+        self.error, self.status, self.listing_warning = "", 0, ""
         # Take the time first. Reading thousands of records is slow, and healthy leases would otherwise look expired.
         self.now, self._snapshot = time.time(), Snapshot(self._register)
         members: dict[str, list[Peer]] = {}
@@ -138,8 +143,8 @@ class Rows:
             self._count -= len(unused)
             rows = sorted((row for row in rows if row["group"] not in unused), key=_rank)[:MAX_ROWS]
             rows.sort(key=lambda row: row["group"])
-        if self._count > len(rows) and not self.trouble:
-            self.trouble = f"{self._count} groups are known, but only {len(rows)} are shown. Name the groups you need"
+        if self._count > len(rows) and not self.error:
+            self.error = f"{self._count} groups are known, but only {len(rows)} are shown. Name the groups you need"
         return rows
 
     def _remember(self, rows: list[dict[str, Any]]) -> None:
@@ -168,8 +173,8 @@ class Rows:
                 self._unused = {name: version for name, version in versions if version == self._unused[name]}
                 others = names - self._unused.keys()
                 self._snapshot.fetch(others)
-                if self._snapshot.trouble:
-                    raise StoreUnavailable(self._snapshot.trouble)
+                if self._snapshot.error:
+                    raise StoreUnavailable(self._snapshot.error)
                 others = {name for name in others if self._snapshot.cells[name]}
                 if len(names) > self._few:  # otherwise nothing is omitted
                     cells = self._snapshot.cells.items()
@@ -180,9 +185,9 @@ class Rows:
                     self._list_at = clock.now() + LISTING_BACKOFF_FACTOR * (clock.now() - started)
                 return self._listed
             if discovered:
-                self.unheard = "Groups without a discovered member are not shown. Name them to see them."
+                self.listing_warning = "Groups without a discovered member are not shown. Name them to see them."
             else:
-                self.trouble = f"{self._where} cannot list its groups, and no members were discovered. Name the groups"
+                self.error = f"{self._where} cannot list its groups, and no members were discovered. Name the groups"
                 self._register.remembers(0.0)  # raises if the store is unreachable
         except StoreUnavailable as exc:
             self._fail(str(exc), bool(discovered))
@@ -242,12 +247,12 @@ class Rows:
             self._coordinator_failed_at[group] = self.now
         return row
 
-    def _fail(self, trouble: str, discovered: bool) -> None:
+    def _fail(self, error: str, discovered: bool) -> None:
         """Record a store error. The exit status stays 0 if there are discovered peers to show."""
-        self.trouble, self.status = trouble, int(not discovered)
+        self.error, self.status = error, int(not discovered)
 
     def _unreachable(self) -> dict[str, Any]:
-        return {"state": "unreachable", "leader": None, "store": self._where, "trouble": self.trouble}
+        return {"state": "unreachable", "leader": None, "store": self._where, "trouble": self.error}
 
 
 def _rank(row: Mapping[str, Any]) -> tuple[int, float]:

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from politics.ops.overview.incidents import HOUR, Trouble
+from politics.ops.overview.incidents import HOUR, Incident
 
 
 class Status(enum.IntEnum):
@@ -27,7 +27,7 @@ MAX_REPORTED_INCIDENTS = 10
 """Further incidents are only counted."""
 
 
-def ours(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def own_groups(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the rows to check when no group was named.
 
     A group whose members all use a different store belongs to another deployment on this network, and is skipped.
@@ -35,20 +35,20 @@ def ours(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     return [row for row in rows if row["split"] or not row["elsewhere"]]
 
 
-def verdict(troubles: Sequence[Trouble], rows: Sequence[Mapping[str, Any]]) -> tuple[Status, str]:
+def check_incidents(incidents: Sequence[Incident], rows: Sequence[Mapping[str, Any]]) -> tuple[Status, str]:
     """Return the worst status across the groups and its explanation. `incidents` is sorted most severe first."""
-    if not troubles:
+    if not incidents:
         groups = [row for row in rows if row["group"] is not None]
         text = _describe_healthy(groups[0]) if len(groups) == 1 else f"{len(groups)} groups are healthy."
         return (Status.OK, text) if groups else (Status.UNKNOWN, "No groups found. Name the groups to check.")
-    minor = [trouble for trouble in troubles if trouble.kind in WARNING_KINDS]
-    worst = [trouble for trouble in troubles if trouble.kind not in WARNING_KINDS]
-    messages = [_describe(trouble) for trouble in (*worst, *minor)]
+    minor = [incident for incident in incidents if incident.kind in WARNING_KINDS]
+    worst = [incident for incident in incidents if incident.kind not in WARNING_KINDS]
+    messages = [_describe(incident) for incident in (*worst, *minor)]
     more = [f"And {len(messages) - MAX_REPORTED_INCIDENTS} more."] if len(messages) > MAX_REPORTED_INCIDENTS else []
     return Status.CRITICAL if worst else Status.WARNING, _join_sentences(*messages[:MAX_REPORTED_INCIDENTS], *more)
 
 
-def verdict_on_runs(rows: Sequence[Mapping[str, Any]], within: float, now: float) -> tuple[Status, str]:
+def check_recent_runs(rows: Sequence[Mapping[str, Any]], within: float, now: float) -> tuple[Status, str]:
     """Check that each group started a successful run in the last `within` seconds. Return the status and details.
 
     Workers and `politics lock` record their runs, but a restarted memcached loses that. A continuously running group
@@ -94,11 +94,11 @@ def _join_sentences(*texts: str) -> str:
     return " ".join([*(text if text.endswith(".") else f"{text}." for text in texts[:-1]), texts[-1]])
 
 
-def _describe(trouble: Trouble) -> str:
-    text = f"{trouble.about}: {trouble.text}" if trouble.about else trouble.text
-    if trouble.since is None or trouble.seen - trouble.since < HOUR:
+def _describe(incident: Incident) -> str:
+    text = f"{incident.about}: {incident.text}" if incident.about else incident.text
+    if incident.since is None or incident.seen - incident.since < HOUR:
         return text
-    return _join_sentences(text, f"Since {datetime.fromtimestamp(trouble.since, UTC):%Y-%m-%dT%H:%M:%SZ}.")
+    return _join_sentences(text, f"Since {datetime.fromtimestamp(incident.since, UTC):%Y-%m-%dT%H:%M:%SZ}.")
 
 
 def _describe_healthy(row: Mapping[str, Any]) -> str:
@@ -109,6 +109,6 @@ def _describe_healthy(row: Mapping[str, Any]) -> str:
     return f"{row['group']}: {'the next tick is due at ' + row['next'] if row.get('next') else 'free'}."
 
 
-def line(status: Status, text: str) -> str:
+def format_result(status: Status, text: str) -> str:
     """Format the plugin's output line. `|` is replaced, because it would start the performance data."""
     return f"{status.name} - {text}".replace("|", "/")

@@ -20,7 +20,7 @@ Problems = Mapping[str, tuple[float | None, str]]
 
 
 @dataclass(slots=True)
-class Trouble:
+class Incident:
     """An open or resolved problem. Times are Unix times.
 
     Attributes:
@@ -56,22 +56,22 @@ class IncidentLog:
 
     kinds: Mapping[str, float]
     minor: tuple[str, ...] = ()
-    ongoing: dict[str, dict[str, Trouble]] = field(default_factory=dict)
+    ongoing: dict[str, dict[str, Incident]] = field(default_factory=dict)
     """Open incidents, by group or queue and then by kind."""
-    past: deque[Trouble] = field(default_factory=lambda: deque(maxlen=MAX_INCIDENTS))
+    past: deque[Incident] = field(default_factory=lambda: deque(maxlen=MAX_INCIDENTS))
     """Resolved incidents, oldest first."""
     _first_poll: float | None = None
 
-    def see(self, about: str, problems: Problems, now: float) -> None:
+    def update(self, about: str, problems: Problems, now: float) -> None:
         """Record the current problems of a group or queue, and resolve its other incidents."""
         self._first_poll = now if self._first_poll is None else self._first_poll
         before = self.ongoing.pop(about, {})
         for kind, (since, text) in problems.items():
             if since is None and now != self._first_poll:
                 since = now
-            trouble = before.get(kind) or Trouble(about, text, since, now, minor=kind in self.minor, kind=kind)
-            trouble.text = text
-            self.ongoing.setdefault(about, {})[kind] = trouble
+            incident = before.get(kind) or Incident(about, text, since, now, minor=kind in self.minor, kind=kind)
+            incident.text = text
+            self.ongoing.setdefault(about, {})[kind] = incident
         for kind, resolved in before.items():
             if kind not in problems and not resolved.minor and now - resolved.seen >= self.kinds[kind]:
                 resolved.until = now
@@ -79,28 +79,28 @@ class IncidentLog:
 
     def add(self, about: str, text: str, since: float, until: float) -> None:
         """Add an incident that is already resolved."""
-        self.past.append(Trouble(about, text, since, since, until))
+        self.past.append(Incident(about, text, since, since, until))
 
     def drop(self, about: str, kind: str) -> None:
         """Discard an open incident that a more specific one replaces."""
         self.ongoing.get(about, {}).pop(kind, None)
 
-    def wrong(self, now: float) -> list[Trouble]:
+    def open_incidents(self, now: float) -> list[Incident]:
         """Return the open incidents, most severe first."""
         ranks = {kind: rank for rank, kind in enumerate(self.kinds)}
         ongoing = [
-            trouble
-            for troubles in self.ongoing.values()
-            for kind, trouble in troubles.items()
-            if trouble.since is None or not 0 <= now - trouble.since < self.kinds[kind]  # a clock may be set back
+            incident
+            for incidents in self.ongoing.values()
+            for kind, incident in incidents.items()
+            if incident.since is None or not 0 <= now - incident.since < self.kinds[kind]  # a clock may be set back
         ]
-        return sorted(ongoing, key=lambda trouble: (ranks[trouble.kind], trouble.about))
+        return sorted(ongoing, key=lambda incident: (ranks[incident.kind], incident.about))
 
     def to_json(self, now: float) -> dict[str, list[dict[str, Any]]]:
         """Serialize the open incidents (most severe first) and the last hour's resolved ones (latest first)."""
         while self.past and (self.past[0].until or 0.0) < now - HOUR:
             self.past.popleft()
         return {
-            "wrong": [trouble.to_json() for trouble in self.wrong(now)[:MAX_INCIDENTS]],
-            "past": [trouble.to_json() for trouble in reversed(self.past)],
+            "wrong": [incident.to_json() for incident in self.open_incidents(now)[:MAX_INCIDENTS]],
+            "past": [incident.to_json() for incident in reversed(self.past)],
         }

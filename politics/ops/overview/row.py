@@ -25,7 +25,7 @@ COORDINATOR_TIMEOUT_SECONDS = 1.0
 DAY, WEEK = 86400.0, 7 * 86400.0
 """In a crowded store, an abandoned lease stays visible for a day. A group that lost its workers stays for a week, so
 that it is still there after a weekend."""
-TIMES = ("written", "ttl", "ends", "due", "succeeded", "continuous")
+INTERNAL_KEYS = ("written", "ttl", "ends", "due", "succeeded", "continuous")
 """Row keys that `politics status --json` omits. `written` (the last write), `ends` (the end of the slot) and `due` (the
 next tick) are Unix times on the writer's clock. `describe_runs` documents the last two."""
 

@@ -30,7 +30,7 @@ class Snapshot:
         self._identities: dict[int, str] = {}
         self._errors: dict[int, str] = {}
         """The error of each failed server."""
-        self.answered = -math.inf
+        self.responded_at = -math.inf
         """When a server last responded, on `SystemClock`."""
 
     def fetch(self, names: Iterable[str]) -> None:
@@ -46,7 +46,7 @@ class Snapshot:
                     for begin in range(0, len(keys), BATCH_SIZE):
                         batch = keys[begin : begin + BATCH_SIZE]
                         self.cells |= zip(batch, server.read_many(batch), strict=True)
-                        self.answered = clock.now()
+                        self.responded_at = clock.now()
                 except StoreUnavailable as exc:
                     self._errors[key] = str(exc)
 
@@ -71,10 +71,10 @@ class Snapshot:
         return self._identities[id(server)]
 
     @property
-    def trouble(self) -> str:
+    def error(self) -> str:
         """The first server error; empty if there was none."""
         return next(iter(self._errors.values()), "")
 
     def _raise_if_failed(self, server: Register) -> None:
-        if trouble := self._errors.get(id(server)):
-            raise StoreUnavailable(trouble)
+        if error := self._errors.get(id(server)):
+            raise StoreUnavailable(error)

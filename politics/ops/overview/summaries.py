@@ -15,7 +15,7 @@ def _describe_assignment(what: str, items: list[int]) -> str:
     return "an item" if len(items) == 1 else f"{len(items)} items"
 
 
-def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
+def detail_lines(row: dict[str, Any], wide: bool) -> Iterator[str]:
     """Yield the lines about a group, followed by one line per member."""
     if row.get("trouble"):
         yield row["trouble"]
@@ -70,7 +70,7 @@ def remarks(row: dict[str, Any], wide: bool) -> Iterator[str]:
         yield f"{who} works, on {bucket}"
 
 
-def work_of(row: Mapping[str, Any]) -> str | None:
+def run_outcome(row: Mapping[str, Any]) -> str | None:
     """Return the outcome of the last slot or tick. A failed slot that is not retried is stored as `done`."""
     return "failed" if row.get("work") == "done" and row.get("failures") else row.get("work")
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, IncidentLog, Trouble
-from politics.ops.overview.summaries import next_tick, remarks, work_of
+from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, Incident, IncidentLog
+from politics.ops.overview.summaries import detail_lines, next_tick, run_outcome
 from politics.worker.slots import FAILURES_BEFORE_YIELDING
 
 MAX_LEADERSHIPS = 100
@@ -93,10 +93,10 @@ class Leadership:
 class GroupHistory:
     """The last hour of one group. A `required` group must have a leader even if it looks unused or like a lock."""
 
-    def __init__(self, group: str, troubles: IncidentLog, *, wanted: bool = False) -> None:
-        self.group, self._required = group, wanted
+    def __init__(self, group: str, incidents: IncidentLog, *, required: bool = False) -> None:
+        self.group, self._required = group, required
         self.leaderships: deque[Leadership] = deque(maxlen=MAX_LEADERSHIPS)
-        self._incidents = troubles
+        self._incidents = incidents
         self._row: dict[str, Any] = {}
         self._polled_at: float | None = None  # the last successful poll
         self._stale = False  # whether the last poll failed
@@ -104,7 +104,7 @@ class GroupHistory:
         self._ended: float | None = None  # the last handover, even by a leader that was never observed
         self._has_workers = False  # whether workers use this lease; a free lock is not an incident
 
-    def see(self, row: dict[str, Any], now: float) -> None:
+    def update(self, row: dict[str, Any], now: float) -> None:
         """Update the history with a row from `GroupPoller.poll`."""
         if row["state"] == "unreachable" and not self._stale:
             self._outage_started = now
@@ -133,7 +133,7 @@ class GroupHistory:
         self._polled_at = now
         while len(self.leaderships) > 1 and (self.leaderships[0].until or now) < now - HOUR:
             self.leaderships.popleft()
-        self._incidents.see(self.group, dict(self._problems(now)), now)
+        self._incidents.update(self.group, dict(self._problems(now)), now)
 
     def _free_since(self) -> float | None:
         """Return when the last leadership ended, even if it started and ended between two polls."""
@@ -268,13 +268,13 @@ class GroupHistory:
             "slot": row.get("slot"),
             "ran": row.get("ran"),
             "tick": row.get("tick"),
-            "work": "interrupted" if interrupted else work_of(row),
+            "work": "interrupted" if interrupted else run_outcome(row),
             "next": None if state == "no leader" else following,
             "scheduled": "tick" in row,
             "paused": bool(row.get("paused")),
             "shards": row["shards"]["count"] if "shards" in row else None,
             "owners": len(row["shards"]["owners"]) if "shards" in row else None,
-            "lines": list(remarks(row, wide=False)),
+            "lines": list(detail_lines(row, wide=False)),
             "led": [leadership.to_json() for leadership in self.leaderships],
         }
 
@@ -304,8 +304,8 @@ def _job_problems(row: dict[str, Any], now: float, *, led: bool) -> Iterator[tup
 class History:
     """The last hour of all groups. The groups in `required` must have a leader; see `GroupHistory`."""
 
-    def __init__(self, wanted: Collection[str] = ()) -> None:
-        self._required = frozenset(wanted)
+    def __init__(self, required: Collection[str] = ()) -> None:
+        self._required = frozenset(required)
         self._polled_at = -math.inf
         self._reset()
 
@@ -319,7 +319,7 @@ class History:
         """The shortest lease in seconds. Poll at least four times per lease; see `GroupHistory._close`."""
         return min((group.leaderships[-1].ttl for group in self.groups.values() if group.leaderships), default=math.inf)
 
-    def see(self, rows: Sequence[dict[str, Any]], now: float) -> None:
+    def update(self, rows: Sequence[dict[str, Any]], now: float) -> None:
         """Update the history with the rows from `GroupPoller.poll`."""
         if (
             now < self._polled_at - MIN_INCIDENT_SECONDS
@@ -328,22 +328,22 @@ class History:
             self._polled_at = now
         now = self._polled_at = max(now, self._polled_at)
         silent = [row["trouble"] for row in rows if row["state"] == "unreachable"]
-        self._incidents.see(
+        self._incidents.update(
             "", {"store": (self._responded_at, f"The store is unreachable: {silent[0]}")} if silent else {}, now
         )
         self._responded_at = self._responded_at if silent else now
         found = {row["group"]: row for row in rows if row["group"] is not None}
         for group, row in found.items():
             if group not in self.groups:
-                self.groups[group] = GroupHistory(group, self._incidents, wanted=group in self._required)
-            self.groups[group].see(row, now)
+                self.groups[group] = GroupHistory(group, self._incidents, required=group in self._required)
+            self.groups[group].update(row, now)
         for group in self.groups.keys() - found.keys():
             del self.groups[group]
-            self._incidents.see(group, {}, now)
+            self._incidents.update(group, {}, now)
 
-    def wrong(self, now: float) -> list[Trouble]:
+    def open_incidents(self, now: float) -> list[Incident]:
         """Return the open incidents, most severe first."""
-        return self._incidents.wrong(now)
+        return self._incidents.open_incidents(now)
 
     def to_json(self, now: float) -> dict[str, Any]:
         """Serialize the groups and incidents for the dashboard."""

@@ -98,5 +98,5 @@ def test_status_reads_the_quorum_and_doctor_names_the_dead_server(
     ended = politics("doctor", "--store", url, "--json", POLITICS_INTERFACES="127.0.0.1")
     assert ended.status == 0
     texts = {row["subject"]: row["text"] for row in json.loads(ended.out) if row["subject"].startswith("quorum")}
-    assert "does not answer" in texts[f"quorum server {three[1].address}"]
+    assert "unreachable" in texts[f"quorum server {three[1].address}"]
     assert "fail together" in texts["quorum"]

@@ -83,7 +83,7 @@ def test_only_public_methods_can_be_called() -> None:
     assert knocked == "knock: who is there? __import__('os').getpid()"
     assert len(refused) == 8
     for line in refused:
-        assert re.match(r"(\S+): NoSuchMethod: Vault has no public method '\1', ", line)
+        assert re.match(r"(\S+): NoSuchMethod: Vault has no public method '\1'", line)
     assert guess.startswith("a guess: NoSuchObject")
 
 
@@ -103,7 +103,7 @@ def test_tls_and_mutual_tls_reject_untrusted_peers() -> None:
     assert first == "Server authentication:"
     assert trusting.endswith(": Hello, world!")
     assert "certificate verify failed" in doubting
-    assert "only one side speaks TLS" in plain
+    assert "use TLS" in plain
     assert second == "Mutual TLS:"
     assert known.endswith(": Hello, world!")
     assert "certificate required" in unknown

@@ -49,5 +49,5 @@ def test_ledger_rejects_a_paused_leader() -> None:
         with running(*QUICK, "--schedule", "* * * * * *") as second:
             second.line("is in the ledger")
             first.popen.send_signal(signal.SIGCONT)
-            first.line("StaleFence: ledger: fence")
+            first.line("StaleFence: ledger:")
             assert not any("is in the ledger" in line for line in first.lines)

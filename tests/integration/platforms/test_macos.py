@@ -115,14 +115,14 @@ def test_the_address_of_the_default_store_can_be_pasted(tmp_path: Path, monkeypa
 DOCTOR = """
 from pathlib import Path
 from politics.ops.doctor import network_probe, probe
-from politics.ops.doctor.host import of_machine
-from politics.ops.doctor.network import of_network
-for finding in of_machine(probe.machine()):
+from politics.ops.doctor.host import check_host
+from politics.ops.doctor.network import check_network
+for finding in check_host(probe.measure_host()):
     print(finding.text, finding.remedy)
 for path in ("/Users/ada/politics.db", "/Volumes/my data/politics.db", "/Volumes/nas/politics.db"):
     print(probe._filesystem(Path(path)))
 network_probe.MULTICAST[4] = "127.0.0.1"  # of which no socket can become a member, as if the Mac forbade it
-print(*(finding.remedy for finding in of_network(network_probe.network())))
+print(*(finding.remedy for finding in check_network(network_probe.measure_network())))
 """
 MOUNT = """#!/bin/sh
 cat <<END
@@ -140,7 +140,7 @@ def test_the_doctor_finds_what_a_mac_tells(tmp_path: Path, monkeypatch: pytest.M
     (tmp_path / "mount").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     *said, home, volume, nas, remedies = on_a_mac(DOCTOR, tmp_path).splitlines()
-    assert "leases are timed by CLOCK_MONOTONIC_RAW, which counts while the machine sleeps" in said[0]
+    assert "leases are timed by CLOCK_MONOTONIC_RAW, which keeps running during suspend" in said[0]
     assert (home, volume, nas) == ("apfs", "smbfs", "nfs")
     assert "System Settings > Privacy & Security > Local Network" in remedies
 

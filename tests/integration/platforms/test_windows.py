@@ -144,7 +144,7 @@ def test_the_doctor_does_not_judge_permissions(tmp_path: Path) -> None:
     (store := tmp_path / "leases.db").touch()
     store.chmod(0o666)
     status, said = politics("doctor", folder=tmp_path)
-    assert (status, "leases.db: can be written, and answers" in said, "chmod" in said) == (0, True, False), said
+    assert (status, "leases.db: is writable" in said, "chmod" in said) == (0, True, False), said
 
 
 def test_a_console_that_lacks_a_sign(tmp_path: Path) -> None:

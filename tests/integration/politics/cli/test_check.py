@@ -14,7 +14,7 @@ import pytest
 
 from election import open_register
 from politics import Term, TokenWorker
-from politics.ops.overview.groups import Rows
+from politics.ops.overview.groups import GroupPoller
 from tests.integration.conftest import MakeStage
 from tests.support import warm
 from tests.support.commands import politics
@@ -96,10 +96,10 @@ def test_record_shows_a_job_that_overran_its_iteration() -> None:
     worker.start()
     try:
         register = open_register(store)
-        rows = Rows(register, store, ["mailer"], list)
+        rows = GroupPoller(register, store, ["mailer"], list)
 
         def outlasted() -> bool:
-            (row,) = rows.look()
+            (row,) = rows.poll()
             return row["state"] == "led" and row["work"] == "running" and row["ends"] < time.time() - 1
 
         until(outlasted, "a renewal after the end of the slot")

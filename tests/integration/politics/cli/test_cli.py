@@ -20,7 +20,7 @@ from election import Candidate, LeasePolicy, StoreUnavailable, open_register
 from politics.cli import resign
 from politics.cli.common import out
 from politics.cli.demo.cluster import ENVIRONMENT
-from politics.cli.status import FEW, Rows, render_status
+from politics.cli.status import SHOW_ALL_LIMIT, GroupPoller, render_status
 from tests.integration.conftest import MakeStage
 from tests.support import commands, warm
 from tests.support.overview import leave_locks
@@ -274,7 +274,10 @@ def test_status_lists_unannounced_groups_only_from_the_given_store(
 
 
 def test_status_hides_old_locks_except_in_json(tmp_path: Path) -> None:
-    names, where = [f"order {number:03}" for number in range(FEW)], ("status", "--store", f"memory://{tmp_path.name}")
+    names, where = (
+        [f"order {number:03}" for number in range(SHOW_ALL_LIMIT)],
+        ("status", "--store", f"memory://{tmp_path.name}"),
+    )
     no_mdns = {"POLITICS_INTERFACES": "203.0.113.1"}  # other tests may have workers on this host
     with contextlib.closing(open_register(where[-1])) as register, Candidate(register, "zebra").campaign():
         leave_locks(register, names)
@@ -306,7 +309,7 @@ def test_ctrl_c_interrupts_a_status_poll(monkeypatch: pytest.MonkeyPatch) -> Non
         signal.raise_signal(signal.SIGINT)
         return []
 
-    monkeypatch.setattr(Rows, "look", look)
+    monkeypatch.setattr(GroupPoller, "look", look)
     monkeypatch.setenv("POLITICS_INTERFACES", "203.0.113.1")
     assert call("status", "--store", "memory://")[0] == 130
     assert call("status", "--watch", "--store", "memory://")[0] == 130

@@ -104,7 +104,7 @@ def serve_rows(*rows: Any, port: int = 0, **jobs: Any) -> Iterator[str]:
     """Serve a dashboard that displays these rows and job data, and yield its URL."""
     history, parts = History(), PageParts()
     parts.publish("jobs", jobs, time.time() - 120)
-    history.see(rows, time.time())
+    history.update(rows, time.time())
     parts.publish("store", {**history.to_json(time.time()), "where": "memory://", "hints": []}, time.time() + 3600)
     with serving(Dashboard(parts, Actions(MemoryRegister()), TOKEN), "127.0.0.1", port) as found:
         yield f"http://127.0.0.1:{found}/"

@@ -19,8 +19,8 @@ from election.stores.memcached.register import MemcachedRegister
 from politics import TokenWorker
 from politics.ops.doctor import checks
 from politics.ops.doctor.findings import DROP_COUNTERS, ClockTick, Level, MemcachedServer, check_memcached_server
-from politics.ops.doctor.network_probe import network
-from politics.ops.doctor.probe import MAX_COMPARED, looks
+from politics.ops.doctor.network_probe import measure_network
+from politics.ops.doctor.probe import MAX_COMPARED, read_held_leases
 from tests.support.commands import Result, politics
 from tests.support.overview import leave_locks
 from tests.support.servers.memcached import Memcached
@@ -71,7 +71,7 @@ def test_ctrl_c_aborts_the_measurements(monkeypatch: pytest.MonkeyPatch) -> None
         begun.set()
         stopped.append(stop.wait(DEADLINE))
 
-    monkeypatch.setattr(checks.probe, "server", server)
+    monkeypatch.setattr(checks.probe, "measure_memcached", server)
     assert run("--servers", "127.0.0.1:1,127.0.0.1:2").status == 130
     assert stopped == [True]
 
@@ -241,9 +241,9 @@ def test_old_locks_do_not_crowd_out_the_clock_comparison(tmp_path: Path) -> None
     with contextlib.closing(open_register(f"memory://{tmp_path.name}")) as register:
         leave_locks(register, [f"order {number:03}" for number in range(MAX_COMPARED)])
         with Candidate(register, "zebra").campaign():
-            assert [look.group for look in looks(register, [])] == ["zebra"]
+            assert [look.group for look in read_held_leases(register, [])] == ["zebra"]
 
 
 def test_only_configured_interfaces_are_probed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("POLITICS_INTERFACES", "127.0.0.1")
-    assert network().links == {"lo": True}
+    assert measure_network().links == {"lo": True}

@@ -121,7 +121,7 @@ def test_poison_item_is_dead_lettered_and_can_be_retried_from_the_cli(
 
     assert take(bad=3) == [0, 1, 2, 4]
     assert "1 of 5 items dead-lettered" in caplog.text
-    assert "5 of 5 done, 1 of them set aside" in command("status", "numbers", "--store", old_store).out
+    assert "5 of 5 done, 1 of them dead-lettered" in command("status", "numbers", "--store", old_store).out
     (found,) = json.loads(command("feeds", "list", "numbers", "--json", "--store", old_store).out)
     assert (found["item"], found["state"], found["attempts"]) == (3, "aside", 2)
     assert "AssertionError: no such customer" in found["error"]

@@ -423,7 +423,7 @@ def test_who_cannot_be_given_orders_is_told_why(make_stage: MakeStage, old_store
         Candidate(register, "lock", LeasePolicy(ttl=60)).campaign(),
     ):
         ended = commands.politics("pause", "lock", "--store", old_store)
-    assert (ended.status, "holds 'lock' and is no worker" in ended.err) == (1, True), ended
+    assert (ended.status, "not a worker" in ended.err) == (1, True), ended
     assert commands.politics("pause", " ", "--store", old_store).status == 2
     silent = commands.politics("pause", "pork", "--servers", "127.0.0.1:1")
     assert (silent.status, "memcached at 127.0.0.1:1" in silent.said) == (1, True)

@@ -12,7 +12,7 @@ from election.stores.default_store import find_store
 from election.stores.passwords import redacted
 from election.stores.placeholders import warn_once
 from politics.jobs import Queue
-from politics.ops.doctor.checks import of_store
+from politics.ops.doctor.checks import check_store
 from tests.support.stores import KINDS
 
 SCHEMES = [scheme for scheme, module in ADAPTERS.items() if module in KINDS and KINDS[module].server]
@@ -269,7 +269,7 @@ def test_suspicious_urls_are_logged_once(url, keyword, caplog):
 
 
 def test_doctor_reports_an_ignored_path():
-    finding = next(of_store(open_register("memcached://localhost/staging"), True, 10, []))
+    finding = next(check_store(open_register("memcached://localhost/staging"), True, 10, []))
     assert (finding.level, "/staging" in finding.text) == ("advice", True)
 
 

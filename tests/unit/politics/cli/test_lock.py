@@ -23,7 +23,15 @@ from election.testing import FakeClock
 from politics.cli import common
 from politics.cli.leased_command import EXIT_LEASE_LOST, run_while
 from politics.cli.lock import InterruptibleWait, parse_period
-from politics.ops.command.leases import LONGEST, ON_TIME, after_success, carried_on, held_since, is_unused, ran_within
+from politics.ops.command.leases import (
+    MAX_PERIOD_SECONDS,
+    ON_TIME_KEY,
+    held_since,
+    is_unused,
+    last_run_metadata,
+    metadata_after_success,
+    ran_within,
+)
 from politics.worker.cron.schedule import Cron
 from tests.support.commands import politics
 
@@ -89,7 +97,7 @@ def runs(*hours: float, waited: float = 0.0) -> Record:
     record = Record(7, "holder", 1, 10_000, State.OPEN)
     for hour in hours:
         began = TODAY + round(hour * HOUR_MS)
-        record = replace(record, note=after_success(carried_on(record), DAY, began, waited))
+        record = replace(record, note=metadata_after_success(last_run_metadata(record), DAY, began, waited))
     return record
 
 
@@ -126,7 +134,7 @@ def test_once_per_runs_each_cron_start_once_across_dst(zone, cron, hours):
     record = Record(7, "holder", 1, 10_000, State.OPEN)
     for start in itertools.islice(Cron(cron, zone).after(new_year), 365 * 24 // hours):
         assert not ran_within(record, hours * 3600, start, 0.0, utc_offset), datetime.fromtimestamp(start / 1000, UTC)
-        record = replace(record, note=after_success(carried_on(record), hours * 3600, start, 0.0))
+        record = replace(record, note=metadata_after_success(last_run_metadata(record), hours * 3600, start, 0.0))
         assert ran_within(record, hours * 3600, start + 60_000, 0.0, utc_offset), "a second host, a minute late"
 
 
@@ -144,7 +152,7 @@ def test_once_per_uses_the_local_time_zone(zone, status, monkeypatch, request):
 
 
 def test_punctuality_is_judged_by_the_request_time() -> None:
-    assert carried_on(runs(0, 24.5, waited=1800))[ON_TIME] == TODAY + 24 * HOUR_MS
+    assert last_run_metadata(runs(0, 24.5, waited=1800))[ON_TIME_KEY] == TODAY + 24 * HOUR_MS
 
 
 @pytest.mark.parametrize(
@@ -191,7 +199,7 @@ def test_invalid_metadata_skips_nothing_and_is_dropped(note: dict[str, object]) 
         ({"unknown": {"newer": 1}}, False, "a newer version keeps something in it"),
         ({"note": {LAST_SUCCESS_KEY: TODAY - 2 * 24 * HOUR_MS}}, False, "--once-per 28d may still ask for the run"),
         (
-            {"note": {LAST_SUCCESS_KEY: TODAY - 29 * 24 * HOUR_MS, ON_TIME: 1, SHARERS_KEY: {"holder": []}}},
+            {"note": {LAST_SUCCESS_KEY: TODAY - 29 * 24 * HOUR_MS, ON_TIME_KEY: 1, SHARERS_KEY: {"holder": []}}},
             True,
             "it is older than any --once-per",
         ),
@@ -206,7 +214,7 @@ def test_lock_is_unused_only_if_its_record_holds_nothing_needed(
 
 
 @pytest.mark.parametrize(
-    ("text", "expected"), [("90", 90), ("1.5s", 1.5), ("15m", 900), ("12h", 43_200), ("28d", LONGEST)]
+    ("text", "expected"), [("90", 90), ("1.5s", 1.5), ("15m", 900), ("12h", 43_200), ("28d", MAX_PERIOD_SECONDS)]
 )
 def test_period_accepts_units(text: str, expected: float) -> None:
     assert parse_period(text) == expected

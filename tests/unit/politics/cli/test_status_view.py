@@ -49,12 +49,12 @@ def test_problems_are_visible_without_scrolling() -> None:
     rows[20] |= {"failures": 1, "work": "failed", "error": "ValueError: no"}
     rows[30] = row("group 30", sign=NOON - 60)
     history = History()
-    history.see(rows, NOON)
-    lines = status_view.render_to_fit(rows, "", history.wrong(NOON)).plain.splitlines()
+    history.update(rows, NOON)
+    lines = status_view.render_to_fit(rows, "", history.open_incidents(NOON)).plain.splitlines()
     assert [line.split("  ")[0] for line in (lines[1], lines[3], lines[5])] == ["group 30", "group 20", "group 00"]
     assert (lines[-2].startswith("23 more"), lines[-1]) == (True, "store: memcached://a")
     assert len(lines) <= 23
-    whole = status_view.render_status(rows, troubles=history.wrong(NOON)).plain
+    whole = status_view.render_status(rows, troubles=history.open_incidents(NOON)).plain
     assert whole.endswith(": group 30, group 20\nstore: memcached://a")
 
 

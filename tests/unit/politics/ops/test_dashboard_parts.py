@@ -38,5 +38,5 @@ def test_slow_database_is_polled_less_often_up_to_a_limit(monkeypatch: pytest.Mo
     seconds = iter((0.0, 0.5, 0.0, 30.0))
     monkeypatch.setattr(sources, "now", lambda: next(seconds))
     admin: Any = SimpleNamespace(stats=list)
-    poll = sources.jobs(PageParts(), admin)
+    poll = sources.job_poller(PageParts(), admin)
     assert (poll(), poll()) == (10.0, sources.MAX_POLL_SECONDS)

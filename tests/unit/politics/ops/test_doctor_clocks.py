@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from election.record import Record, State
-from politics.ops.doctor.clocks import ClockSkew, TimedRead, compare, of_clocks
+from politics.ops.doctor.clocks import ClockSkew, TimedRead, check_clocks, compare
 from politics.ops.doctor.findings import Level
 
 TICK = {"tick": 1000, "work": "ran"}
@@ -58,6 +58,6 @@ def test_schedule_is_detected_from_the_record() -> None:
 def test_large_skew_is_advice_and_a_danger_with_a_schedule(
     ahead: float, scheduled: bool, level: Level, text: str
 ) -> None:
-    (finding,) = of_clocks([ClockSkew("bills", "web-1:4711", ahead, scheduled)])
+    (finding,) = check_clocks([ClockSkew("bills", "web-1:4711", ahead, scheduled)])
     assert (finding.level, text in finding.text) == (level, True), finding
     assert bool(finding.remedy) == (level is not Level.FINE)

@@ -18,8 +18,8 @@ from politics.ops.doctor.findings import (
     clock_rate_bounds,
     connection_remedy,
 )
-from politics.ops.doctor.host import Host, of_machine
-from politics.ops.doctor.network import HostNetwork, of_network
+from politics.ops.doctor.host import Host, check_host
+from politics.ops.doctor.network import HostNetwork, check_network
 from politics.ops.doctor.probe import measure_store
 from politics.ops.doctor.servers import StoreServer, check_generic_store
 
@@ -52,8 +52,8 @@ def problems(findings: Any) -> list[tuple[Level, str]]:
 
 
 def test_healthy_setup_has_no_problems() -> None:
-    assert not problems(of_machine(MACHINE))
-    assert not problems(of_network(NETWORK))
+    assert not problems(check_host(MACHINE))
+    assert not problems(check_network(NETWORK))
     assert not problems(check_memcached_server(SERVER, 10))
     assert not problems(check_sqlite_file(FILE, 10))
     assert not problems(check_store_choice("memcached", named=True))
@@ -70,7 +70,7 @@ def test_healthy_setup_has_no_problems() -> None:
     ],
 )
 def test_host_problem_is_one_finding(change: dict[str, Any], level: Level, text: str) -> None:
-    [(found, message)] = problems(of_machine(replace(MACHINE, **change)))
+    [(found, message)] = problems(check_host(replace(MACHINE, **change)))
     assert found is level
     assert text in message
 
@@ -88,28 +88,28 @@ def test_host_problem_is_one_finding(change: dict[str, Any], level: Level, text:
     ],
 )
 def test_network_problem_is_only_advice(change: dict[str, Any], text: str) -> None:
-    [(found, message)] = problems(of_network(replace(NETWORK, **change)))
+    [(found, message)] = problems(check_network(replace(NETWORK, **change)))
     assert found is Level.ADVICE
     assert text in message
 
 
 def test_long_interface_lists_are_truncated() -> None:
     names, hosts = [f"br{number}" for number in range(30)], [f"192.0.2.{number}" for number in range(30)]
-    found = [finding.text for finding in of_network(replace(NETWORK, links=dict.fromkeys(names, True), hosts=hosts))]
+    found = [finding.text for finding in check_network(replace(NETWORK, links=dict.fromkeys(names, True), hosts=hosts))]
     assert found[0].endswith("192.0.2.0, 192.0.2.1, 192.0.2.2 and 27 more")
     assert "br0, br1, br2 and 27 more; no other host" in found[1]
 
 
 def test_remote_services_prove_that_multicast_works() -> None:
-    _, found = of_network(replace(NETWORK, services=True))
+    _, found = check_network(replace(NETWORK, services=True))
     assert (found.level, "services on other hosts" in found.text) == (Level.FINE, True)
 
 
 def test_container_finding_explains_how_to_be_reachable() -> None:
-    found, _ = of_network(replace(NETWORK, in_container=True))
+    found, _ = check_network(replace(NETWORK, in_container=True))
     assert found.level is Level.FINE
     assert found.text.endswith("only with --network host, an overlay or $POLITICS_ADVERTISE")
-    found, _ = of_network(replace(NETWORK, in_container=True, published="web1"))
+    found, _ = check_network(replace(NETWORK, in_container=True, published="web1"))
     assert "advertises web1" in found.text
 
 

@@ -7,7 +7,14 @@ from typing import Any
 import pytest
 
 from politics.cli.status import render_status
-from politics.ops.overview.health_check import MAX_REPORTED_INCIDENTS, Status, line, ours, verdict, verdict_on_runs
+from politics.ops.overview.health_check import (
+    MAX_REPORTED_INCIDENTS,
+    Status,
+    check_incidents,
+    check_recent_runs,
+    format_result,
+    own_groups,
+)
 from politics.ops.overview.timeline import HUNG_AFTER_SECONDS, LATE_AFTER_SECONDS, UNUSED_AFTER_SECONDS, History
 from politics.worker.slots import Failures, Slot, merge, next_turn, read_note
 from tests.support.overview import NOON, row, silent
@@ -21,11 +28,11 @@ NEXT = datetime.fromisoformat(TICK["next"] or "").timestamp() - NOON
 
 def check(*rows: Any, after: float = 1.0, named: bool = True) -> tuple[Status, str]:
     """Check the rows `after` seconds past noon, and assert that the dashboard shows the same incidents."""
-    history = History(wanted=[each["group"] for each in rows] if named else ())
-    history.see(rows, NOON + after)
-    troubles = history.wrong(NOON + after)
+    history = History(required=[each["group"] for each in rows] if named else ())
+    history.update(rows, NOON + after)
+    troubles = history.open_incidents(NOON + after)
     assert [each["text"] for each in history.to_json(NOON + after)["wrong"]] == [each.text for each in troubles]
-    return verdict(troubles, rows)
+    return check_incidents(troubles, rows)
 
 
 @pytest.mark.parametrize(
@@ -38,14 +45,14 @@ def check(*rows: Any, after: float = 1.0, named: bool = True) -> tuple[Status, s
 )
 def test_ran_within_checks_the_last_successful_run(ran: str | None, status: str, text: str) -> None:
     found, fine = row("report", **LOCK, **({"ran": ran} if ran else {})), row("sync", ran="2027-01-15T07:59:00Z")
-    verdict = verdict_on_runs([found], 3600.0, NOON)
+    verdict = check_recent_runs([found], 3600.0, NOON)
     assert verdict == (Status[status], f"report: {text}")
     if status == "CRITICAL":
         runs = row("report", **{**LOCK, "leader": {"host": "web", "pid": 1}}, **({"ran": ran} if ran else {}))
-        assert verdict_on_runs([runs], 3600.0, NOON)[1] == f"report: {text} A run is in progress."
+        assert check_recent_runs([runs], 3600.0, NOON)[1] == f"report: {text} A run is in progress."
         lost = row("lost", None, state="unknown")
-        assert verdict_on_runs([fine, lost], 3600.0, NOON)[0] is Status.UNKNOWN
-        assert verdict_on_runs([fine, lost, found], 3600.0, NOON) == verdict
+        assert check_recent_runs([fine, lost], 3600.0, NOON)[0] is Status.UNKNOWN
+        assert check_recent_runs([fine, lost, found], 3600.0, NOON) == verdict
 
 
 @pytest.mark.parametrize(
@@ -133,20 +140,20 @@ def test_unnamed_locks_and_abandoned_groups_need_no_leader() -> None:
 
 def test_unnamed_groups_on_other_stores_are_skipped_unless_split() -> None:
     others = row("theirs", pid=None, elsewhere=True)
-    assert [each["group"] for each in ours([row(), others, row("both", split=True, elsewhere=True)])] == [
+    assert [each["group"] for each in own_groups([row(), others, row("both", split=True, elsewhere=True)])] == [
         "mailer",
         "both",
     ]
 
 
 def test_group_name_cannot_inject_performance_data() -> None:
-    assert line(Status.OK, "a|b=1: free.") == "OK - a/b=1: free."
+    assert format_result(Status.OK, "a|b=1: free.") == "OK - a/b=1: free."
 
 
 def test_status_shows_the_same_incidents() -> None:
     history, found = History(), row(failures=4, **DEAD)
-    history.see([found], NOON + 60)
-    shown = render_status([found], troubles=history.wrong(NOON + 60)).plain.splitlines()
+    history.update([found], NOON + 60)
+    shown = render_status([found], troubles=history.open_incidents(NOON + 60)).plain.splitlines()
     assert shown[2:4] == [
         "  No leader: web:1 stopped responding. No members discovered.",
         "  The job has failed 4 times in a row.",

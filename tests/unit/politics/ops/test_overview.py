@@ -16,8 +16,8 @@ from election.cell import LeaseCell
 from election.record import State
 from election.register import Swap
 from politics.ops.overview import groups
-from politics.ops.overview.control import NoOrder, give_orders
-from politics.ops.overview.groups import FEW, MAX_ROWS, Rows
+from politics.ops.overview.control import CommandRejected, send_commands
+from politics.ops.overview.groups import MAX_ROWS, SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.row import DAY, WEEK, describe, importance, is_old_lock
 from politics.peers.peer import Peer
 from politics.worker.agenda import PAUSED, format_instant
@@ -41,10 +41,10 @@ def peers(*groups: str) -> list[Peer]:
 
 def test_group_stays_visible_after_its_members_disappear(register: Register) -> None:
     discovered = peers("mailer")
-    rows = Rows(register, "memory://", [], lambda: discovered)
-    assert [row["state"] for row in rows.look()] == ["led"]
+    rows = GroupPoller(register, "memory://", [], lambda: discovered)
+    assert [row["state"] for row in rows.poll()] == ["led"]
     discovered.clear()
-    assert [(row["group"], row["members"]) for row in rows.look()] == [("mailer", [])]
+    assert [(row["group"], row["members"]) for row in rows.poll()] == [("mailer", [])]
 
 
 def test_stale_leader_announcement_is_overridden_by_the_store(register: Register) -> None:
@@ -56,7 +56,7 @@ def test_stale_leader_announcement_is_overridden_by_the_store(register: Register
             Peer("pork", candidate.id, "b", 2, here, None),
             Peer("pork", "apart", "c", 3, "memcached:other", fence - 1),
         ]
-        (found,) = Rows(register, "memory://", ["pork"], lambda: discovered).look()
+        (found,) = GroupPoller(register, "memory://", ["pork"], lambda: discovered).poll()
     assert [member["leads"] for member in found["members"]] == [False, True, True]
 
 
@@ -64,44 +64,44 @@ def test_lock_cannot_be_paused_but_an_old_pause_can_be_cleared() -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         with Candidate(register, "report").campaign():
             pass
-        with pytest.raises(NoOrder, match=r"'report' is a lock.* politics lock report -- sleep 1d"):
-            give_orders(register, "report", {PAUSED: True})
-        assert give_orders(register, "report", {PAUSED: None}) == {}
+        with pytest.raises(CommandRejected, match=r"'report' is a lock.* politics lock report -- sleep 1d"):
+            send_commands(register, "report", {PAUSED: True})
+        assert send_commands(register, "report", {PAUSED: None}) == {}
 
 
 @pytest.mark.parametrize(("typed", "right"), [("mailerr", "mailer"), ("bill", "shop/bill"), ("other", None)])
 def test_misspelled_group_gets_a_suggestion(typed: str, right: str | None) -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, ["mailer", "shop/bill"])
-        with pytest.raises(NoOrder, match=f"did you mean '{right}'" if right else "Start a worker"):
-            give_orders(register, typed, {PAUSED: True})
+        with pytest.raises(CommandRejected, match=f"did you mean '{right}'" if right else "Start a worker"):
+            send_commands(register, typed, {PAUSED: True})
 
 
 def test_trigger_before_the_first_election_says_when_to_retry() -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         LeaseCell(register, "bill").post_vacancy(0, ttl=10.0, note={}, before=None)
-        with pytest.raises(NoOrder, match=r"'bill'.*again in 10 s"):
-            give_orders(register, "bill", {"run": "now"}, scheduled=True)
+        with pytest.raises(CommandRejected, match=r"'bill'.*again in 10 s"):
+            send_commands(register, "bill", {"run": "now"}, scheduled=True)
 
 
 def test_leader_with_a_slow_clock_is_active_after_one_renewal() -> None:
     found, version = list[tuple[str, float]](), None
     with contextlib.closing(open_register(next(_stores))) as register:
-        rows, cell = Rows(register, "memory://", ["mailer"], list), LeaseCell(register, "mailer")
+        rows, cell = GroupPoller(register, "memory://", ["mailer"], list), LeaseCell(register, "mailer")
         for state, ago in ((State.VACANT, 70), (State.HELD, 63), (State.HELD, 60)):
             record = cell.record(7, state, ttl=10.0, note={}, before=None, over=version)
             written = replace(record, at_ms=round(1000 * (time.time() - ago)))
             (version,) = register.swap_many([Swap("mailer", written.encode(), version)])
             if state is State.HELD:
-                found += [(row["state"], row["lease_left"]) for row in rows.look()]
+                found += [(row["state"], row["lease_left"]) for row in rows.poll()]
     assert found == [("silent", 0.0), ("led", 10.0)]
 
 
 def test_hint_warns_that_unlisted_groups_may_be_missing(register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
 
     def hint(*groups: str) -> str:
-        rows = Rows(register, "memory://", [*groups], lambda: peers("report"))
-        rows.look()
+        rows = GroupPoller(register, "memory://", [*groups], lambda: peers("report"))
+        rows.poll()
         return rows.hint
 
     assert "not shown" in hint()
@@ -112,13 +112,13 @@ def test_hint_warns_that_unlisted_groups_may_be_missing(register: Register, monk
 
 def test_flood_of_announced_groups_does_not_hide_real_ones(register: Register) -> None:
     discovered = peers("mailer")
-    rows = Rows(register, "memory://", [], lambda: discovered)
-    rows.look()
+    rows = GroupPoller(register, "memory://", [], lambda: discovered)
+    rows.poll()
     discovered += peers(*(f"forged {number}" for number in range(MAX_ROWS)))
-    found = rows.look()
+    found = rows.poll()
     assert len(found) == MAX_ROWS
     assert "mailer" in {row["group"] for row in found}
-    assert rows.trouble.startswith("1001 groups")
+    assert rows.error.startswith("1001 groups")
 
 
 def test_unreachable_store_is_queried_once_per_poll(register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,7 +129,7 @@ def test_unreachable_store_is_queried_once_per_poll(register: Register, monkeypa
         raise StoreUnavailable("the store has gone")
 
     monkeypatch.setattr(register, "read", read)
-    rows = Rows(register, "memory://", [f"group {number}" for number in range(100)], list).look()
+    rows = GroupPoller(register, "memory://", [f"group {number}" for number in range(100)], list).poll()
     assert [(row["state"], row["trouble"]) for row in rows] == [("unreachable", "the store has gone")] * 100
     assert reads == ["group 0"]
 
@@ -144,29 +144,29 @@ def full(monkeypatch: pytest.MonkeyPatch) -> Iterator[Register]:
             yield register
 
 
-def shown(rows: Rows) -> list[str]:
-    return [row["group"] for row in rows.look()]
+def shown(rows: GroupPoller) -> list[str]:
+    return [row["group"] for row in rows.poll()]
 
 
 def test_old_locks_are_only_counted_unless_requested(full: Register) -> None:
-    rows, begun = Rows(full, "memory://", [], list), groups.clock.now()
+    rows, begun = GroupPoller(full, "memory://", [], list), groups.clock.now()
     assert shown(rows) == ["zebra"]
-    assert rows.answered >= begun
+    assert rows.responded_at >= begun
     assert rows.hint.startswith("1,001 unused")
-    assert not rows.trouble
-    assert shown(Rows(full, "memory://", ["order 0007"], list)) == ["order 0007"]
-    assert shown(Rows(full, "memory://", [], list, few=math.inf)) == sorted(full.names() or ())
+    assert not rows.error
+    assert shown(GroupPoller(full, "memory://", ["order 0007"], list)) == ["order 0007"]
+    assert shown(GroupPoller(full, "memory://", [], list, few=math.inf)) == sorted(full.names() or ())
 
 
 def test_removed_lock_disappears_but_a_lost_leader_record_does_not() -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, ["order"])
-        rows = Rows(register, "memory://", [], list)
+        rows = GroupPoller(register, "memory://", [], list)
         with Candidate(register, "mailer").campaign():
             assert shown(rows) == ["mailer", "order"]
             cells = {name: register.read(name) for name in ("mailer", "order")}
             register.remove([(name, cell.version) for name, cell in cells.items() if cell])
-            assert [(row["group"], row["state"]) for row in rows.look()] == [("mailer", "unknown")]
+            assert [(row["group"], row["state"]) for row in rows.poll()] == [("mailer", "unknown")]
             assert shown(rows) == ["mailer"]
 
 
@@ -178,7 +178,7 @@ def test_old_lock_reappears_when_used_again(full: Register, monkeypatch: pytest.
         reads[name] += 1
         return read(name)
 
-    rows = Rows(full, "memory://", [], lambda: discovered)
+    rows = GroupPoller(full, "memory://", [], lambda: discovered)
     monkeypatch.setattr(full, "read", count)
     assert shown(rows) == ["zebra"]
     assert reads == names
@@ -206,19 +206,19 @@ def test_old_lock_shortcut_agrees_with_importance(state: State, note: dict[str, 
 
 def test_leader_changes_are_seen_between_listings(full: Register, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "LISTING_BACKOFF_FACTOR", 1e9)
-    rows = Rows(full, "memory://", [], list)
+    rows = GroupPoller(full, "memory://", [], list)
     with Candidate(full, "ant").campaign():
         assert "ant" in shown(rows)
     monkeypatch.setattr(full, "names", lambda: pytest.fail("it was listed again"))
-    assert "ant" not in [row["group"] for row in rows.look() if row["state"] == "led"]
+    assert "ant" not in [row["group"] for row in rows.poll() if row["state"] == "led"]
 
 
 def test_nothing_is_omitted_when_there_are_few_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "LISTING_BACKOFF_FACTOR", 0.0)
-    names = [f"lock {number:03}" for number in range(FEW + 1)]
+    names = [f"lock {number:03}" for number in range(SHOW_ALL_LIMIT + 1)]
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, names[1:])
-        rows = Rows(register, "memory://", [], list)
+        rows = GroupPoller(register, "memory://", [], list)
         assert (shown(rows), rows.hint) == (names[1:], "")
         leave_locks(register, names[:1])
         assert shown(rows) == []
@@ -229,9 +229,9 @@ def test_nothing_is_omitted_when_there_are_few_groups(monkeypatch: pytest.Monkey
 def test_broken_groups_are_kept_when_rows_are_truncated(full: Register) -> None:
     full.swap("zoo", b"pork", None)
     leave_locks(full, [f"held {number:04}" for number in range(MAX_ROWS)], held=DAY, ago=10.0)
-    rows = Rows(full, "memory://", [], list)
+    rows = GroupPoller(full, "memory://", [], list)
     assert shown(rows)[-2:] == ["zebra", "zoo"]
-    assert rows.trouble.startswith("1002 groups")
+    assert rows.error.startswith("1002 groups")
 
 
 LOCK = {"members": [], "slot": None, "work": None, "since": NOON - 60, "sign": NOON}

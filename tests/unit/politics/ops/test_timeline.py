@@ -15,12 +15,12 @@ def replay(*polls: tuple[float, Any]) -> tuple[History, dict[str, Any]]:
     """Feed (seconds after noon, row) polls into a new history. Return it and its JSON."""
     history = History()
     for after, found in polls:
-        history.see([found], NOON + after)
+        history.update([found], NOON + after)
     return history, history.to_json(NOON + polls[-1][0])
 
 
-def texts(troubles: list[dict[str, Any]]) -> list[str]:
-    return [trouble["text"] for trouble in troubles]
+def texts(incidents: list[dict[str, Any]]) -> list[str]:
+    return [incident["text"] for incident in incidents]
 
 
 def leaderships(page: dict[str, Any]) -> list[tuple[str, float, float | None]]:
@@ -48,7 +48,7 @@ def test_failover_gap_starts_at_the_last_renewal() -> None:
 def test_dead_leader_is_reported_only_after_its_lease_expires() -> None:
     history, page = replay((1, row()), (9, row()))
     assert (page["group mailer"]["state"], page["wrong"]) == ("led", [])
-    history.see([row()], NOON + 10.5)
+    history.update([row()], NOON + 10.5)
     page = history.to_json(NOON + 10.5)
     assert page["group mailer"]["state"] == "no leader"
     assert texts(page["wrong"]) == ["No leader: web:1 stopped responding. 1 on standby."]
@@ -91,9 +91,9 @@ def test_skewed_timestamps_are_clamped_to_the_polls(ahead: float) -> None:
     history, page = replay(*signs)
     assert page["group mailer"]["state"] == "led"
     for n in range(9, 17):
-        history.see([led(1, 0, 6)], NOON + n)
+        history.update([led(1, 0, 6)], NOON + n)
     assert history.to_json(NOON + 17)["group mailer"]["state"] == "no leader"
-    history.see([row(pid=2, since=NOON + 16.5, sign=NOON + 16.5)], NOON + 17)
+    history.update([row(pid=2, since=NOON + 16.5, sign=NOON + 16.5)], NOON + 17)
     (past,) = history.to_json(NOON + 17)["past"]
     assert 10 <= past["until"] - past["since"] <= 12
 
@@ -114,18 +114,18 @@ def test_record_restored_by_its_leader_is_not_an_incident() -> None:
 def test_store_outage_is_one_incident_and_keeps_the_last_known_state() -> None:
     history = History()
     both = ["mailer", "report"]
-    history.see([row(group) for group in both], NOON + 1)
-    history.see([silent(group) for group in both], NOON + 2)
-    history.see([silent(group) for group in both], NOON + 20)
+    history.update([row(group) for group in both], NOON + 1)
+    history.update([silent(group) for group in both], NOON + 2)
+    history.update([silent(group) for group in both], NOON + 20)
     page = history.to_json(NOON + 20)
-    (trouble,) = page["wrong"]
-    assert trouble["text"] == "The store is unreachable: memcached at a:11211 did not answer"
-    assert (trouble["about"], trouble["since"]) == ("", NOON + 1)
+    (incident,) = page["wrong"]
+    assert incident["text"] == "The store is unreachable: memcached at a:11211 did not answer"
+    assert (incident["about"], incident["since"]) == ("", NOON + 1)
     shown = [page[f"group {group}"] for group in both]
     assert [(entry["leader"], entry["seen"]) for entry in shown] == [("web:1", NOON + 1)] * 2
-    history.see([row(group, 2, since=NOON + 21, sign=NOON + 21) for group in both], NOON + 22)
+    history.update([row(group, 2, since=NOON + 21, sign=NOON + 21) for group in both], NOON + 22)
     page = history.to_json(NOON + 22)
-    assert texts(page["past"]) == [trouble["text"]], "the outage is not blamed on the leaders"
+    assert texts(page["past"]) == [incident["text"]], "the outage is not blamed on the leaders"
     assert page["group mailer"]["seen"] is None
 
 
@@ -144,7 +144,7 @@ def test_lease_lost_in_a_store_outage_is_blamed_on_the_store(pid: int, successor
 @pytest.mark.parametrize(
     ("found", "text"),
     [
-        (row(pid=None, state="unreadable", trouble="the cell holds pork"), "the cell holds pork"),
+        (row(pid=None, state="unreadable", incident="the cell holds pork"), "the cell holds pork"),
         (row(pid=None, elsewhere=True), "Its members use a different store."),
         (row(pid=None), "No leader yet. 1 on standby."),
         (
@@ -178,8 +178,8 @@ def test_leader_change_during_a_polling_gap_is_not_classified() -> None:
 
 def test_incidents_are_sorted_by_severity() -> None:
     history = History()
-    history.see([row("a", paused=True), row("b", **HANDED_OVER), row("c", split=True)], NOON + 5)
-    assert [trouble["about"] for trouble in history.to_json(NOON + 5)["wrong"]] == ["c", "b", "a"]
+    history.update([row("a", paused=True), row("b", **HANDED_OVER), row("c", split=True)], NOON + 5)
+    assert [incident["about"] for incident in history.to_json(NOON + 5)["wrong"]] == ["c", "b", "a"]
 
 
 def test_free_locks_and_abandoned_groups_have_no_incidents() -> None:
@@ -221,9 +221,9 @@ def test_history_is_bounded() -> None:
     history = History()
     for second in range(500):
         led = row(pid=second + 1, since=NOON + second, sign=NOON + second)
-        history.see([led], NOON + second + 0.5)
+        history.update([led], NOON + second + 0.5)
     assert len(history.groups["mailer"].leaderships) == MAX_LEADERSHIPS
-    history.see([row(pid=500, since=NOON + 499, sign=NOON + HOUR + 600)], NOON + HOUR + 600)
+    history.update([row(pid=500, since=NOON + 499, sign=NOON + HOUR + 600)], NOON + HOUR + 600)
     page = history.to_json(NOON + HOUR + 600)
     assert leaderships(page) == [("web:500", 499, None)]
     assert page["past"] == []
@@ -233,13 +233,13 @@ def test_clock_set_back_does_not_hide_incidents() -> None:
     history, page = replay((1, row()), (3600, row(sign=NOON + 3600)), (3599, row(sign=NOON + 3599)))
     assert leaderships(page) == [("web:1", 0, None)]
     for second in range(0, 20, 2):
-        history.see([row()], NOON + second)
+        history.update([row()], NOON + second)
     assert texts(history.to_json(NOON + 20)["wrong"]) == ["No leader: web:1 stopped responding. 1 on standby."]
-    troubles = IncidentLog({"database": MIN_INCIDENT_SECONDS})
-    troubles.see("", {}, NOON)
+    incidents = IncidentLog({"database": MIN_INCIDENT_SECONDS})
+    incidents.update("", {}, NOON)
     for at in (NOON + 1, NOON - HOUR):
-        troubles.see("", {"database": (None, "silent")}, at)
-    assert texts(troubles.to_json(NOON - HOUR)["wrong"]) == ["silent"]
+        incidents.update("", {"database": (None, "silent")}, at)
+    assert texts(incidents.to_json(NOON - HOUR)["wrong"]) == ["silent"]
 
 
 def test_fencing_token_ahead_of_the_clocks_is_clamped() -> None:
@@ -249,7 +249,7 @@ def test_fencing_token_ahead_of_the_clocks_is_clamped() -> None:
 
 def test_removed_group_is_forgotten_with_its_incidents() -> None:
     history, _ = replay((10, row(paused=True)))
-    history.see([], NOON + 11)
+    history.update([], NOON + 11)
     assert history.to_json(NOON + 11) == {"groups": [], "wrong": [], "past": []}
 
 

@@ -10,8 +10,8 @@ from election.record import Record, State
 from election.rules import View
 from election.testing import FakeClock
 from politics import Scheduler, TokenWorker
-from politics.ops.overview.control import give_orders
-from politics.ops.overview.health_check import Status, verdict, verdict_on_runs
+from politics.ops.overview.control import send_commands
+from politics.ops.overview.health_check import Status, check_incidents, check_recent_runs
 from politics.ops.overview.row import describe
 from politics.ops.overview.timeline import History
 from politics.worker.agenda import SlotAgenda, tick_ms
@@ -31,8 +31,8 @@ def row_of(note, state=State.HELD, written=NOON_MS):
 
 def status_of(note):
     history, rows = History(), [row_of(note)]
-    history.see(rows, NOON)
-    return verdict(history.wrong(NOON), rows)[0]
+    history.update(rows, NOON)
+    return check_incidents(history.open_incidents(NOON), rows)[0]
 
 
 def take_over(note, state=State.HELD, holder="other"):
@@ -114,7 +114,10 @@ def test_last_success_survives_failures_and_handovers(two_workers, fake_clock, f
     record, now = look(fake_store.link(), "mailer"), fake_clock.date.timestamp()
     rows = [describe(lambda _name: record, "mailer", "", now) | {"members": []}]
     assert rows[0]["failures"] == 2
-    assert [verdict_on_runs(rows, now - started + margin, now)[0] for margin in (5, -5)] == [Status.OK, Status.CRITICAL]
+    assert [check_recent_runs(rows, now - started + margin, now)[0] for margin in (5, -5)] == [
+        Status.OK,
+        Status.CRITICAL,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -132,7 +135,7 @@ def test_last_success_survives_failures_and_handovers(two_workers, fake_clock, f
 )
 def test_ran_within_two_hours(note, age_hours, status):
     rows = [row_of(note, written=NOON_MS - age_hours * HOUR_MS)]
-    assert verdict_on_runs(rows, 7200.0, NOON)[0].name == status
+    assert check_recent_runs(rows, 7200.0, NOON)[0].name == status
 
 
 def test_pause_survives_a_store_restart_and_can_be_resumed_meanwhile(two_workers, fake_clock, fake_store):
@@ -140,7 +143,7 @@ def test_pause_survives_a_store_restart_and_can_be_resumed_meanwhile(two_workers
     jobs.every(5, name="bill")(lambda term: runs.append(term.tick))
     two_workers(jobs)
     fake_clock.advance(1)
-    give_orders(register, "shop/bill", {"paused": True})
+    send_commands(register, "shop/bill", {"paused": True})
     fake_clock.advance(2)
     fake_store.restart()
     fake_clock.advance(30)
@@ -148,7 +151,7 @@ def test_pause_survives_a_store_restart_and_can_be_resumed_meanwhile(two_workers
     fake_store.restart()
     fake_clock.advance(3)
     assert look(register, "shop/bill").state is State.VACANT
-    give_orders(register, "shop/bill", {"paused": None})
+    send_commands(register, "shop/bill", {"paused": None})
     fake_clock.advance(30)
     assert runs
 
