@@ -238,7 +238,7 @@ def method(target: Any, name: str) -> Callable[..., Any]:
         return partial(_is_true, target)
     if target_class is not target and name in getattr(target_class, "_readable", ()):
         return partial(getattr, target, name)
-    hint = " and no @readable attribute of that name"
+    hint = ", and no @readable attribute of that name"
     if not name.startswith("_"):
         found = None
         for cls in target_class.__mro__:

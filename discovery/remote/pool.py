@@ -192,7 +192,7 @@ class ConnectionPool:
         except (OSError, UnicodeError, BadMessage) as exc:  # UnicodeError: invalid host name
             if sock is not None:
                 sock.close()
-            hint = " (check the server's access list, and that both sides or neither use TLS)"
+            hint = " (the server's access list may reject this host, or only one side speaks TLS)"
             if sock is None or (isinstance(exc, ssl.SSLError) and re.search("CERTIFICATE|ALERT", exc.reason or "")):
                 hint = ""  # never connected, or the TLS error is self-explanatory
             raise ConnectionLost(f"Cannot connect to {address.place}: {exc}{hint}") from exc

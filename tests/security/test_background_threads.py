@@ -173,10 +173,10 @@ def test_space_works_while_its_thread_cannot_start() -> None:
             space.write(("short",), 0.1)
             with pytest.raises(RequestExpired):
                 space.read(("nothing",), 0.3)
-            assert events.get(0).ring_class == "delete", "the waiting request should have run the expiry"
+            assert events.get(0).kind == "delete", "the waiting request should have run the expiry"
             space.write(("short",), 0.1)
         assert len(space) <= 1
-        assert events.get(DEADLINE).ring_class == "delete"
+        assert events.get(DEADLINE).kind == "delete"
 
 
 def test_borrow_fails_cleanly_when_no_thread_can_start() -> None:

@@ -126,10 +126,10 @@ def test_bucket_count_cannot_forge_log_lines(caplog: pytest.LogCaptureFixture) -
     worker = StaticQueueWorker(group="letters", buckets=3, store=register, announce=False)
     worker.start(lambda _bucket, _term: None)
     try:
-        said = until(lambda: [each for each in caplog.messages if "the leader has buckets=" in each])
+        messages = until(lambda: [item for item in caplog.messages if "the leader has buckets=" in item])
     finally:
         worker.stop()
-    assert said[0].isprintable()
+    assert messages[0].isprintable()
 
 
 def test_oversized_resign_request_raises_bad_record(tmp_path: Path) -> None:
@@ -294,7 +294,7 @@ def show(store_url: str, *words: str) -> None:
 
 def test_commands_display_any_record_safely(memcached: Memcached) -> None:
     store_url = f"{memcached.url}?timeout=10"
-    corrupt = {**UNREADABLE, **{name: replace(each, state=State.HELD).encode() for name, each in READABLE.items()}}
+    corrupt = {**UNREADABLE, **{name: replace(item, state=State.HELD).encode() for name, item in READABLE.items()}}
     with contextlib.closing(open_register(store_url)) as register:
         for group, data in corrupt.items():
             write(register, data, group)
@@ -313,7 +313,7 @@ def test_doctor_reports_corrupt_records(tmp_path: Path) -> None:
             write(register, data, group)
         done = politics("doctor", "--store", store_url, "--json")
         assert done.status == 1
-        (found,) = (each for each in json.loads(done.out) if each["subject"] == "records")
+        (found,) = (item for item in json.loads(done.out) if item["subject"] == "records")
         assert found["level"] == "danger"
         assert found["remedy"] == "politics forget GROUP"
         assert all(group in found["text"] for group in UNREADABLE)

@@ -170,7 +170,7 @@ def test_client_that_does_not_read_its_response_is_disconnected() -> None:
     with with_fast_sweep(Server("127.0.0.1")) as server:
         server.serve(Hello(), "hello")
         with contextlib.closing(untrusted_connection(server)) as greedy:
-            greedy.send(Kind.CALL, b'["hello","much",[],{"d":[]}]')
+            greedy.send(Kind.CALL, b'["hello","large_result",[],{"d":[]}]')
             (connection,) = server._connections
             until(lambda: connection.since > uptime() + 900)  # sending has started, with an allowance of 10 kB/s
             backdate(server)

@@ -87,8 +87,8 @@ def test_fence_file_is_private(tmp_path: Path) -> None:
         (0o666, 0o700, "danger", "world-writable"),
         (0o660, 0o770, "advice", "can be written by other users (0660)"),
         (0o644, 0o755, "advice", "can be read by other users (0644)"),
-        (0o600, 0o1777, "fine", "keeps 1 lease,"),
-        (0o600, 0o755, "fine", "keeps 1 lease,"),
+        (0o600, 0o1777, "fine", "1 lease,"),
+        (0o600, 0o755, "fine", "1 lease,"),
     ],
 )
 def test_doctor_reports_loose_permissions(

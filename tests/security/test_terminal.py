@@ -97,13 +97,13 @@ def test_status_watch_shows_hosts_literally(store: str) -> None:
 
 def test_control_characters_are_replaced(store: str) -> None:
     led_by("a\x1b]0;owned\x07\n\u202eb", store, "x")
-    for said in (
+    for output in (
         politics("status", "x", "--store", store).out.splitlines()[1],
         politics("lock", "x", "--wait", "0", "--store", store, "--", "true").err.removesuffix("\n"),
         politics("resign", "x", "--store", store, "--timeout", "0").out.removesuffix("\n"),
     ):
-        assert "owned" in said
-        assert said.isprintable()
+        assert "owned" in output
+        assert output.isprintable()
 
 
 def test_only_the_shared_consoles_produce_styled_text() -> None:
