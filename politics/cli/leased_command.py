@@ -159,7 +159,7 @@ def _wait_for_background(child: RunningCommand, held: Held, ttl: float, signals:
     """Give the command's background processes time to finish, such as the `tee` in `exec > >(tee log)`."""
     clock = SystemClock()
     end, pause = clock.now() + GRACE_SECONDS, 0.005
-    while child.has_left_something():
+    while child.has_leftovers():
         if clock.now() >= end or held.lost.is_set() or held.remaining() < ttl / 3:
             print_error(
                 f"{held.name}: killing processes left in the background. Use setsid for those that must survive"
