@@ -99,15 +99,15 @@ def test_most_specific_access_rule_wins() -> None:
 
 
 def test_tls_and_mutual_tls_reject_untrusted_peers() -> None:
-    first, trusting, doubting, plain, second, known, unknown, stranger = example("remote/tls")
+    first, trusting, wrong_ca, plain, second, known, unknown, untrusted = example("remote/tls")
     assert first == "Server authentication:"
     assert trusting.endswith(": Hello, world!")
-    assert "certificate verify failed" in doubting
+    assert "certificate verify failed" in wrong_ca
     assert "use TLS" in plain
     assert second == "Mutual TLS:"
     assert known.endswith(": Hello, world!")
     assert "certificate required" in unknown
-    assert "unknown ca" in stranger
+    assert "unknown ca" in untrusted
 
 
 def test_certificates_are_signed_for_an_ip_or_a_hostname(tmp_path: Path) -> None:

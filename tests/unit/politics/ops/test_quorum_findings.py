@@ -10,7 +10,7 @@ BALLOT = Ballot(4, "me")
 CELLS = [Acceptor("conf", "line", entry, Ballot(5, "me"), BALLOT, SEEN, b"x") for entry in SEEN]
 SYNCED = [Snapshot((number, b"1"), cell) for number, cell in enumerate(CELLS)]
 BLANK = Snapshot(None, None)
-FORGOT = Snapshot((7, b"7"), CELLS[2]._replace(incarnation="anew"))
+FORGOT = Snapshot((7, b"7"), CELLS[2]._replace(incarnation="new"))
 BEHIND = Snapshot((7, b"7"), CELLS[2]._replace(accepted=Ballot(3, "me")))
 
 

@@ -144,7 +144,7 @@ def test_lease_lost_in_a_store_outage_is_blamed_on_the_store(pid: int, successor
 @pytest.mark.parametrize(
     ("found", "text"),
     [
-        (row(pid=None, state="unreadable", incident="the cell holds pork"), "the cell holds pork"),
+        (row(pid=None, state="unreadable", trouble="the cell holds pork"), "the cell holds pork"),
         (row(pid=None, elsewhere=True), "Its members use a different store."),
         (row(pid=None), "No leader yet. 1 on standby."),
         (
