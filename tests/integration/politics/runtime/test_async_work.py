@@ -1,4 +1,4 @@
-"""An async `perform` runs in a loop of its worker's thread, and is cancelled when leadership is lost."""
+"""An async `perform` is awaited, and cancelled when leadership is lost."""
 
 import asyncio
 import contextlib
@@ -20,43 +20,32 @@ OPTIONS: dict[str, Any] = {"group": "awaiting", "announce": False}
 
 
 async def coroutine(seen: list[Term], term: Term) -> None:
-    """Work that is awaited."""
     await asyncio.sleep(0)
     seen.append(term)
 
 
 class Callee:
-    """An object that is called as a coroutine function is."""
-
     def __init__(self, seen: list[Term]) -> None:
         self.seen = seen
 
     async def __call__(self, term: Term) -> None:
-        """Work that is awaited."""
         await coroutine(self.seen, term)
 
 
 class Mailer(TokenWorker):
-    """A worker with an async `perform`."""
-
     seen: list[Term]
 
     async def perform(self, term: Term) -> None:
-        """Work that is awaited."""
         await coroutine(self.seen, term)
 
 
 class Events(list[Event]):
-    """What happened, by kind."""
-
     def of(self, kind: str) -> list[Event]:
-        """Those of one kind."""
         return [event for event in self if event.kind == kind]
 
 
 @pytest.mark.parametrize("way", ["perform", "function", "partial", "object", "asyncio.run"])
-def test_async_work_is_done(old_store: str, way: str) -> None:
-    """A method, a function, a partial or an object; and a loop that a sync one makes for itself."""
+def test_any_async_callable_is_awaited(old_store: str, way: str) -> None:
     seen, events = list[Term](), Events()
 
     async def function(term: Term) -> None:
@@ -80,7 +69,7 @@ def test_async_work_is_done(old_store: str, way: str) -> None:
 
 
 class Long(TokenWorker):
-    """A worker whose work goes on until it is cancelled, and then cleans up."""
+    """Runs until it is cancelled, and then cleans up."""
 
     grace = 60.0
 
@@ -90,7 +79,6 @@ class Long(TokenWorker):
         self.cleaned: list[bool] = []
 
     async def perform(self, term: Term) -> None:
-        """Wait for ever."""
         self.began.set()
         try:
             await asyncio.Event().wait()
@@ -100,8 +88,7 @@ class Long(TokenWorker):
             self.ended.set()
 
 
-def test_work_is_cancelled_when_the_worker_stops(old_store: str) -> None:
-    """It cleans up under the lease, and its slot was interrupted."""
+def test_job_is_cancelled_on_stop(old_store: str) -> None:
     events = Events()
     worker = Long(store=old_store, on_event=events.append)
     with worker:
@@ -111,8 +98,7 @@ def test_work_is_cancelled_when_the_worker_stops(old_store: str) -> None:
     assert not events.of("slot_done")
 
 
-def test_work_is_cancelled_when_somebody_asks_for_the_lease(old_store: str) -> None:
-    """It cleans up under the lease."""
+def test_job_is_cancelled_on_resign(old_store: str) -> None:
     with Long(store=old_store) as worker:
         until(worker.began.is_set)
         with contextlib.closing(open_register(old_store)) as register:
@@ -121,8 +107,7 @@ def test_work_is_cancelled_when_somebody_asks_for_the_lease(old_store: str) -> N
         assert worker.cleaned == [True]
 
 
-def test_work_is_cancelled_when_the_lease_runs_out() -> None:
-    """Nobody tells the worker of that: the store is silent, and the deadline passes."""
+def test_job_is_cancelled_when_the_lease_expires() -> None:
     register, events = FaultyStore(SystemClock()).link(), Events()
     with Long(store=register, on_event=events.append, lease_ttl=1.0) as worker:
         until(worker.began.is_set)
@@ -133,8 +118,7 @@ def test_work_is_cancelled_when_the_lease_runs_out() -> None:
         register.cut = False
 
 
-def test_work_that_swallows_its_cancellation_holds_its_worker_up(old_store: str) -> None:
-    """As work does that does not return: the lease is held for `grace`, and then given up."""
+def test_job_that_ignores_cancellation_holds_the_lease_for_grace(old_store: str) -> None:
     began, release = threading.Event(), threading.Event()
 
     async def stubborn(term: Term) -> None:
@@ -153,8 +137,7 @@ def test_work_that_swallows_its_cancellation_holds_its_worker_up(old_store: str)
 
 
 @pytest.mark.parametrize("cancels", [True, False], ids=["cancels itself", "raises"])
-def test_work_that_fails_has_failed(old_store: str, cancels: bool) -> None:
-    """Also if it cancels itself: that is an error of the work, not a loss of leadership. The worker lives on."""
+def test_error_or_self_cancellation_is_a_failure(old_store: str, cancels: bool) -> None:
     events = Events()
 
     async def failing(term: Term) -> None:
@@ -170,8 +153,7 @@ def test_work_that_fails_has_failed(old_store: str, cancels: bool) -> None:
     assert ("was cancelled" if cancels else "ZeroDivisionError") in str(events.of("slot_failed")[0].reason)
 
 
-def test_work_that_exits_ends_the_process(old_store: str) -> None:
-    """As sync work does."""
+def test_sys_exit_ends_the_process(old_store: str) -> None:
 
     async def leaving(term: Term) -> None:
         raise SystemExit(3)
@@ -182,8 +164,7 @@ def test_work_that_exits_ends_the_process(old_store: str) -> None:
     assert caught.value.code == 3
 
 
-def test_what_the_work_leaves_running_ends_with_it(old_store: str) -> None:
-    """Nothing of a slot goes on in the next."""
+def test_leftover_tasks_are_cancelled(old_store: str) -> None:
     ended = threading.Event()
 
     async def forgetful() -> None:

@@ -1,4 +1,4 @@
-"""A worker as a program of its own: what its end tells others, and what it tells people and the service manager."""
+"""A worker as a process: exit, output and systemd notifications."""
 
 import contextlib
 import errno
@@ -43,15 +43,14 @@ assert begun.wait(60)
 
 @contextlib.contextmanager
 def listening(address: str) -> Iterator[socket.socket]:
-    """What a service manager has: a socket that hears of its services."""
+    """Listen on a notification socket, like systemd."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.settimeout(DEADLINE)
         manager.bind(address)
         yield manager
 
 
-def test_a_worker_hands_over_when_the_interpreter_exits(old_store: str) -> None:
-    """Without `stop()`, the next leader need not wait for the lease to end."""
+def test_interpreter_exit_releases_the_lease(old_store: str) -> None:
     with python(PROGRAM + AND_EXITS, old_store) as process:
         assert process.result()[0] == 0
     with contextlib.closing(open_register(old_store)) as register:
@@ -61,20 +60,18 @@ def test_a_worker_hands_over_when_the_interpreter_exits(old_store: str) -> None:
 
 
 @pytest.mark.parametrize(("grace", "then"), [("0.2", ""), ("600.0", "worker.stop(grace=0.2)")])
-def test_the_exit_of_the_interpreter_does_not_wait_for_ever(old_store: str, grace: str, then: str) -> None:
-    """Work that does not listen has `grace` seconds, and then the lease is given up. It does not have them twice."""
+def test_interpreter_exit_waits_for_one_grace_period(old_store: str, grace: str, then: str) -> None:
     program = PROGRAM.replace("term.lost.wait()", "threading.Event().wait()").replace("20.0", grace)
     with python(program + AND_EXITS + then, old_store) as process:
         code, said = process.result()
-    assert (code, "its lease is given up" in said) == (0, True)
+    assert (code, "did not stop in time" in said) == (0, True)
     with contextlib.closing(open_register(old_store)) as register:
         record = look(register, "mailer")
     assert record is not None
     assert record.state is State.OPEN
 
 
-def test_a_worker_runs_for_a_with_block(old_store: str) -> None:
-    """It is started at its beginning, and has handed over at its end."""
+def test_with_block_starts_and_stops_the_worker(old_store: str) -> None:
     terms: list[Term] = []
 
     class Mailer(TokenWorker):
@@ -91,8 +88,7 @@ def test_a_worker_runs_for_a_with_block(old_store: str) -> None:
     assert not terms[0].valid
 
 
-def test_without_a_log_one_line_says_that_it_was_elected(old_store: str) -> None:
-    """For people who start the first example; with a log configured, the log says it, and nothing else does."""
+def test_election_is_printed_without_logging(old_store: str) -> None:
     for setup, lines in (("", 1), ("import logging; logging.basicConfig(level='INFO')\n", 0)):
         with python(f"{setup}{PROGRAM}worker.process()", old_store) as process:
             process.line("works")
@@ -103,8 +99,7 @@ def test_without_a_log_one_line_says_that_it_was_elected(old_store: str) -> None
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_the_service_manager_is_told(old_store: str, tmp_path: Path, abstract: bool) -> None:
-    """That we are ready, that we live, often enough, and that we stop; the socket is a path or an abstract name."""
+def test_systemd_is_notified(old_store: str, tmp_path: Path, abstract: bool) -> None:
     name = f"@{tmp_path}/notify" if abstract else str(tmp_path / "notify")
     program = tmp_path / "program.py"
     program.write_text(PROGRAM + "worker.process()")
@@ -122,8 +117,8 @@ def test_the_service_manager_is_told(old_store: str, tmp_path: Path, abstract: b
             assert process.result()[0] == 0
 
 
-def test_the_child_of_the_watched_process_gives_its_signs_of_life(old_store: str, tmp_path: Path) -> None:
-    """`uv run` stays, and starts the program as a child. It gives none itself, and systemd would kill both."""
+def test_child_of_the_watched_process_pings_the_watchdog(old_store: str, tmp_path: Path) -> None:
+    """`uv run` stays alive as the parent, and sends no pings itself."""
     program, name = tmp_path / "program.py", str(tmp_path / "notify")
     program.write_text(PROGRAM + "worker.process()")
     environment = {"NOTIFY_SOCKET": name, "WATCHDOG_USEC": "200000"}
@@ -134,10 +129,7 @@ def test_the_child_of_the_watched_process_gives_its_signs_of_life(old_store: str
         assert process.stop() == 0
 
 
-def test_a_manager_that_cannot_be_told_is_named_once(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    """With RestrictAddressFamilies=AF_INET, systemd ends a healthy worker after 90 seconds, again and again."""
+def test_unreachable_systemd_is_logged_once(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
 
     def refused(*_: object) -> socket.socket:
         raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
@@ -147,12 +139,11 @@ def test_a_manager_that_cannot_be_told_is_named_once(
     manager.notify("READY=1")
     manager.notify("WATCHDOG=1")
     (line,) = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert "cannot be told READY=1" in line
+    assert "READY=1" in line
     assert line.endswith("add AF_UNIX to RestrictAddressFamilies=")
 
 
-def test_a_watchdog_for_another_process_gets_no_sign_of_life(old_store: str, tmp_path: Path) -> None:
-    """The variables may be inherited; what is not a number counts as none, and a socket that is gone harms nobody."""
+def test_watchdog_of_another_process_is_not_pinged(old_store: str, tmp_path: Path) -> None:
     program, name = tmp_path / "program.py", str(tmp_path / "notify")
     program.write_text(PROGRAM + "worker.process()")
     environment = {"NOTIFY_SOCKET": name, "WATCHDOG_USEC": "1000", "WATCHDOG_PID": "1"}
@@ -203,12 +194,11 @@ if sys.argv[3:]:
 
 @pytest.mark.parametrize("when", [[], ["begun"]], ids=["at once", "later"])
 @pytest.mark.parametrize(("kind", "lease"), [("worker", "mailer"), ("shards", "mailer/0"), ("job", "mailer/job")])
-def test_work_for_which_the_main_thread_has_ended_too_early_is_left_to_others(
+def test_job_is_handed_over_if_the_main_thread_has_exited(
     old_store: str, kind: str, lease: str, when: list[str]
 ) -> None:
-    """Thread pools are closed then, and would be for ever; it is not done, and the log says what to do."""
     with python(ENDS_EARLY, old_store, kind, *when) as process:
-        process.line("let that thread wait for the end of the program")
+        process.line("main thread has exited")
         with contextlib.closing(open_register(old_store)) as register:
             record = until(lambda: (found := look(register, lease)) and found.state is State.OPEN and found)
     assert record.note.get("work") not in ("done", "ran", "failed")

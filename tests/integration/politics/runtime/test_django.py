@@ -1,4 +1,4 @@
-"""Work that uses the models of Django, in a process with real connections: each program says what it has seen."""
+"""Jobs that use Django models, in subprocesses with a real database."""
 
 import sys
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from tests.support.processes import python, running
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.one_process("django")  # which starts the server
+pytestmark = pytest.mark.one_process("django")  # starts the server
 
 BEGIN = """
 import contextlib, gc, sys, django
@@ -113,13 +113,13 @@ Reader.__subclasses__ = lambda: [Feeder]
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[PostgreSQLServer]:
-    """A server of this module, which may be restarted."""
+    """A database server that the tests may restart."""
     with PostgreSQLServer() as server:
         yield server
 
 
 def place(server: PostgreSQLServer) -> tuple[str, str, str]:
-    """Return what a program has to know of a server."""
+    """Return the connection settings for a subprocess."""
     return "postgresql", str(urlsplit(server.url).port), "postgres"
 
 
@@ -128,8 +128,7 @@ def place(server: PostgreSQLServer) -> tuple[str, str, str]:
     [WORK, ASYNC_WORK, ELIGIBLE, HOOK, LEAD, START, FEED],
     ids=["work", "async", "eligible", "hook", "lead", "run_while_leading", "feed"],
 )
-def test_work_goes_on_after_a_restart_of_the_database(server: PostgreSQLServer, worker: str) -> None:
-    """Django replaces a broken connection between two requests, and a worker has none."""
+def test_job_recovers_from_a_database_restart(server: PostgreSQLServer, worker: str) -> None:
     with python(f"{BEGIN}{worker}Reader.__subclasses__()[0]().process()", *place(server)) as process:
         process.line("read 7")
         server.stop()
@@ -140,8 +139,7 @@ def test_work_goes_on_after_a_restart_of_the_database(server: PostgreSQLServer, 
         assert process.stop() == 0
 
 
-def test_no_work_begins_with_a_connection_that_broke_before(server: PostgreSQLServer) -> None:
-    """While nobody used it: the work of a night would fail, and be done only in the next one."""
+def test_connection_that_broke_while_idle_is_replaced(server: PostgreSQLServer) -> None:
     program = """
 from politics.jobs import Jobs, JobWorker
 jobs = Jobs(f"postgresql://postgres@127.0.0.1:{sys.argv[2]}/postgres")
@@ -158,12 +156,11 @@ with JobWorker(jobs, concurrency=1):
         print("read", task.later("SELECT 7").result())
 """
     with python(BEGIN + program, *place(server)) as process:
-        status, said = process.result()
-    assert (status, said.count("read 7")) == (0, 2), said
+        status, output = process.result()
+    assert (status, output.count("read 7")) == (0, 2), output
 
 
-def test_jobs_leave_no_connections_behind(server: PostgreSQLServer) -> None:
-    """Each runs in a thread of its own, so nobody else could use them: a server has a hundred."""
+def test_scheduled_jobs_leak_no_connections(server: PostgreSQLServer) -> None:
     program = """
 gc.disable()  # which may close some of them, at some time
 jobs = Scheduler("shop", store="memory://")
@@ -181,8 +178,7 @@ jobs.run()
         assert process.stop() == 0
 
 
-def test_a_worker_that_has_stopped_leaves_no_connections_behind(server: PostgreSQLServer, tmp_path: Path) -> None:
-    """In a program that goes on, or a test, whose database cannot be dropped while somebody uses it."""
+def test_stopped_worker_leaks_no_connections(server: PostgreSQLServer, tmp_path: Path) -> None:
     program = """
 import psycopg
 from politics.jobs import Jobs, JobWorker
@@ -206,8 +202,7 @@ print("open:", [each for each in gc.get_objects() if isinstance(each, psycopg.Co
 
 
 @pytest.mark.parametrize("database", [":memory:", "sales.db"])
-def test_what_is_between_slots_is_not_lost(tmp_path: Path, database: str) -> None:
-    """Neither a database in memory, as tests have it, nor a transaction that a hook has begun."""
+def test_in_memory_database_and_open_transaction_survive_between_slots(tmp_path: Path, database: str) -> None:
     program = """
 class Writer(Reader):
     def on_elected(self, term):
@@ -242,8 +237,7 @@ class Reminders(TokenWorker):
 
 
 @pytest.mark.parametrize("program", [f"{MODEL}{REMINDERS}", f"{REMINDERS}        {MODEL}"], ids=["top", "work"])
-def test_a_command_sets_django_up(tmp_path: Path, program: str) -> None:
-    """As `manage.py` does, whether the program imports a model at its top or in its work."""
+def test_cli_sets_up_django(tmp_path: Path, program: str) -> None:
     (tmp_path / "shop_settings.py").write_text(
         "INSTALLED_APPS = ['django.contrib.auth', 'django.contrib.contenttypes']"
     )
@@ -253,8 +247,7 @@ def test_a_command_sets_django_up(tmp_path: Path, program: str) -> None:
         process.line("reminding User")
 
 
-def test_a_command_works_without_the_django_that_the_environment_names(tmp_path: Path) -> None:
-    """The variable may be left over from another program."""
+def test_cli_tolerates_a_stale_settings_variable(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(f"{REMINDERS}        print('reminding', flush=True)\n")
     env = {"DJANGO_SETTINGS_MODULE": "no_such_settings"}
     with running(sys.executable, "-m", "politics", "run", f"{tmp_path}/shop.py:Reminders", env=env) as process:

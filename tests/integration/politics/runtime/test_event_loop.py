@@ -1,4 +1,4 @@
-"""All async work of a worker has one event loop, in which clients live on and nothing else does."""
+"""Async jobs share one event loop, in which clients survive between iterations and tasks do not."""
 
 import asyncio
 import contextlib
@@ -24,16 +24,13 @@ OPTIONS: dict[str, Any] = {"lease_ttl": 0.5, "announce": False}
 
 
 class Echo(socketserver.StreamRequestHandler):
-    """Sends each line back."""
-
     def handle(self) -> None:
-        """Serve a connection."""
         for line in self.rfile:
             self.wfile.write(line)
 
 
 class Client:
-    """Connects when it is used first, as most clients do, keeps the connection, and ends it after four answers."""
+    """Connects on first use, and reconnects after four responses."""
 
     def __init__(self, server: socketserver.TCPServer) -> None:
         self.server, self.answers = server, list[str]()
@@ -41,7 +38,6 @@ class Client:
         self.one_at_a_time, self.closed = asyncio.Lock(), threading.Event()
 
     async def ask(self) -> None:
-        """Let the server answer."""
         async with self.one_at_a_time:
             if self.closed.is_set():
                 return
@@ -58,7 +54,6 @@ class Client:
 
 @pytest.fixture
 def client() -> Iterator[Client]:
-    """A client, whose server runs."""
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Echo) as server:
         server.daemon_threads = True
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -67,7 +62,7 @@ def client() -> Iterator[Client]:
 
 
 def jobs(store: str, *works: Callable[[Term], Any], lease_ttl: float = 0.5) -> Scheduler:
-    """A scheduler that runs these, ten times in a second each."""
+    """Return a scheduler that runs each function ten times a second."""
     scheduler = Scheduler("jobs", store=store, lease_ttl=lease_ttl)
     for number, work in enumerate(works):
         scheduler.every(0.1, name=f"{work.__name__}-{number}")(work)
@@ -75,8 +70,7 @@ def jobs(store: str, *works: Callable[[Term], Any], lease_ttl: float = 0.5) -> S
 
 
 @pytest.mark.parametrize("kind", ["token", "two tokens", "scheduler", "buckets", "shards"])
-def test_a_client_works_each_time(old_store: str, client: Client, kind: str) -> None:
-    """It is made once, outside of the work, and all work of the worker may share it."""
+def test_module_level_client_works_in_every_iteration(old_store: str, client: Client, kind: str) -> None:
 
     async def ask(*_: object) -> None:
         await client.ask()
@@ -85,7 +79,6 @@ def test_a_client_works_each_time(old_store: str, client: Client, kind: str) -> 
         group, shards = "shards", 4
 
         async def perform(self, shard: int, term: Term) -> None:
-            """Ask once."""
             await ask()
 
     worker: Daemon
@@ -114,8 +107,7 @@ def test_a_client_works_each_time(old_store: str, client: Client, kind: str) -> 
     assert client.answers == ["here"] * 4
 
 
-def test_a_client_of_an_earlier_loop_is_explained(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """All workers were stopped, and with them their loop. The log says what to do about what belongs to it."""
+def test_client_from_an_earlier_loop_gets_a_hint(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     worker = TokenWorker(**OPTIONS, store=old_store, group="again", iteration_length=0.1)
     answer, waited = asyncio.Event(), threading.Event()
 
@@ -148,7 +140,7 @@ def connect(beats):
 
 @pytest.fixture
 def library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleType]:
-    """An installed library, whose client has a task in the background."""
+    """An installed library whose client has a background task."""
     folder = tmp_path / "libraries"
     (folder / "client_with_a_task-1.0.dist-info").mkdir(parents=True)
     (folder / "client_with_a_task.py").write_text(LIBRARY)
@@ -157,8 +149,7 @@ def library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleT
     del sys.modules["client_with_a_task"]
 
 
-def test_the_tasks_of_a_library_go_on_and_those_of_the_program_do_not(old_store: str, library: Any) -> None:
-    """A pool of connections needs its tasks between two slots, and so may another client. All end with the worker."""
+def test_library_tasks_survive_the_iteration_and_application_tasks_do_not(old_store: str, library: Any) -> None:
     pool, own, tasks = list[int](), list[int](), list[asyncio.Task[None]]()
 
     async def work(_term: Term) -> None:
@@ -178,8 +169,7 @@ def test_the_tasks_of_a_library_go_on_and_those_of_the_program_do_not(old_store:
     assert [task.cancelled() for task in tasks] == [True, True, True]
 
 
-def test_what_the_work_of_a_shard_leaves_running_ends_with_the_shard(old_store: str, library: Any) -> None:
-    """The shard stays ours when its work has returned. Before another member gets it, nothing may be left."""
+def test_leftover_tasks_end_with_their_shard(old_store: str, library: Any) -> None:
     beats, left = list[int](), list[bool]()
 
     class Sharder(ShardWorker):
@@ -187,11 +177,9 @@ def test_what_the_work_of_a_shard_leaves_running_ends_with_the_shard(old_store: 
         task: asyncio.Task[None]
 
         async def perform(self, shard: int, term: Term) -> None:
-            """Return, and leave a task."""
             self.task = asyncio.create_task(library.keep_alive(beats))
 
         def on_revoked(self, shard: int) -> None:
-            """Look whether it still runs."""
             left.append(not self.task.done())
 
     with Sharder(**OPTIONS, store=old_store):
@@ -199,8 +187,7 @@ def test_what_the_work_of_a_shard_leaves_running_ends_with_the_shard(old_store: 
     assert left == [False]
 
 
-def test_a_slot_ends_when_its_threads_have_returned(old_store: str) -> None:
-    """Nobody can cancel a call in a thread. Until it returns, no other process leads."""
+def test_slot_waits_for_its_threads(old_store: str) -> None:
     release, began, valid = threading.Event(), threading.Event(), list[bool]()
 
     def call(term: Term) -> None:
@@ -222,10 +209,9 @@ def test_a_slot_ends_when_its_threads_have_returned(old_store: str) -> None:
     assert valid == [True]
 
 
-def test_a_job_that_blocks_the_loop_costs_no_lease(
+def test_blocked_loop_is_logged_and_keeps_the_lease(
     old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The log says which line blocks it, if other work has to wait for long."""
     monkeypatch.setattr(event_loop, "BLOCKED_LOOP_SECONDS", 0.1)
     release, valid, other = threading.Event(), list[bool](), threading.Event()
 
@@ -248,8 +234,7 @@ def test_a_job_that_blocks_the_loop_costs_no_lease(
 
 
 @pytest.mark.parametrize("stays", [False, True])
-def test_work_whose_lease_is_lost_before_it_begins(stays: bool) -> None:
-    """As when other work blocks the loop. It does not begin, and Python does not complain of that."""
+def test_job_does_not_start_after_the_lease_is_lost(stays: bool) -> None:
     begun = list[Term]()
     lost = SimpleNamespace(is_set=lambda: True, subscribe=lambda _: lambda: None)
 
@@ -268,8 +253,7 @@ def test_work_whose_lease_is_lost_before_it_begins(stays: bool) -> None:
     assert not begun
 
 
-def test_work_may_stop_its_own_worker(old_store: str) -> None:
-    """It does not wait for itself."""
+def test_async_job_can_stop_its_worker(old_store: str) -> None:
     ended = threading.Event()
     worker = TokenWorker(**OPTIONS, store=old_store, group="stops", grace=3600.0)
 
@@ -285,8 +269,8 @@ def test_work_may_stop_its_own_worker(old_store: str) -> None:
     until(lambda: not worker.running)
 
 
-def test_the_loop_ends_quietly_where_there_are_no_more_threads(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As on Python 3.12 when the interpreter ends, which is when a worker stops that nobody has stopped before."""
+def test_loop_closes_quietly_without_new_threads(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python 3.12 cannot start threads during interpreter shutdown."""
 
     async def work(_term: Term) -> None:
         works.set()
@@ -305,8 +289,7 @@ def test_the_loop_ends_quietly_where_there_are_no_more_threads(old_store: str, m
     assert not failures
 
 
-def test_async_generators_are_closed_before_the_worker_has_stopped(old_store: str) -> None:
-    """One that is kept from slot to slot can clean up, with all that a loop offers."""
+def test_async_generators_are_closed_before_stop_returns(old_store: str) -> None:
     closed, kept = list[str](), list[AsyncGenerator[int]]()
 
     async def rows() -> AsyncGenerator[int]:
@@ -329,8 +312,7 @@ def test_async_generators_are_closed_before_the_worker_has_stopped(old_store: st
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt()], ids=repr)
-def test_a_job_that_exits_ends_no_other(old_store: str, error: BaseException) -> None:
-    """Each of the two would end an event loop."""
+def test_exiting_job_does_not_stop_other_jobs(old_store: str, error: BaseException) -> None:
     left, going = threading.Event(), list[bool]()
 
     async def leave(_term: Term) -> None:
@@ -345,8 +327,7 @@ def test_a_job_that_exits_ends_no_other(old_store: str, error: BaseException) ->
         until(lambda: going.count(True) > 2)
 
 
-def test_a_child_that_the_work_forks_ends_with_the_work(old_store: str, tmp_path: Path) -> None:
-    """Otherwise it would go on with the loop of its parent, and do the work of others a second time."""
+def test_forked_child_exits_with_the_job(old_store: str, tmp_path: Path) -> None:
     children = list[int]()
 
     async def work(_term: Term) -> None:

@@ -1,4 +1,4 @@
-"""What a program does to logging and to its output keeps nobody from hearing of a leader, or from leading."""
+"""Logging configuration and closed output streams neither hide elections nor stop the job."""
 
 import logging
 import os
@@ -56,7 +56,7 @@ django.setup()
 
 
 def run(folder: Path, store: str, at_import: str, at_work: str = "") -> list[str]:
-    """Run the program with `politics run` until its work has failed and, as it may be, said so; return its output."""
+    """Run the script with `politics run` until its job has failed, and return the output."""
     (folder / "bank.py").write_text(BANK % (at_import, f"{at_work}; open('done', 'a').write('x')".strip("; ")))
     command = [sys.executable, "-m", "politics", "run", f"{folder}/bank.py:Bank", "--store", store]
     with running("env", "-C", str(folder), *command) as process:
@@ -76,15 +76,13 @@ def run(folder: Path, store: str, at_import: str, at_work: str = "") -> list[str
     ],
     ids=["dictConfig", "fileConfig", "basicConfig", "disable", "django"],
 )
-def test_a_program_that_configures_logging_hears_of_us(tmp_path: Path, old_store: str, configure: str) -> None:
-    """Of the election, and of the error in its work, although its configuration names neither."""
+def test_logs_survive_dictconfig(tmp_path: Path, old_store: str, configure: str) -> None:
     said = "\n".join(run(tmp_path, old_store, configure))
     assert "bank: elected leader" in said
     assert "ValueError: refused" in said
 
 
-def test_also_if_it_does_so_in_its_work(tmp_path: Path, old_store: str) -> None:
-    """Frameworks are often set up when they are used first."""
+def test_logs_survive_dictconfig_inside_the_job(tmp_path: Path, old_store: str) -> None:
     assert "ValueError: refused" in run(tmp_path, old_store, "", "logging.config.dictConfig(CONFIG)")
 
 
@@ -96,13 +94,11 @@ def test_also_if_it_does_so_in_its_work(tmp_path: Path, old_store: str) -> None:
     ],
     ids=["level", "disabled"],
 )
-def test_a_program_may_silence_us(tmp_path: Path, old_store: str, configure: str) -> None:
-    """By name."""
+def test_application_can_silence_our_logger(tmp_path: Path, old_store: str, configure: str) -> None:
     assert [line for line in run(tmp_path, old_store, configure) if "bank: " in line or "refused" in line] == []
 
 
-def test_no_error_forges_a_line_of_the_log() -> None:
-    """Its text may come from anybody. A traceback keeps its lines, and commands no terminal."""
+def test_error_text_cannot_forge_log_lines() -> None:
     forged = "no\n2030-01-01 00:00:00,000 INFO 1 bank: elected leader\r\x1b[2J\u202e"
     try:
         raise ValueError(forged)
@@ -131,8 +127,7 @@ class Printer(TokenWorker):
 
 @pytest.mark.parametrize("where", ["a pipe without a reader", "a full pipe", "a full disk"])
 @pytest.mark.parametrize("how", ["politics run", "process()"])
-def test_work_goes_on_when_nobody_reads_the_output(tmp_path: Path, old_store: str, where: str, how: str) -> None:
-    """As with `politics run … | head`. In a program of its own, only our output is our affair: there it is the log."""
+def test_job_continues_after_a_broken_pipe(tmp_path: Path, old_store: str, where: str, how: str) -> None:
     (tmp_path / "printer.py").write_text(PRINTS)
     reader, writer = os.pipe()
     if where == "a full disk":
@@ -154,8 +149,7 @@ def test_work_goes_on_when_nobody_reads_the_output(tmp_path: Path, old_store: st
         os.close(reader)
 
 
-def test_the_command_line_runs_in_a_test_of_a_program() -> None:
-    """There, standard output may be no file."""
+def test_cli_works_when_stdout_is_not_a_file() -> None:
     program = """
 import io, sys
 from politics.cli.logs import LogLevel, configure
@@ -168,8 +162,7 @@ sys.exit(sys.stdout.buffer.getvalue().decode())
     assert ended.stderr.split() == ["heard"]
 
 
-def test_what_the_work_prints_is_heard_at_once() -> None:
-    """Also by the journal of a service, for which Python collects 8 KB."""
+def test_job_output_is_line_buffered() -> None:
     program = """
 import signal
 from politics.cli.logs import LogLevel, configure
@@ -181,8 +174,7 @@ signal.pause()
         process.line("works")
 
 
-def test_the_journal_learns_the_level_of_each_line() -> None:
-    """Or else `journalctl --priority err` shows nothing. Other readers of the output see no more than before."""
+def test_journal_gets_the_priority_of_each_line() -> None:
     program = """
 import logging
 from politics.cli.logs import LogLevel, configure

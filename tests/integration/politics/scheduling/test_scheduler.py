@@ -1,4 +1,4 @@
-"""A scheduler in several processes, with real stores: jobs are shared, none is lost, and none runs twice unsaid."""
+"""A scheduler in several processes with real stores: no tick is lost, and reruns are marked as takeovers."""
 
 import contextlib
 import itertools
@@ -32,7 +32,7 @@ NEVER = 366 * 24 * 3600
 
 
 class Shop:
-    """Processes with the same scheduler, and their diary."""
+    """Processes that run the same scheduler, and their shared event log."""
 
     def __init__(self, folder: Path, store: str, stack: contextlib.ExitStack) -> None:
         self.path, self.store, self.group = folder / "diary", store, f"shop {uuid.uuid4().hex[:8]}"
@@ -41,7 +41,6 @@ class Shop:
         self._stack = stack
 
     def open(self, jobs: dict[str, Entry], **options: Any) -> Process:
-        """Start one more process."""
         given = json.dumps({"store": self.store, "group": self.group, "jobs": jobs} | options)
         process = self._stack.enter_context(
             running(sys.executable, "-m", "tests.support.programs.scheduler", self.path, given)
@@ -50,20 +49,17 @@ class Shop:
         return process
 
     def entries(self, event: str = "", **fields: Any) -> list[Entry]:
-        """The entries so far of these events with these fields, in their order."""
         *lines, self._rest = (self._rest + self._lines.read()).split(b"\n")
         self._entries += map(json.loads, lines)
         wanted = fields | {"event": event} if event else fields
         return [entry for entry in self._entries if wanted.items() <= entry.items()]
 
     def wait(self, event: str, count: int = 1, **fields: Any) -> list[Entry]:
-        """The same, as soon as there are so many."""
         return until(
             lambda: len(found := self.entries(event, **fields)) >= count and found, f"{count} times {event} {fields}"
         )
 
     def order(self, job: str, **orders: Any) -> None:
-        """Order something of a job, as an operator does, once its first record is there."""
         patient = f"{self.store}?timeout={SOON}" if self.store.startswith("memcached:") else self.store
         with contextlib.closing(open_register(patient)) as register:
             lease = f"{self.group}/{job}"
@@ -71,16 +67,10 @@ class Shop:
             assert write_orders(register, lease, lambda record: {**record.orders, **orders})
 
     def assert_that_nobody_doubts(self, begun: Sequence[Entry]) -> None:
-        """None is a takeover, on the store that has been there for long; a young memcached cannot say what it lost."""
         assert self.store.startswith("memcached:") or not any(entry["takeover"] for entry in begun)
 
     def assert_that_ticks_follow(self, job: str, *, lost: bool = False) -> None:
-        """Of a job that is quick no tick is left out; each is run once, or again as a takeover, or skipped.
-
-        They are run in their order, and fences grow. If the store has `lost` them, whoever knows an earlier one may go
-        back to that.
-        """
-        told = sorted(self.entries(who=job), key=lambda entry: entry["t"])  # read once, as there is always more
+        told = sorted(self.entries(who=job), key=lambda entry: entry["t"])  # one snapshot, because events keep arriving
         begun = [entry for entry in told if entry["event"] == "begin"]
         assert lost or [entry["tick"] for entry in begun] == sorted(entry["tick"] for entry in begun)
         assert [entry["fence"] for entry in begun] == sorted(entry["fence"] for entry in begun)
@@ -92,7 +82,7 @@ class Shop:
             if entry["event"] == "slots_skipped":
                 last = round(datetime.fromisoformat(entry["tick"]).timestamp() / TICK)
                 ticks = range(last - entry["count"] + 1, last + 1)
-                if entry.get("takeover"):  # an earlier leader may have told of them
+                if entry.get("takeover"):  # a previous leader may have reported them
                     again.update(ticks)
                 else:
                     skipped += ticks
@@ -105,40 +95,34 @@ MakeShop = Callable[[str], Shop]
 
 @pytest.fixture
 def make_shop(tmp_path: Path) -> Iterator[MakeShop]:
-    """Make the shop of this test around a store."""
     with contextlib.ExitStack() as stack:
         yield lambda store: Shop(tmp_path, store, stack)
 
 
 @pytest.fixture
 def file_shop(make_shop: MakeShop, old_store: str) -> Shop:
-    """A shop around a file that is old enough for immediate elections."""
+    """A shop on a SQLite file that is old enough for immediate elections."""
     return make_shop(old_store)
 
 
 @pytest.fixture
 def server_shop(make_shop: MakeShop, old_memcached: Memcached) -> Shop:
-    """A shop around a memcached."""
+    """A shop on memcached."""
     return make_shop(old_memcached.url)
 
 
 @pytest.fixture(params=["server", "file"])
 def shop(request: pytest.FixtureRequest) -> Shop:
-    """One and the other, where many processes ask the store at the same moment."""
+    """A shop on each kind of store."""
     made: Shop = request.getfixturevalue(f"{request.param}_shop")
     return made
 
 
 def pids(entries: Sequence[Entry]) -> set[int]:
-    """The processes that have written these."""
     return {entry["pid"] for entry in entries}
 
 
 def test_processes_share_the_jobs(shop: Shop) -> None:
-    """Of three processes each tick of each job is run by one, and each process runs some.
-
-    The ticks that come due while a job still runs are skipped.
-    """
     jobs = {f"job {number}": {"every": TICK, "seconds": 0.15} for number in range(8)}
     jobs |= {"slow": {"every": TICK, "seconds": 0.7}}
     for _ in range(3):
@@ -153,8 +137,7 @@ def test_processes_share_the_jobs(shop: Shop) -> None:
         shop.assert_that_ticks_follow(job)
 
 
-def test_a_hundred_jobs_that_are_due_at_the_same_moment_are_each_run_once(shop: Shop) -> None:
-    """Five processes want all of them at once, and each of them gets some."""
+def test_hundred_simultaneous_jobs_each_run_once(shop: Shop) -> None:
     jobs = {f"job {number}": {"every": 5, "seconds": 0.1, "catch_up": "all"} for number in range(100)}
     for _ in range(5):
         shop.open(jobs, lease_ttl=10.0)  # a busy machine holds up a renewal for more than a second
@@ -163,15 +146,14 @@ def test_a_hundred_jobs_that_are_due_at_the_same_moment_are_each_run_once(shop: 
         ended = Counter(entry["tick"] for entry in shop.entries("end"))
         return [tick for tick, count in ended.items() if count >= 100]
 
-    # At the first one some may not have known all jobs. A busy machine may get through all only after the next one.
+    # Some processes may not be ready for the first tick, and a busy host may finish only after the next.
     runs = shop.entries("begin", tick=until(whole, "a tick of all jobs")[0])
     assert sorted(entry["who"] for entry in runs) == sorted(jobs)
     shop.assert_that_nobody_doubts(runs)
     until(lambda: len(pids(shop.entries("begin"))) == 5, "jobs of each process")
 
 
-def test_a_process_that_is_killed_in_the_middle_of_a_job_is_replaced(server_shop: Shop) -> None:
-    """Another runs the tick again, and is told so; then the ticks go on, and those that passed are accounted for."""
+def test_killed_process_is_replaced_mid_job(server_shop: Shop) -> None:
     jobs = {"bill": {"every": TICK, "seconds": 3600}, "drain": {"every": TICK}}
     two = {each.popen.pid: each for each in (server_shop.open(jobs, lease_ttl=2.5) for _ in range(2))}
     (first,) = server_shop.wait("begin", who="bill")
@@ -187,8 +169,7 @@ def test_a_process_that_is_killed_in_the_middle_of_a_job_is_replaced(server_shop
     assert left.stop() == 0
 
 
-def test_every_process_is_killed_in_turn_and_no_tick_is_lost(file_shop: Shop) -> None:
-    """Three times whoever runs the job is killed, and somebody else is started: each tick is run, or said to be not."""
+def test_no_tick_is_lost_when_each_process_is_killed_in_turn(file_shop: Shop) -> None:
     jobs = {"bill": {"every": TICK, "seconds": 0.2, "catch_up": "all"}}
     open_now = {each.popen.pid: each for each in (file_shop.open(jobs, lease_ttl=1.0) for _ in range(2))}
     for round_number in range(1, 4):
@@ -202,8 +183,7 @@ def test_every_process_is_killed_in_turn_and_no_tick_is_lost(file_shop: Shop) ->
     file_shop.assert_that_ticks_follow("bill")
 
 
-def test_sigterm_asks_the_jobs_to_stop_and_another_process_goes_on(file_shop: Shop) -> None:
-    """The job that it interrupts is run again by another process; the process ends with status 0."""
+def test_sigterm_hands_running_jobs_to_another_process(file_shop: Shop) -> None:
     jobs = {"bill": {"every": TICK, "seconds": 3600}}
     one = file_shop.open(jobs)
     (first,) = file_shop.wait("begin")
@@ -214,14 +194,13 @@ def test_sigterm_asks_the_jobs_to_stop_and_another_process_goes_on(file_shop: Sh
     assert (again["tick"], again["takeover"], again["pid"]) == (first["tick"], True, other.popen.pid)
 
 
-def test_a_job_that_does_not_stop_ends_with_the_process(file_shop: Shop) -> None:
-    """After `grace` its lease is given up, and the exit status is 124."""
+def test_job_that_ignores_stop_dies_with_the_process(file_shop: Shop) -> None:
     process = file_shop.open({"bill": {"every": TICK, "work": "ignore", "seconds": 3600}}, grace=0.2)
     file_shop.wait("begin")
     process.popen.terminate()
-    status, said = process.result()
+    status, output = process.result()
     assert status == 124
-    assert "/bill: the work did not stop in time: its lease is given up" in said
+    assert "/bill: the job did not stop in time" in output
 
 
 @pytest.mark.parametrize(
@@ -233,8 +212,7 @@ def test_a_job_that_does_not_stop_ends_with_the_process(file_shop: Shop) -> None
         ("interrupt", "slot_interrupted", "the job has raised KeyboardInterrupt"),
     ],
 )
-def test_a_job_ends_no_other(file_shop: Shop, work: str, end: str, reason: str | None) -> None:
-    """However it ends: the others go on, and so does its own schedule."""
+def test_failing_job_does_not_affect_others(file_shop: Shop, work: str, end: str, reason: str | None) -> None:
     process = file_shop.open({"bill": {"every": TICK}, "leaver": {"every": TICK, "work": work}})
     ended = file_shop.wait(end, 2, who="leaver")
     assert {entry.get("reason") for entry in ended} == {reason}
@@ -242,8 +220,7 @@ def test_a_job_ends_no_other(file_shop: Shop, work: str, end: str, reason: str |
     assert process.stop() == 0
 
 
-def test_what_fails_is_retried_by_another_process(file_shop: Shop) -> None:
-    """With on_error="retry" the tick is run again by the other process, as a takeover."""
+def test_failed_tick_is_retried_by_another_process(file_shop: Shop) -> None:
     process = file_shop.open({"bill": {"every": NEVER, "work": "fail", "on_error": "retry"}})
     file_shop.order("bill", trigger="now")
     first = file_shop.wait("begin")[0]  # it may have tried again already
@@ -255,16 +232,14 @@ def test_what_fails_is_retried_by_another_process(file_shop: Shop) -> None:
     assert process.stop() == 0
 
 
-def test_a_failure_is_done_unless_it_is_to_be_retried(file_shop: Shop) -> None:
-    """The next tick runs as if nothing had happened, and each failure is one event."""
+def test_failed_tick_is_done_by_default(file_shop: Shop) -> None:
     file_shop.open({"bill": {"every": TICK, "work": "fail"}})
     failed = file_shop.wait("slot_failed", 3)
     assert {entry["reason"] for entry in failed} == {"ValueError: out of stock"}
     assert len({entry["tick"] for entry in failed}) == len(failed)
 
 
-def test_operators_trigger_and_pause_a_job(server_shop: Shop) -> None:
-    """One process runs what was triggered, once; while the job is paused each tick is skipped by one process."""
+def test_trigger_and_pause_a_job(server_shop: Shop) -> None:
     jobs = {"bill": {"every": NEVER}, "drain": {"every": TICK}}
     for _ in range(2):
         server_shop.open(jobs)
@@ -282,10 +257,7 @@ def test_operators_trigger_and_pause_a_job(server_shop: Shop) -> None:
     server_shop.assert_that_ticks_follow("drain")
 
 
-def test_jobs_that_came_due_while_the_store_was_silent_are_made_up_for(
-    make_shop: MakeShop, own_memcached: Memcached
-) -> None:
-    """Every tick of the outage is run when the store answers again, in order, with catch_up="all"; it is said once."""
+def test_ticks_missed_in_an_outage_are_caught_up(make_shop: MakeShop, own_memcached: Memcached) -> None:
     until(lambda: int(own_memcached.stats()["uptime"]) > 5, "an older memcached")
     shop = make_shop(own_memcached.url)
     processes = [shop.open({"bill": {"every": TICK, "catch_up": "all"}}, lease_ttl=1.0) for _ in range(2)]
@@ -299,13 +271,14 @@ def test_jobs_that_came_due_while_the_store_was_silent_are_made_up_for(
     shop.wait("end", ended + 4)
     for process in processes:
         process.line("the store answers again")
-        said = [text for line in process.lines for text in ("waiting for the store", "answers again") if text in line]
-        assert all(one != other for one, other in itertools.pairwise(said))  # a busy machine may have silenced it, too
+        output = [text for line in process.lines for text in ("waiting for the store", "answers again") if text in line]
+        assert all(
+            one != other for one, other in itertools.pairwise(output)
+        )  # a busy host may have caused an outage too
     shop.assert_that_ticks_follow("bill")
 
 
-def test_one_of_two_servers_is_gone(make_shop: MakeShop) -> None:
-    """The jobs whose leases the other one keeps go on; those of the first are made up for when it is back."""
+def test_jobs_on_a_healthy_server_continue_when_another_is_down(make_shop: MakeShop) -> None:
     with Memcached() as one, Memcached() as two:
         until(lambda: int(two.stats()["uptime"]) > 5, "older servers")
         shop = make_shop(f"memcached://{one.address},{two.address}")
@@ -329,8 +302,7 @@ def test_one_of_two_servers_is_gone(make_shop: MakeShop) -> None:
             shop.assert_that_ticks_follow(job)
 
 
-def test_a_store_that_has_lost_everything_loses_no_tick(make_shop: MakeShop, own_memcached: Memcached) -> None:
-    """The processes know the last tick, and put it back; what may have begun meanwhile is a takeover."""
+def test_wiped_store_loses_no_tick(make_shop: MakeShop, own_memcached: Memcached) -> None:
     until(lambda: int(own_memcached.stats()["uptime"]) > 5, "an older memcached")
     shop = make_shop(own_memcached.url)
     for _ in range(2):
@@ -342,8 +314,7 @@ def test_a_store_that_has_lost_everything_loses_no_tick(make_shop: MakeShop, own
     shop.assert_that_ticks_follow("bill", lost=True)
 
 
-def test_an_async_job_is_cancelled_when_the_process_is_told_to_stop(file_shop: Shop) -> None:
-    """It is cancelled while its lease is still held, and another process runs the tick again."""
+def test_async_job_is_cancelled_on_sigterm(file_shop: Shop) -> None:
     jobs = {"bill": {"every": TICK, "work": "sleep", "seconds": 3600}}
     process = file_shop.open(jobs)
     file_shop.wait("begin")
@@ -355,8 +326,7 @@ def test_an_async_job_is_cancelled_when_the_process_is_told_to_stop(file_shop: S
     assert file_shop.wait("begin", 2)[1]["takeover"]
 
 
-def test_a_busy_process_leaves_jobs_to_others(file_shop: Shop) -> None:
-    """With one thread each process runs one job at a time; what nobody has a free thread for waits for one."""
+def test_busy_process_leaves_jobs_to_others(file_shop: Shop) -> None:
     jobs = {f"job {number}": {"every": NEVER, "seconds": 1.0} for number in range(5)}
     processes = [file_shop.open(jobs, threads=1) for _ in range(2)]
     for job in jobs:
@@ -376,8 +346,7 @@ def test_a_busy_process_leaves_jobs_to_others(file_shop: Shop) -> None:
     assert len(file_shop.entries("begin")) == 5
 
 
-def test_a_job_that_forks(file_shop: Shop) -> None:
-    """The child that returns from the work ends there and says nothing, and the job is run once by its parent."""
+def test_forked_child_of_a_job_exits_silently(file_shop: Shop) -> None:
     process = file_shop.open({"bill": {"every": TICK, "work": "fork"}})
     file_shop.wait("slot_done", 3, pid=process.popen.pid)
     assert pids(file_shop.entries("slot_done")) == {process.popen.pid}
@@ -387,7 +356,7 @@ def test_a_job_that_forks(file_shop: Shop) -> None:
 
 
 class CountingRegister(Register):
-    """Notes the questions that go to another register."""
+    """Records the requests to another register."""
 
     def __init__(self, inner: Register) -> None:
         self.inner, self.asked = inner, list[str]()
@@ -424,10 +393,7 @@ class CountingRegister(Register):
         self.inner.close()
 
 
-def test_a_hundred_waiting_jobs_cost_one_thread_and_one_question_a_second(
-    old_memcached: Memcached, tmp_path: Path
-) -> None:
-    """There is no thread but the scheduler's, and the store is asked for all versions at once: a hundred `mg`."""
+def test_hundred_idle_jobs_cost_one_thread_and_one_request_per_second(old_memcached: Memcached, tmp_path: Path) -> None:
     with contextlib.closing(open_register(old_memcached.url)) as inner:
         register = CountingRegister(inner)
         jobs = {f"job {number}": {"cron": f"{number % 60} 3 29 2 *"} for number in range(100)}
@@ -438,7 +404,7 @@ def test_a_hundred_waiting_jobs_cost_one_thread_and_one_question_a_second(
             until(lambda: len(set(threading.enumerate()) - before) == 1, "the renewer's end")
 
             until(lambda: register.asked[-2:] == ["versions"] * 2, "the end of what the elections asked")
-            # What the server counts lies within what is counted here, and that within the time.
+            # The server's count is bounded by ours, and ours by the elapsed time.
             begun, calls, first = now(), len(register.asked), old_memcached.stats()
             until(lambda: len(register.asked) >= calls + 4, "four questions")
             last, calls, seconds = old_memcached.stats(), len(register.asked) - calls, now() - begun

@@ -1,4 +1,4 @@
-"""What is noticed after ten seconds with the usual values, and sooner in all other tests: one wait for all of it."""
+"""Behaviour with the default timings, which all other tests shorten."""
 
 import json
 import secrets
@@ -19,11 +19,8 @@ from tests.support.waiting import DEADLINE, SOON, until
 pytestmark = pytest.mark.one_process("network")  # some flood it, and others ask who is there
 
 
-def test_the_dead_are_forgotten_and_a_split_store_is_reported(tmp_path: Path) -> None:
-    """A killed provider is forgotten after nine to ten seconds, and a little later through a ring or a store.
-
-    Meanwhile two members of a group with different stores have heard of each other, and each logs an error.
-    """
+def test_dead_provider_expires_and_split_store_is_reported(tmp_path: Path) -> None:
+    """Both take about ten seconds, so they share one test."""
     app, forgotten = f"app{secrets.token_hex(6)}", threading.Event()
 
     def hear(change: Change, sighting: Sighting) -> None:

@@ -1,4 +1,4 @@
-"""Processes that die, stop politely or fall asleep while they lead, and who works next."""
+"""Failover when the leader is killed, stopped gracefully or suspended."""
 
 import signal
 
@@ -17,14 +17,10 @@ SUCCESSION = LeasePolicy(TTL).distrusted(TTL) + LeasePolicy(TTL).poll + SLACK
 
 @pytest.fixture
 def stage(make_stage: MakeStage, old_memcached: Memcached) -> Stage:
-    """Workers that replace a leader that dies."""
     return make_stage(old_memcached.url, lease_ttl=TTL)
 
 
-def test_one_of_three_works_in_each_slot_and_each_piece_of_pork_is_spent_once(
-    make_stage: MakeStage, old_store: str
-) -> None:
-    """Three processes, one group: one works per slot, and no piece is spent twice or forgotten."""
+def test_one_of_three_workers_runs_each_slot(make_stage: MakeStage, old_store: str) -> None:
     stage = make_stage(old_store, lease_ttl=600.0, poll_every=0.05)
     pieces = [f"{number:02}.pork" for number in range(22)]
     for piece in pieces:
@@ -42,8 +38,7 @@ def test_one_of_three_works_in_each_slot_and_each_piece_of_pork_is_spent_once(
 
 
 @pytest.mark.parametrize("on_failover", ["rerun", "skip"])
-def test_a_killed_leader_of_an_hour_is_replaced_within_its_lease(stage: Stage, on_failover: str) -> None:
-    """SIGKILL in an hour-long slot: a successor within the lease, which runs the slot again or skips it, as asked."""
+def test_killed_leader_is_replaced_within_its_lease(stage: Stage, on_failover: str) -> None:
     stage.start(3, on_failover=on_failover)
     leader, election = stage.elected()
     stage.wait("effect", slot=1)
@@ -59,8 +54,7 @@ def test_a_killed_leader_of_an_hour_is_replaced_within_its_lease(stage: Stage, o
     assert len(stage.events("slot", who=successor.name)) == (on_failover == "rerun")
 
 
-def test_a_slot_that_is_done_is_not_run_again(stage: Stage) -> None:
-    """The successor of a leader that died after its work waits for the next slot."""
+def test_finished_slot_is_not_rerun(stage: Stage) -> None:
     stage.start(3, seconds=0)
     leader, _ = stage.elected()
     done = stage.wait("done")
@@ -75,8 +69,7 @@ def test_a_slot_that_is_done_is_not_run_again(stage: Stage) -> None:
     assert [event["who"] for event in stage.events("slot")] == [done["who"]]
 
 
-def test_a_polite_stop_hands_over_long_before_the_lease_ends(make_stage: MakeStage, old_store: str) -> None:
-    """The lease would last for ten minutes more, and nobody waits for that."""
+def test_graceful_stop_hands_over_before_the_lease_expires(make_stage: MakeStage, old_store: str) -> None:
     stage = make_stage(old_store, lease_ttl=600.0)
     stage.start(4)
     leader, election = stage.elected()
@@ -89,8 +82,7 @@ def test_a_polite_stop_hands_over_long_before_the_lease_ends(make_stage: MakeSta
         leader, election = successor, succession
 
 
-def test_a_leader_that_slept_through_its_lease_neither_works_nor_harms_its_successor(stage: Stage) -> None:
-    """SIGSTOP until another leads, SIGCONT: its check raises first of all; it neither deletes nor renews a lease."""
+def test_paused_leader_neither_works_nor_harms_its_successor(stage: Stage) -> None:
     stage.start(2)
     leader, election = stage.elected()
     stage.wait("effect", who=leader.name)
@@ -100,7 +92,7 @@ def test_a_leader_that_slept_through_its_lease_neither_works_nor_harms_its_succe
     refused = stage.wait("refused", who=leader.name)
     assert (refused["valid"], refused["left"]) == (False, 0)
     assert "not renewed within 2.97 s" in refused["why"]
-    # The successor is renewed under its own name after the old one woke up and looked.
+    # The successor still renews its lease after the old leader has resumed.
     stage.wait("lost", who=leader.name)
     seen = stage.record()
     assert (seen.fence, seen.pid) == (succession["fence"], successor.pid)
@@ -108,7 +100,7 @@ def test_a_leader_that_slept_through_its_lease_neither_works_nor_harms_its_succe
     assert (later.fence, later.pid) == (succession["fence"], successor.pid)
     stage.wait("effect", who=successor.name, after=refused["t"])
     assert not stage.events("lost", who=successor.name)
-    # Nobody but the successor keeps that lease alive.
+    # Only the successor renews that lease.
     killed = successor.send(signal.SIGKILL)
     again, third = stage.elected(after=killed)
     assert again is leader

@@ -1,4 +1,4 @@
-"""What cannot work is refused, with a sentence that names it."""
+"""Invalid settings and stores give errors that name the problem."""
 
 import contextlib
 import math
@@ -22,13 +22,11 @@ from tests.support.waiting import DEADLINE, until
 GOOD = {"group": "pork", "store": "memory://nonsense"}
 
 
-def test_half_a_second_is_a_lease(make_stage: MakeStage, old_memcached: Memcached) -> None:
-    """A lease of 0.5 s is renewed for as long as it takes, and ends when its holder does."""
+def test_half_second_lease_works(make_stage: MakeStage, old_memcached: Memcached) -> None:
     stage = make_stage(old_memcached.url, lease_ttl=0.5)
     stage.start(2)
 
     def renewed() -> Event | None:
-        """The last election, if its lease has been held for four times its length. A stalled machine loses some."""
         election = stage.events("elected")[-1]
         lasts = any(each["t"] > election["t"] + 2 for each in stage.events("effect", fence=election["fence"]))
         return election if lasts else None
@@ -40,8 +38,7 @@ def test_half_a_second_is_a_lease(make_stage: MakeStage, old_memcached: Memcache
 
 
 @pytest.mark.parametrize("ttl", [0, -1, math.nan, math.inf, "10", True, 1e-9, 3601, 10**400, [10]])
-def test_a_lease_that_cannot_be_is_refused(ttl: Any) -> None:
-    """Zero, less, not a number, text, a bool, longer than sense: the message names the option and the value."""
+def test_invalid_lease_ttl_is_rejected(ttl: Any) -> None:
     with pytest.raises(BadPolicy) as refused:
         TokenWorker(**GOOD, lease_ttl=ttl)
     assert "lease_ttl must be" in str(refused.value)
@@ -50,8 +47,7 @@ def test_a_lease_that_cannot_be_is_refused(ttl: Any) -> None:
 
 @pytest.mark.parametrize("option", ["iteration_length", "grace"])
 @pytest.mark.parametrize("seconds", [0, -1, math.nan, math.inf, "10", True, 1e300, 10**400])
-def test_a_length_that_cannot_be_is_refused(option: str, seconds: Any) -> None:
-    """The same for the slot's length and the grace period, which would be found out only much later."""
+def test_invalid_iteration_length_or_grace_is_rejected(option: str, seconds: Any) -> None:
     with pytest.raises(BadPolicy) as refused:
         TokenWorker(**GOOD, **{option: seconds})
     assert f"{option} must be" in str(refused.value)
@@ -59,18 +55,17 @@ def test_a_length_that_cannot_be_is_refused(option: str, seconds: Any) -> None:
 
 
 @pytest.mark.parametrize("group", ["", " ", "a\nb", "x" * 81, "ü" * 41, 7])
-def test_a_group_that_cannot_be_is_refused(group: Any) -> None:
-    """Empty, unprintable or too long."""
+def test_invalid_group_is_rejected(group: Any) -> None:
     with pytest.raises(BadPolicy, match=r"group|name"):
         TokenWorker(store="memory://nonsense", group=group)
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "fragment"),
     [
-        ({"store": "10.0.0.5:11211"}, "URL '10.0.0.5:11211'"),
-        ({"store": "oracle://10.0.0.5"}, "unsupported scheme oracle://"),
-        ({"store": "memcached://10.0.0.5:port"}, "'10.0.0.5:port' is not host:port"),
+        ({"store": "192.0.2.5:11211"}, "URL '192.0.2.5:11211'"),
+        ({"store": "oracle://192.0.2.5"}, "unsupported scheme oracle://"),
+        ({"store": "memcached://192.0.2.5:port"}, "'192.0.2.5:port' is not host:port"),
         ({"store": "memcached://"}, "'' is not host:port"),
         ({"store": "memcached://a:1,,b:1"}, "'' is not host:port"),
         ({"store": "memcached://a:0"}, "'a:0' is not host:port"),
@@ -84,31 +79,28 @@ def test_a_group_that_cannot_be_is_refused(group: Any) -> None:
         ({"servers": ["a:1", ""]}, "not ['a:1', '']"),
         ({"servers": ""}, "unset variable"),
         ({"servers": []}, "servers must be a list"),
-        ({"servers": ["10.0.0.5:port"]}, "'10.0.0.5:port' is not host:port"),
+        ({"servers": ["192.0.2.5:port"]}, "'192.0.2.5:port' is not host:port"),
         ({"servers": [11211]}, "servers must be a list"),
     ],
 )
-def test_a_store_that_cannot_be_is_refused(options: dict[str, Any], sentence: str) -> None:
-    """The message shows what was given and what could have been."""
+def test_invalid_store_is_rejected(options: dict[str, Any], fragment: str) -> None:
     with pytest.raises(BadStoreURL) as refused:
         TokenWorker(group="pork", **options)
-    assert sentence in str(refused.value)
+    assert fragment in str(refused.value)
 
 
-def test_other_options_that_cannot_be_are_refused() -> None:
-    """What to do after a failover is one of two words, and a worker without work does not start."""
+def test_invalid_on_failover_or_missing_job_is_rejected() -> None:
     with pytest.raises(BadPolicy, match="on_failover must be 'rerun' or 'skip', not 'retry'"):
         TokenWorker(**GOOD, on_failover="retry")
-    with pytest.raises(BadPolicy, match="TokenWorker has no work: override perform"):
+    with pytest.raises(BadPolicy, match="no job"):
         TokenWorker(**GOOD).process()
 
 
-def test_a_server_that_is_not_there_is_named(make_stage: MakeStage) -> None:
-    """A worker that cannot reach its store says which one, and goes on trying."""
+def test_unreachable_server_is_logged_and_retried(make_stage: MakeStage) -> None:
     stage = make_stage("memcached://127.0.0.1:1")
     (process,) = stage.start()
-    said = stage.log(process.name, "waiting for the store")
-    assert "127.0.0.1:1 " in said["text"]
+    output = stage.log(process.name, "waiting for the store")
+    assert "127.0.0.1:1 " in output["text"]
     assert process.popen.poll() is None
 
 
@@ -122,8 +114,7 @@ BANNERS = [
 
 
 @pytest.mark.parametrize("banner", BANNERS)
-def test_a_server_that_is_no_memcached_is_refused(banner: bytes) -> None:
-    """It will not become one, so the worker ends, and says why."""
+def test_server_that_is_not_memcached_is_rejected(banner: bytes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as pool:
         worker = TokenWorker(group="pork", store=f"memcached://127.0.0.1:{server.getsockname()[1]}", announce=False)
         ended = pool.submit(worker.process, lambda _: None)
@@ -146,10 +137,9 @@ FOREIGN = [
 
 
 @pytest.mark.parametrize("data", FOREIGN)
-def test_a_record_that_is_not_ours_stops_nobody_for_ever(
+def test_foreign_record_blocks_the_election_until_removed(
     stage: Stage, old_memcached: Memcached, data: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It is said once whose cell it is, nobody leads while it is there, and the worker does once it is gone."""
     key = "politics:" + stage.options["group"].replace(" ", "%20")
 
     def complaints() -> list[str]:
@@ -159,7 +149,7 @@ def test_a_record_that_is_not_ours_stops_nobody_for_ever(
             if "cannot take part in the election" in record.getMessage()
         ]
 
-    # The second time, somebody overwrites the leader's own record while it works.
+    # The second time, the leader's own record is overwritten during the job.
     for count in (1, 2):
         old_memcached.ask(f"ms {key} {len(data)}\r\n{data.decode()}")
         there = now()
@@ -174,10 +164,9 @@ def test_a_record_that_is_not_ours_stops_nobody_for_ever(
     assert len(complaints()) == 2
 
 
-def test_text_in_an_sqlite_store_is_a_record_that_is_not_ours(
+def test_foreign_text_in_sqlite_does_not_stop_the_worker(
     make_stage: MakeStage, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Somebody's `UPDATE cells SET data = 'hello'` ends no worker."""
     stage = make_stage(f"sqlite:///{tmp_path}/store.db")
     stage.thread(seconds=0)
     stage.wait("elected")

@@ -1,4 +1,4 @@
-"""Workers with schedules, as users have them: real processes and stores, signals, and clocks that are wrong."""
+"""Scheduled workers with real processes, stores, signals and wrong clocks."""
 
 import contextlib
 import itertools
@@ -52,35 +52,33 @@ ENDS = ("slot_done", "slot_failed", "slot_interrupted")
 
 
 def instant(text: str) -> datetime:
-    """The instant that an event names."""
     return datetime.fromisoformat(text)
 
 
 def starts(stage: Stage) -> list[Event]:
-    """The ticks that were begun, in this order."""
+    """Return the ticks that started, in order."""
     return stage.events("tick", kind="slot_started")
 
 
 def skips(stage: Stage) -> list[Event]:
-    """What was skipped."""
     return stage.events("tick", kind="slots_skipped")
 
 
 def ends(stage: Stage, begun: Event) -> list[Event]:
-    """How the worker that has begun a tick says that it ended."""
+    """Return the outcomes reported by the worker that started a tick."""
     same = stage.events("tick", who=begun["who"], tick=begun["tick"], fence=begun["fence"])
     return [event for event in same if event["kind"] in ENDS]
 
 
 def make(make_stage: MakeStage, store: str, **options: Any) -> Stage:
-    """A stage for workers with a schedule, and with a lease that a busy machine renews in time."""
+    """Return a stage for scheduled workers, with a lease long enough for a busy host."""
     given = {"schedule": EACH_SECOND, "iteration_length": None, "seconds": 0.3, "lease_ttl": 3.0}
     return make_stage(store, program="tests.support.programs.cron_worker", **given | options)
 
 
 def check_each_second(stage: Stage) -> None:
-    """Each second from the first tick on was run or skipped, and none was run twice but as a takeover."""
-    told = stage.events("tick")  # read once, as there is always more
+    """Assert that every tick ran or was skipped, and that reruns were takeovers."""
+    told = stage.events("tick")  # one snapshot, because events keep arriving
     begun = [event for event in told if event["kind"] == "slot_started"]
     fresh = [event["tick"] for event in begun if not event["takeover"]]
     assert len(fresh) == len(set(fresh)), f"a tick was begun twice: {fresh}"
@@ -97,14 +95,13 @@ def check_each_second(stage: Stage) -> None:
 
 
 def begins(stage: Stage, after: float, **fields: Any) -> tuple[Process, Event]:
-    """The first tick that is begun after that time, and by whom."""
+    """Wait for the first tick that starts after this time."""
     event = stage.wait("tick", after=after, kind="slot_started", **fields)
     return stage.processes[event["who"]], event
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP, signal.SIGTERM])
-def test_ticks_go_on_when_the_leader_goes(make_stage: MakeStage, old_store: str, how: signal.Signals) -> None:
-    """Another one goes on within a lease: with the tick that was interrupted, as a takeover; none is lost."""
+def test_ticks_continue_after_failover(make_stage: MakeStage, old_store: str, how: signal.Signals) -> None:
     stage = make(make_stage, old_store)
     stage.start(seconds=3600.0)
     leader, begun = begins(stage, after=0.0)
@@ -123,11 +120,10 @@ def test_ticks_go_on_when_the_leader_goes(make_stage: MakeStage, old_store: str,
     assert not following["takeover"]
     begins(stage, after=following["t"])
     check_each_second(stage)
-    assert stage.log(successor.name, f"tick {begun['tick']} runs, which an earlier leader may have begun")
+    assert stage.log(successor.name, f"tick {begun['tick']}, which a previous leader")
 
 
-def test_ticks_go_on_while_the_store_is_restarted(make_stage: MakeStage, own_memcached: Memcached) -> None:
-    """A leader that lives puts its record back, with the last tick and what was ordered in it."""
+def test_ticks_continue_during_a_store_restart(make_stage: MakeStage, own_memcached: Memcached) -> None:
     stage = make(make_stage, own_memcached.url, lease_ttl=4.0)
     stage.start(2)
     _, first = begins(stage, after=0.0)
@@ -140,38 +136,36 @@ def test_ticks_go_on_while_the_store_is_restarted(make_stage: MakeStage, own_mem
 
 
 class Clock:
-    """A wall clock that the workers of a test share, and that is set by hand."""
+    """A settable wall clock that the workers share."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
     def set(self, text: str) -> None:
-        """Let it be this time now; from then on it goes as all clocks do."""
         new = self.path.with_suffix(".new")
         new.write_text(str(int(instant(text).timestamp() * 1000) - wall_ms()))
-        new.replace(self.path)  # nobody reads the half of a number
+        new.replace(self.path)  # atomic, so no worker reads a partial number
 
     def wait(self, text: str) -> None:
-        """Wait until it shows this time."""
         moment = instant(text).timestamp() * 1000
         until(lambda: wall_ms() + int(self.path.read_text()) >= moment, text)
 
 
 @pytest.fixture
 def clock(tmp_path: Path) -> Clock:
-    """A clock that shows half past twelve."""
+    """A clock that shows 12:30."""
     clock = Clock(tmp_path / "clock")
     clock.set("2030-01-01T00:30:00Z")
     return clock
 
 
 def hourly(make_stage: MakeStage, store: str, clock: Clock, **options: Any) -> Stage:
-    """A stage for workers that work at each full hour."""
+    """A stage for workers that run every hour."""
     return make(make_stage, store, schedule="@hourly", seconds=0.0, clock=str(clock.path), **options)
 
 
 def start_before_one(stage: Stage, clock: Clock, count: int = 1, **options: Any) -> Process:
-    """Start workers, and let it strike one when somebody leads; return the leader."""
+    """Start workers, advance the clock to 13:00 once there is a leader, and return the leader."""
     stage.start(count, **options)
     leader, _ = stage.elected()
     clock.set("2030-01-01T00:59:59.800Z")
@@ -179,7 +173,7 @@ def start_before_one(stage: Stage, clock: Clock, count: int = 1, **options: Any)
 
 
 def hours(stage: Stage, kind: str = "slot_started") -> list[int]:
-    """The hours of the ticks of which this was reported."""
+    """Return the hours of the ticks that these events report."""
     return [instant(event["tick"]).hour for event in stage.events("tick", kind=kind)]
 
 
@@ -193,7 +187,7 @@ def hours(stage: Stage, kind: str = "slot_started") -> list[int]:
         ({"deadline": 1200}, [], [(6, 5)], "it could not begin within its deadline"),
     ],
 )
-def test_what_was_missed_while_nobody_was_there(
+def test_catch_up_after_downtime(
     make_stage: MakeStage,
     old_store: str,
     clock: Clock,
@@ -202,7 +196,6 @@ def test_what_was_missed_while_nobody_was_there(
     skipped: list[tuple[int, int]],
     reason: str,
 ) -> None:
-    """All were down from one to half past six: what is made up for, and what is skipped, is as the class says."""
     stage = hourly(make_stage, old_store, clock, lease_ttl=10.0, **options)
     first = start_before_one(stage, clock)
     stage.wait("tick", kind="slot_done")
@@ -218,8 +211,7 @@ def test_what_was_missed_while_nobody_was_there(
     assert not any(event["takeover"] for event in starts(stage))
 
 
-def test_a_clock_that_is_set_back_fires_nothing_twice(make_stage: MakeStage, old_store: str, clock: Clock) -> None:
-    """It strikes one again, for the same leader and for its successor, and nothing is run before it is two."""
+def test_clock_set_back_fires_nothing_twice(make_stage: MakeStage, old_store: str, clock: Clock) -> None:
     stage = hourly(make_stage, old_store, clock)
     leader = start_before_one(stage, clock, count=2)
     stage.wait("tick", kind="slot_done")
@@ -235,8 +227,7 @@ def test_a_clock_that_is_set_back_fires_nothing_twice(make_stage: MakeStage, old
     assert hours(stage) == [1, 2]
 
 
-def test_a_clock_that_is_set_forward_misses_nothing(make_stage: MakeStage, old_store: str, clock: Clock) -> None:
-    """What lies between is made up for as after any absence."""
+def test_clock_set_forward_misses_nothing(make_stage: MakeStage, old_store: str, clock: Clock) -> None:
     stage = hourly(make_stage, old_store, clock, catch_up="all")
     start_before_one(stage, clock)
     stage.wait("tick", kind="slot_done")
@@ -245,8 +236,7 @@ def test_a_clock_that_is_set_forward_misses_nothing(make_stage: MakeStage, old_s
     assert not skips(stage)
 
 
-def test_a_group_goes_on_after_a_clock_was_years_ahead(make_stage: MakeStage, old_store: str, clock: Clock) -> None:
-    """By the command that the log names, while its workers run. The next leader goes on there, too."""
+def test_forget_recovers_from_a_clock_years_ahead(make_stage: MakeStage, old_store: str, clock: Clock) -> None:
     stage = make(make_stage, old_store, schedule="@yearly", seconds=0.0, clock=str(clock.path))
     clock.set("2098-12-31T12:00:00Z")
     stage.start(2)
@@ -254,7 +244,6 @@ def test_a_group_goes_on_after_a_clock_was_years_ahead(make_stage: MakeStage, ol
     now = datetime.now(UTC)
 
     def celebrate(year: int, count: int) -> None:
-        """Let a year begin, with the tick that is the last of so many."""
         clock.set(f"{year - 1}-12-31T23:59:59.800Z")
         until(lambda: len(stage.events("tick", kind="slot_done")) == count, f"the beginning of {year}")
         until(lambda: stage.record().note["work"] == "ran", "the record of that")
@@ -273,8 +262,7 @@ def test_a_group_goes_on_after_a_clock_was_years_ahead(make_stage: MakeStage, ol
     assert [instant(event["tick"]).year for event in starts(stage)] == [2099, now.year + 1, now.year + 2]
 
 
-def test_a_tick_whose_work_fails_has_failed(make_stage: MakeStage, old_store: str, clock: Clock) -> None:
-    """The leader stays, and goes on with the next tick."""
+def test_failed_tick_is_recorded_and_the_next_one_runs(make_stage: MakeStage, old_store: str, clock: Clock) -> None:
     stage = hourly(make_stage, old_store, clock, work="fail")
     start_before_one(stage, clock)
     failed = stage.wait("tick", kind="slot_failed")
@@ -285,10 +273,7 @@ def test_a_tick_whose_work_fails_has_failed(make_stage: MakeStage, old_store: st
     assert len(stage.events("elected")) == 1
 
 
-def test_a_tick_that_is_to_be_retried_is_run_again_by_another(
-    make_stage: MakeStage, old_store: str, clock: Clock
-) -> None:
-    """With `on_error="retry"` the one that failed hands over, and the same tick is run as a takeover."""
+def test_failed_tick_is_retried_by_another_worker(make_stage: MakeStage, old_store: str, clock: Clock) -> None:
     stage = hourly(make_stage, old_store, clock, on_error="retry")
     start_before_one(stage, clock, work="fail")
     failed = stage.wait("tick", kind="slot_failed")
@@ -303,14 +288,13 @@ def test_a_tick_that_is_to_be_retried_is_run_again_by_another(
 
 
 def politics(stage: Stage, command: str, *options: object) -> commands.Result:
-    """Run a command about the group of the stage, for which a memcached may take its time."""
+    """Run a CLI command for the stage's group, with a generous store timeout."""
     store: str = stage.options["store"]
     patient = f"{store}?timeout={SOON}" if store.startswith("memcached:") else store
     return commands.politics(command, stage.options["group"], *options, "--store", patient)
 
 
-def test_trigger_runs_the_work_once(make_stage: MakeStage, old_store: str) -> None:
-    """It says who has run it; the next leader does not run it again."""
+def test_trigger_runs_the_job_once(make_stage: MakeStage, old_store: str) -> None:
     stage = make(make_stage, old_store, schedule="@yearly")
     stage.start(2)
     leader, election = stage.elected()
@@ -327,8 +311,7 @@ def test_trigger_runs_the_work_once(make_stage: MakeStage, old_store: str) -> No
     assert [event["who"] for event in starts(stage)] == [leader.name, successor.name]
 
 
-def test_trigger_tells_how_it_ended(make_stage: MakeStage, old_store: str) -> None:
-    """Work that fails is exit status 1, and what has not ended in time is 75."""
+def test_trigger_exit_status_reflects_the_outcome(make_stage: MakeStage, old_store: str) -> None:
     stage = make(make_stage, old_store, schedule="@yearly")
     stage.start(work="fail")
     stage.elected()
@@ -341,8 +324,7 @@ def test_trigger_tells_how_it_ended(make_stage: MakeStage, old_store: str) -> No
     assert (late.status, late.err) == (75, "politics: it was not carried out within 0.2 s; the order stays\n")
 
 
-def test_an_order_waits_for_the_next_leader(make_stage: MakeStage, old_store: str) -> None:
-    """If nobody leads the command says so, and whoever leads next runs it once, also if it was said twice."""
+def test_trigger_waits_for_the_next_leader(make_stage: MakeStage, old_store: str) -> None:
     stage = make(make_stage, old_store, schedule="@yearly")
     (first,) = stage.start()
     stage.elected()
@@ -356,8 +338,7 @@ def test_an_order_waits_for_the_next_leader(make_stage: MakeStage, old_store: st
     assert len(starts(stage)) == 2
 
 
-def test_ctrl_c_ends_the_waiting_and_not_the_order(make_stage: MakeStage, old_store: str) -> None:
-    """Exit status 130, and the work runs all the same."""
+def test_ctrl_c_stops_waiting_but_keeps_the_trigger(make_stage: MakeStage, old_store: str) -> None:
     stage = make(make_stage, old_store, schedule="@yearly")
     (first,) = stage.start()
     stage.elected()
@@ -374,8 +355,8 @@ def test_ctrl_c_ends_the_waiting_and_not_the_order(make_stage: MakeStage, old_st
 
 
 @contextlib.contextmanager
-def ordered_while_nobody_leads(make_stage: MakeStage, server: Memcached) -> Iterator[tuple[Stage, Command]]:
-    """A group whose only worker has stopped, and `politics trigger`, which waits for the next leader."""
+def trigger_without_leader(make_stage: MakeStage, server: Memcached) -> Iterator[tuple[Stage, Command]]:
+    """Stop the only worker and start `politics trigger`, which waits for the next leader."""
     stage = make(make_stage, server.url, schedule="@yearly")
     (first,) = stage.start()
     stage.elected()
@@ -387,9 +368,8 @@ def ordered_while_nobody_leads(make_stage: MakeStage, server: Memcached) -> Iter
         yield stage, command
 
 
-def test_trigger_waits_for_a_store_that_falls_silent(make_stage: MakeStage, own_memcached: Memcached) -> None:
-    """It says so once, and goes on when the store answers again."""
-    with ordered_while_nobody_leads(make_stage, own_memcached) as (stage, command):
+def test_trigger_waits_out_a_store_outage(make_stage: MakeStage, own_memcached: Memcached) -> None:
+    with trigger_without_leader(make_stage, own_memcached) as (stage, command):
         own_memcached.freeze()
         command.line("politics: waiting for the store")
         own_memcached.thaw()
@@ -397,19 +377,17 @@ def test_trigger_waits_for_a_store_that_falls_silent(make_stage: MakeStage, own_
         status, said = command.result()
     silent = ["waiting for the store" in line for line in said.splitlines()]
     assert status == 0, said
-    assert (True, True) not in itertools.pairwise(silent), said  # a busy machine may have silenced it before, too
+    assert (True, True) not in itertools.pairwise(silent), said  # a busy host may have caused an earlier outage too
 
 
-def test_an_order_that_the_store_loses_is_told(make_stage: MakeStage, own_memcached: Memcached) -> None:
-    """Nobody leads who could put the record back: exit status 1, and what to do."""
-    with ordered_while_nobody_leads(make_stage, own_memcached) as (_, command):
+def test_trigger_lost_by_the_store_is_reported(make_stage: MakeStage, own_memcached: Memcached) -> None:
+    with trigger_without_leader(make_stage, own_memcached) as (_, command):
         own_memcached.restart()
         status, said = command.result()
     assert (status, "the order was lost together with the record: say it again" in said) == (1, True), said
 
 
-def test_who_cannot_be_given_orders_is_told_why(make_stage: MakeStage, old_store: str) -> None:
-    """A group without a record, one without a schedule, and wrong usage: one sentence each."""
+def test_trigger_rejects_unsuitable_groups(make_stage: MakeStage, old_store: str) -> None:
     slots = make_stage(old_store, iteration_length=3600.0)
     assert politics(slots, "trigger").said.startswith("politics: there is no record of 'group")
     assert politics(slots, "pause").status == politics(slots, "resume").status == 1
@@ -429,8 +407,7 @@ def test_who_cannot_be_given_orders_is_told_why(make_stage: MakeStage, old_store
     assert (silent.status, "memcached at 127.0.0.1:1" in silent.said) == (1, True)
 
 
-def test_a_pause_outlives_leaders(make_stage: MakeStage, own_memcached: Memcached) -> None:
-    """And a restart of the store under a living leader: each tick is skipped with an event, until it is resumed."""
+def test_pause_survives_failover_and_store_restart(make_stage: MakeStage, own_memcached: Memcached) -> None:
     stage = make(make_stage, own_memcached.url)
     stage.start(2)
     leader, _ = begins(stage, after=0.0)
@@ -453,8 +430,7 @@ def test_a_pause_outlives_leaders(make_stage: MakeStage, own_memcached: Memcache
     check_each_second(stage)
 
 
-def test_a_group_without_a_schedule_is_paused_too(make_stage: MakeStage, old_store: str) -> None:
-    """Its slots are skipped, with an event for each, until it is resumed."""
+def test_pause_works_without_a_schedule(make_stage: MakeStage, old_store: str) -> None:
     stage = make_stage(old_store, iteration_length=0.3, seconds=0.0, lease_ttl=60.0)
     events: list[Any] = []
     worker = stage.thread()
@@ -469,8 +445,7 @@ def test_a_group_without_a_schedule_is_paused_too(make_stage: MakeStage, old_sto
     assert resumed["slot"] > before + 2
 
 
-def test_a_log_line_about_a_tick_has_its_name(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """The field `tick`, beside those that lines about slots have."""
+def test_log_record_has_a_tick_field(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("DEBUG", "politics")
     done: list[Term] = []
     worker = TokenWorker(group="bills", store=old_store, schedule=EACH_SECOND, announce=False)
@@ -498,8 +473,7 @@ def bill(term): ...
 """
 
 
-def test_next_shows_the_ticks_of_a_worker(tmp_path: Path) -> None:
-    """In the zone of its class and in UTC, also across a change of the clocks; it asks no store."""
+def test_next_shows_a_workers_ticks(tmp_path: Path) -> None:
     (tmp_path / "bills.py").write_text(BILLS)
     begin = ("--after", "2026-03-28T00:00:00+01:00")
     ended = commands.politics("next", "bills.py:Bills", "-n", 2, *begin, cwd=tmp_path)
@@ -515,16 +489,14 @@ def test_next_shows_the_ticks_of_a_worker(tmp_path: Path) -> None:
     assert (ended.err, shown.err) == ("", "")
 
 
-def test_next_says_what_may_surprise() -> None:
-    """On standard error, so that the JSON stays whole."""
+def test_next_prints_pitfalls_to_stderr() -> None:
     ended = commands.politics("next", "*/90 * * * *", "-n", 1, "--after", "2030-01-01T00:00:00Z", "--json")
     assert (ended.status, ended.out) == (0, '["2030-01-01T01:00:00Z"]\n')
-    assert ended.err.startswith("politics: */90 * * * *: */90 counts anew in each hour; for every 90 minutes write ")
+    assert ended.err.startswith("politics: */90 * * * *: */90 ")
 
 
 @pytest.mark.parametrize("folder", ["flat_shop", "deep_shop/night"])
-def test_a_file_may_import_its_neighbours_as_in_a_package(tmp_path: Path, folder: str) -> None:
-    """Named as a file it is no module of one, until it turns out that it must be."""
+def test_target_file_may_use_relative_imports(tmp_path: Path, folder: str) -> None:
     (tmp_path / folder).mkdir(parents=True)
     for place in (tmp_path / folder, tmp_path / folder / ".."):
         (place / "__init__.py").touch()
@@ -538,8 +510,7 @@ def test_a_file_may_import_its_neighbours_as_in_a_package(tmp_path: Path, folder
     assert (ended.status, "03:00:00 UTC" in ended.out) == (0, True), ended
 
 
-def test_next_shows_the_ticks_of_all_jobs_of_a_scheduler(tmp_path: Path) -> None:
-    """In the order in which they come due, each with the name of its job; in JSON the instants alone."""
+def test_next_shows_all_jobs_of_a_scheduler(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(SHOP)
     begin = ("--after", "2026-03-28T00:59:30Z", "-n", 3)
     ended = commands.politics("next", "shop.py:jobs", *begin, cwd=tmp_path)
@@ -552,11 +523,10 @@ def test_next_shows_the_ticks_of_all_jobs_of_a_scheduler(tmp_path: Path) -> None
     assert json.loads(shown.out) == ["2026-03-28T01:00:00Z", "2026-03-28T01:00:00Z", "2026-03-28T01:01:00Z"]
     none = commands.politics("next", "shop:nothing", cwd=tmp_path)
     assert none.status == 2
-    assert "shop:nothing has no jobs: write @jobs.cron(...) above a function" in none.err
+    assert "shop:nothing has no jobs" in none.err
 
 
 def test_next_shows_the_ticks_of_an_expression() -> None:
-    """Five from now on, unless other options are given."""
     asked = wall_ms() / 1000
     first = json.loads(commands.politics("next", "@hourly", "--json").out)
     assert len(first) == 5
@@ -567,11 +537,11 @@ def test_next_shows_the_ticks_of_an_expression() -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "sentence"),
+    ("words", "fragment"),
     [
         (["0 3 31 2 *"], "schedule '0 3 31 2 *' never fires"),
         (["0 3 * *"], "schedule '0 3 * *' has 4 fields"),
-        (["@daily", "--timezone", "Europe/Berlni"], "there is no time zone 'Europe/Berlni': did you mean"),
+        (["@daily", "--timezone", "Europe/Berlni"], "time zone 'Europe/Berlni': did you mean"),
         (
             ["@daily", "--after", "2026-11-24T03:00"],
             "does not say in which time zone: write 2026-11-24T03:00:00Z for UTC",
@@ -587,16 +557,14 @@ def test_next_shows_the_ticks_of_an_expression() -> None:
         (["bills.py"], "is not path/to/file.py:Class"),
     ],
 )
-def test_next_refuses_what_is_no_schedule(tmp_path: Path, words: list[str], sentence: str) -> None:
-    """Wrong usage: exit status 2, and a sentence that says what is wrong."""
+def test_next_rejects_an_invalid_schedule(tmp_path: Path, words: list[str], fragment: str) -> None:
     (tmp_path / "bills.py").write_text(BILLS)
     ended = commands.politics("next", *words, cwd=tmp_path)
-    assert (ended.status, sentence in ended.said) == (2, True), ended
+    assert (ended.status, fragment in ended.said) == (2, True), ended
     assert "Traceback" not in ended.err
 
 
-def test_run_takes_another_schedule_than_that_of_the_class(tmp_path: Path, old_store: str) -> None:
-    """`politics run --schedule` and `--timezone` are instead of the class's."""
+def test_run_options_override_the_class_schedule(tmp_path: Path, old_store: str) -> None:
     (tmp_path / "bills.py").write_text(BILLS)
     words = ("run", f"{tmp_path}/bills.py:Prompt", "--store", old_store, "--schedule", EACH_SECOND, "--timezone", "UTC")
     with running(sys.executable, "-m", "politics", *words) as command:

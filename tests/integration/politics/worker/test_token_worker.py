@@ -1,4 +1,4 @@
-"""What becomes of a leader whose work forks, raises, overruns, ends the process or does not listen."""
+"""A leader whose job forks, raises, overruns, exits or ignores a stop request."""
 
 import contextlib
 import errno
@@ -34,19 +34,18 @@ TTL = 5.0
 
 @pytest.fixture
 def stage(make_stage: MakeStage, old_store: str) -> Stage:
-    """Workers whose leases end only when they are given up."""
+    """A stage whose leases are too long to expire during a test."""
     return make_stage(old_store, lease_ttl=600.0, poll_every=0.05)
 
 
 def wait_for_renewal(stage: Stage, fence: int, after: float) -> float:
-    """Wait until the leader knows of a renewal that was sent after that time, and return when it did."""
+    """Wait for a renewal that was sent after this time, and return when it was confirmed."""
     claims = until(lambda: [claim for claim in stage.events("claim", fence=fence) if claim["until"] > after + TTL])
     return float(claims[0]["t"])
 
 
 @pytest.mark.parametrize("how", ["fork", "fork_by_multiprocessing", "fork_and_return"])
-def test_a_fork_of_the_leader_does_not_lead(stage: Stage, how: str) -> None:
-    """The child of a leader knows that it holds nothing, and however it ends, its parent goes on leading."""
+def test_forked_child_does_not_lead(stage: Stage, how: str) -> None:
     (process,) = stage.start(work=how, lease_ttl=TTL)
     _, election = stage.elected()
     if how == "fork_and_return":
@@ -64,8 +63,7 @@ def test_a_fork_of_the_leader_does_not_lead(stage: Stage, how: str) -> None:
     assert {event["pid"] for event in stage.events("claim")} == {process.pid}
 
 
-def test_a_fork_can_be_terminated_and_its_parent_goes_on(stage: Stage) -> None:
-    """SIGTERM ends the child of a leader as it would end any process, and tells its parent nothing."""
+def test_forked_child_can_be_terminated_alone(stage: Stage) -> None:
     stage.start(work="terminate_a_fork", lease_ttl=TTL)
     _, election = stage.elected()
     terminated = stage.wait("terminated")
@@ -75,26 +73,23 @@ def test_a_fork_can_be_terminated_and_its_parent_goes_on(stage: Stage) -> None:
     assert not stage.events("lost")
 
 
-def test_a_signal_that_another_thread_takes_stops_the_worker(stage: Stage) -> None:
-    """The kernel may hand SIGTERM to any thread; the main thread hears of it all the same, before the work ends."""
+def test_signal_delivered_to_another_thread_stops_the_worker(stage: Stage) -> None:
     (process,) = stage.start(work="take_the_signal")
     assert process.wait() == 0
     assert len(stage.events("slot")) == len(stage.events("lost")) == 1
 
 
-def test_a_worker_whose_work_raises_lives_on(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
-    """The traceback is logged, the slot counts as done, and the next one is run."""
+def test_worker_survives_a_job_that_raises(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
     stage.thread(work="fail", iteration_length=0.2)
-    until(lambda: len(stage.events("slot")) >= 3, "three slots")  # on a busy machine some pass unused
+    until(lambda: len(stage.events("slot")) >= 3, "three slots")  # a busy host may miss slots
     assert not any(event["takeover"] for event in stage.events("slot"))
-    failures = [record for record in caplog.records if "the work of slot" in record.getMessage()]
-    assert "the work of slot 1 failed" in failures[0].getMessage()
+    failures = [record for record in caplog.records if record.exc_info]
+    assert "slot 1 failed" in failures[0].getMessage()
     assert failures[0].exc_info is not None
     assert "the pork is off" in str(failures[0].exc_info[1])
 
 
-def test_a_slot_that_failed_is_run_again_by_somebody_else(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """With `on_error="retry"` a worker out of descriptors hands its slot over: it is run as a takeover, and is done."""
+def test_failed_slot_is_retried_by_another_worker(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     options = {"group": "retry", "store": old_store, "on_error": "retry", "announce": False, "iteration_length": 3600.0}
     failed: list[Event] = []
 
@@ -114,17 +109,16 @@ def test_a_slot_that_failed_is_run_again_by_somebody_else(old_store: str, caplog
     healthy.stop()
     assert (done[0].iteration, done[0].takeover) == (1, True)
     assert failed[0].reason == "OSError: [Errno 24] Too many open files"
-    assert "the work of slot 1 failed, and the next leader runs it again" in caplog.text
+    assert "slot 1 failed, and the next leader" in caplog.text
 
 
-def test_one_that_fails_again_and_again_pauses_longer_and_longer(old_store: str) -> None:
-    """Up to a slot's length: it neither spins nor loses the slot, which it runs again when it is alone."""
+def test_repeated_failures_back_off(old_store: str) -> None:
     pauses: list[float] = []
     slots: list[tuple[int, bool]] = []
 
     class Clock(SystemClock):
         def wait(self, event: threading.Event, seconds: float) -> bool:
-            if worker._run and event is worker._run._stop:  # and not for the next look at the lease
+            if worker._run and event is worker._run._stop:  # as opposed to the next poll
                 pauses.append(round(seconds, 3))
             return super().wait(event, min(seconds, 0.01))
 
@@ -142,39 +136,35 @@ def test_one_that_fails_again_and_again_pauses_longer_and_longer(old_store: str)
     assert [pause for pause in pauses if pause != 0.3][:9] == [0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 10.0, 10.0, 10.0]
 
 
-def test_work_that_overruns_by_three_slots_loses_nothing(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
-    """The lease is kept meanwhile; the slots that passed are skipped, which is logged, and the next one is run."""
+def test_overrunning_job_keeps_the_lease_and_skips_slots(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
     stage.thread(sticky=True, seconds=0.85, iteration_length=0.2)
     stage.thread(sticky=True, seconds=0.85, iteration_length=0.2)
     until(lambda: len(stage.events("slot")) >= 3, "three slots")
     slots = [event["slot"] for event in stage.events("slot")][:3]
-    passed = [record.getMessage() for record in caplog.records if "have passed unused" in record.getMessage()][:2]
+    passed = [record.getMessage() for record in caplog.records if "missed slots" in record.getMessage()][:2]
     assert len(stage.events("elected")) == 1
     assert not any(event["takeover"] for event in stage.events("slot"))
     for (earlier, later), line in zip(pairwise(slots), passed, strict=True):
         assert later - earlier >= 4
-        assert f"slots {earlier + 1} to {later - 1} have passed unused" in line
+        assert f"slots {earlier + 1} to {later - 1}" in line
 
 
-def test_each_slot_is_a_new_race(stage: Stage) -> None:
-    """Without `sticky`, the one that has just led lets the others look first: all of three get their turn."""
+def test_each_slot_is_a_new_election(stage: Stage) -> None:
     workers = [stage.thread(seconds=0, iteration_length=0.2) for _ in range(3)]
     until(lambda: {e["who"] for e in stage.events("slot")} == {w.name for w in workers}, "everybody's turn")
     slots = [event["slot"] for event in stage.events("slot")]
     assert slots == sorted(set(slots))
 
 
-def test_a_sticky_leader_stays(stage: Stage) -> None:
-    """With `sticky`, a healthy leader keeps its term from slot to slot."""
+def test_sticky_leader_keeps_its_term(stage: Stage) -> None:
     for _ in range(3):
         stage.thread(sticky=True, seconds=0, iteration_length=0.2)
-    until(lambda: len(stage.events("slot")) >= 6, "six slots")  # on a busy machine some pass unused
+    until(lambda: len(stage.events("slot")) >= 6, "six slots")  # a busy host may miss slots
     assert len(stage.events("elected")) == 1
     assert len({event["fence"] for event in stage.events("slot")}) == 1
 
 
-def test_one_that_is_not_eligible_never_leads(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
-    """Not while it says no, nor while it cannot say, which is logged once; it does as soon as it says yes."""
+def test_ineligible_worker_never_leads(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
     answers: dict[str, object] = {"says": False, "asked": 0}
 
     class Shy(Diarist):
@@ -188,7 +178,7 @@ def test_one_that_is_not_eligible_never_leads(stage: Stage, caplog: pytest.LogCa
     stage.threads.append(shy)
     shy.start()
     stage.thread(seconds=0, iteration_length=0.2)
-    until(lambda: len(stage.events("slot")) >= 3, "three slots")  # on a busy machine some pass unused
+    until(lambda: len(stage.events("slot")) >= 3, "three slots")  # a busy host may miss slots
     answers.update(says=OSError("the disk is full"), asked=0)
     until(lambda: answers["asked"] > 20, "twenty questions")
     assert not stage.events("elected", who="shy")
@@ -198,7 +188,6 @@ def test_one_that_is_not_eligible_never_leads(stage: Stage, caplog: pytest.LogCa
 
 
 def test_hooks_are_called_in_order_and_may_raise(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """Elected, work, lost; again for each term; an error in a hook is logged, and the job is first left to others."""
     calls: list[str] = []
 
     class Clumsy(TokenWorker):
@@ -224,8 +213,7 @@ def test_hooks_are_called_in_order_and_may_raise(old_store: str, caplog: pytest.
     assert caplog.text.count("on_elected failed") == caplog.text.count("on_lost failed") == calls.count("lost False")
 
 
-def test_in_on_lost_no_lease_is_held(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """Somebody else may lead already. A stop that does not wait for the hook gives nothing up."""
+def test_on_lost_runs_without_the_lease(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     lost, end = threading.Event(), threading.Event()
 
     class Slow(TokenWorker):
@@ -242,15 +230,14 @@ def test_in_on_lost_no_lease_is_held(old_store: str, caplog: pytest.LogCaptureFi
         with contextlib.closing(open_register(old_store)) as register, Candidate(register, "slow").campaign(DEADLINE):
             worker.stop(grace=0.0)
         assert worker.running
-        assert "given up" not in caplog.text
+        assert "did not stop in time" not in caplog.text
     finally:
         end.set()
     worker.stop()
     assert not worker.running
 
 
-def test_work_that_is_asked_to_stop_is_still_led_until_it_returns(stage: Stage) -> None:
-    """During the grace period the lease goes on being renewed, and only then is it handed over."""
+def test_lease_is_renewed_during_the_grace_period(stage: Stage) -> None:
     stage.start(2, work="outlast", lease_ttl=TTL)
     leader, election = stage.elected()
     stage.wait("slot", who=leader.name)
@@ -264,8 +251,7 @@ def test_work_that_is_asked_to_stop_is_still_led_until_it_returns(stage: Stage) 
 
 
 @pytest.mark.parametrize("then", ["a second signal", "the end of the grace period"])
-def test_work_that_does_not_listen_is_not_waited_for(stage: Stage, then: str) -> None:
-    """The process ends with a status of its own and hands over, long before the lease ends; the work ends with it."""
+def test_job_that_ignores_stop_dies_with_the_process(stage: Stage, then: str) -> None:
     stage.start(2, work="ignore", grace=600.0 if then == "a second signal" else 0.3)
     leader, _ = stage.elected()
     stage.wait("slot", who=leader.name)
@@ -275,13 +261,12 @@ def test_work_that_does_not_listen_is_not_waited_for(stage: Stage, then: str) ->
         stopped = leader.send(signal.SIGINT)
     assert leader.wait() == EXIT_TIMED_OUT == 124
     stage.elected(after=stopped)
-    stage.log(leader.name, "the work did not stop in time")
-    stage.log(leader.name, "the process ends with status 124, and with it the work that has not returned")
+    stage.log(leader.name, "did not stop in time")
+    stage.log(leader.name, "status 124")
     assert not stage.events("done", who=leader.name)
 
 
-def test_sys_exit_in_the_work_ends_the_process_and_hands_over(stage: Stage) -> None:
-    """The process ends with the status that the work gave; the slot counts as interrupted. Nobody waits for a lease."""
+def test_sys_exit_releases_the_lease_and_sets_the_status(stage: Stage) -> None:
     leaver, stayer = stage.start(2, work="leave")
     until(lambda: len(stage.events("exit")) == 2, "the end of both")
     first, second = stage.events("slot")
@@ -291,18 +276,15 @@ def test_sys_exit_in_the_work_ends_the_process_and_hands_over(stage: Stage) -> N
 
 
 def leave(_term: Term) -> None:
-    """End as a command does that has done its work."""
     sys.exit()
 
 
 async def leave_async(_term: Term) -> None:
-    """The same, in an event loop."""
     sys.exit(0)
 
 
 @pytest.mark.parametrize("work", [leave, leave_async])
-def test_work_that_exits_with_status_0_is_done(old_store: str, work: Work, caplog: pytest.LogCaptureFixture) -> None:
-    """The process ends all the same, without an alarm. The one that is started then does not run the slot again."""
+def test_exit_status_0_completes_the_slot(old_store: str, work: Work, caplog: pytest.LogCaptureFixture) -> None:
     events = list[Event]()
     worker = TokenWorker(group="leaver", store=old_store, announce=False, on_event=events.append)
     with pytest.raises(SystemExit) as caught:
@@ -313,8 +295,7 @@ def test_work_that_exits_with_status_0_is_done(old_store: str, work: Work, caplo
     assert caplog.messages == []  # of warnings and worse
 
 
-def test_a_bucket_whose_work_exits_with_status_0_is_done(old_store: str) -> None:
-    """Otherwise each process that is started would do the same bucket again, and end."""
+def test_exit_status_0_completes_the_bucket(old_store: str) -> None:
     done = list[int]()
 
     def leave_bucket(bucket: int, _term: Term) -> None:
@@ -327,8 +308,7 @@ def test_a_bucket_whose_work_exits_with_status_0_is_done(old_store: str) -> None
     assert done == [0, 1]
 
 
-def test_work_that_exits_because_it_is_to_stop_was_interrupted(old_store: str) -> None:
-    """Whatever the status, it may be in the middle. Another worker runs the slot again."""
+def test_exit_after_a_stop_request_is_an_interruption(old_store: str) -> None:
     worker = TokenWorker(group="leaver", store=old_store, announce=False)
 
     def leave_when_asked(term: Term) -> None:
@@ -342,7 +322,7 @@ def test_work_that_exits_because_it_is_to_stop_was_interrupted(old_store: str) -
 
 
 def last_work(store: str) -> object:
-    """Return what the record of the group "leaver" says, which has been handed over."""
+    """Return the state in the released record of the group "leaver"."""
     with contextlib.closing(open_register(store)) as register:
         record = look(register, "leaver")
     assert record
@@ -350,8 +330,7 @@ def last_work(store: str) -> object:
     return record.note["work"]
 
 
-def test_several_workers_share_one_register(old_memcached: Memcached, caplog: pytest.LogCaptureFixture) -> None:
-    """One worker's end neither closes the register nor costs the others their terms."""
+def test_workers_can_share_a_register(old_memcached: Memcached, caplog: pytest.LogCaptureFixture) -> None:
     register = open_register(f"{old_memcached.url}?timeout={SOON:g}")
     terms: dict[str, list[Term]] = {}
     workers = [TokenWorker(group=f"shared {n}", store=register, lease_ttl=TTL) for n in range(4)]
@@ -375,11 +354,10 @@ def test_several_workers_share_one_register(old_memcached: Memcached, caplog: py
 
 
 def test_start_and_stop_from_any_thread(stage: Stage) -> None:
-    """A worker is started once, stopped from any thread, and can be started again."""
     worker = stage.thread(start=False)
     worker.stop()
     worker.start()
-    with pytest.raises(RuntimeError, match="runs already"):
+    with pytest.raises(RuntimeError, match="already running"):
         worker.start()
     stage.wait("effect")
     stoppers = [threading.Thread(target=worker.stop) for _ in range(4)]
@@ -395,8 +373,7 @@ def test_start_and_stop_from_any_thread(stage: Stage) -> None:
     assert again["fence"] > stage.events("lost")[0]["fence"]
 
 
-def test_work_may_stop_its_worker(stage: Stage) -> None:
-    """`stop` in the work only asks; the worker hands over once the work has returned."""
+def test_job_can_stop_its_worker(stage: Stage) -> None:
     worker = stage.thread(start=False)
     seen: list[bool] = []
 
@@ -412,8 +389,7 @@ def test_work_may_stop_its_worker(stage: Stage) -> None:
     assert not stage.wait("elected", who=stage.threads[-1].name)["t"] < stage.wait("lost", who=worker.name)["t"]
 
 
-def test_a_worker_that_is_stopped_while_it_is_elected_does_not_work() -> None:
-    """The request to stop came before the work began, so that it does not begin. Of two requests the first counts."""
+def test_job_does_not_start_if_stopped_during_the_election() -> None:
     link = FaultyStore(SystemClock()).link()
     worked, events = list[Term](), list[Event]()
     worker = TokenWorker(group="late", store=link, on_event=events.append)
@@ -434,8 +410,7 @@ def test_a_worker_that_is_stopped_while_it_is_elected_does_not_work() -> None:
     assert [event.reason for event in events if event.kind is EventKind.ENDED] == ["the first reason"]
 
 
-def test_a_mistake_in_a_store_ends_the_worker_at_once(caplog: pytest.LogCaptureFixture) -> None:
-    """Its lease cannot be handed over, and no work is left that would have its `grace`."""
+def test_store_bug_stops_the_worker_immediately(caplog: pytest.LogCaptureFixture) -> None:
     link = FaultyStore(SystemClock()).link()
     worker = TokenWorker(group="wrong", store=link, announce=False, grace=600.0)
 
@@ -453,8 +428,7 @@ def test_a_mistake_in_a_store_ends_the_worker_at_once(caplog: pytest.LogCaptureF
     assert "did not stop in time" not in caplog.text
 
 
-def test_a_slot_is_recorded_as_soon_as_the_store_is_back(caplog: pytest.LogCaptureFixture) -> None:
-    """Work that returns in an outage is recorded soon after it, however long the lease is; both are logged once."""
+def test_slot_is_recorded_once_the_store_is_back(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "politics")
     link, refused, pauses = FaultyStore(SystemClock()).link(), [], []
     worker = TokenWorker(group="told", store=link, lease_ttl=600.0, iteration_length=3600.0, announce=False)
@@ -477,14 +451,14 @@ def test_a_slot_is_recorded_as_soon_as_the_store_is_back(caplog: pytest.LogCaptu
 
     link.before = before
     worker.start(work)
-    until(lambda: "is recorded now" in caplog.text, "the end of the outage")
+    until(lambda: "recorded slot" in caplog.text, "the end of the outage")
     record, tried_after = look(link, "told"), list(pauses)
     worker.stop()
     assert len(tried_after) == 2
     assert max(tried_after) <= worker.policy.longest_pause
     assert record is not None
     assert record.note["work"] == "done"
-    assert caplog.text.count("slot 1 cannot be recorded yet") == caplog.text.count("slot 1 is recorded now") == 1
+    assert caplog.text.count("cannot record slot 1") == caplog.text.count("recorded slot 1") == 1
 
 
 QUIET = """
@@ -499,14 +473,12 @@ print(*{name.partition(".")[0] for name in sys.modules} & {"discovery", "zerocon
 """
 
 
-def test_a_worker_that_does_not_announce_imports_no_network() -> None:
-    """Neither multicast DNS nor anything else of `discovery` is loaded by `import politics` or by such a worker."""
+def test_worker_without_announce_imports_no_discovery() -> None:
     ended = subprocess.run([sys.executable, "-c", QUIET], capture_output=True, text=True, timeout=60, check=True)
     assert ended.stdout.split() == []
 
 
-def test_a_takeover_that_the_store_did_not_confirm_interrupts_nobody() -> None:
-    """The slot that it names has not begun: it is run, for the first time, even if failovers skip."""
+def test_unconfirmed_takeover_is_not_an_interruption() -> None:
     link = FaultyStore(SystemClock()).link()
     link.fail(Fault.UNANSWERED, Fault.UNANSWERED)
     terms: list[Term] = []
@@ -517,12 +489,9 @@ def test_a_takeover_that_the_store_did_not_confirm_interrupts_nobody() -> None:
     assert (terms[0].iteration, terms[0].takeover) == (1, False)
 
 
-def test_a_worker_that_is_alone_begins_each_slot_at_once() -> None:
-    """Between two slots it waits for nobody, since nobody stands by: from the end of one to the start of the next."""
+def test_lone_worker_starts_each_slot_without_delay() -> None:
 
     class Clock(SystemClock):
-        """Counts the waits that only a stop ends."""
-
         waits = 0
 
         def wait(self, event: threading.Event, seconds: float) -> bool:

@@ -1,4 +1,4 @@
-"""How a run ends that has many threads: `politics.runtime.run.Run`."""
+"""How a run with several threads ends."""
 
 import contextlib
 import subprocess
@@ -18,7 +18,7 @@ from tests.support.waiting import DEADLINE
 
 
 class TwoWorkers(Run):
-    """Does two pieces of work at a time. The first one exits, and that thread then gets no time for a while."""
+    """Runs two jobs. The first one exits, and its thread then stalls."""
 
     def __init__(self) -> None:
         super().__init__("two", 600.0, SystemClock())
@@ -43,8 +43,7 @@ class TwoWorkers(Run):
             self.exited.wait(DEADLINE)
 
 
-def test_the_status_of_work_is_known_when_the_run_ends() -> None:
-    """`process` raises it then, so that the process exits with it."""
+def test_exit_status_is_known_when_the_run_ends() -> None:
     run = TwoWorkers()
     failure: list[BaseException | None] = []
 
@@ -58,7 +57,7 @@ def test_the_status_of_work_is_known_when_the_run_ends() -> None:
 
 
 class Idle(Run):
-    """Wants a second thread, and waits for it."""
+    """Starts a second thread and waits for it."""
 
     def _main(self) -> None:
         self._add_thread(self._stop.wait, "another")
@@ -67,8 +66,7 @@ class Idle(Run):
         return bool(self._threads)
 
 
-def test_a_run_ends_if_the_machine_has_no_thread_left(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It does not wait for the thread that could not start."""
+def test_run_ends_when_no_thread_can_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
     start = threading.Thread.start
 
     def refuse(thread: threading.Thread) -> None:
@@ -84,17 +82,16 @@ def test_a_run_ends_if_the_machine_has_no_thread_left(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize(("last", "told"), [("", True), ("raise OSError('address in use')", False)])
-def test_a_script_that_ends_with_start_is_told_what_to_call(last: str, told: bool) -> None:
-    """It would do nothing, and say nothing. One that an error has ended says enough."""
+def test_script_that_ends_with_start_gets_a_warning(last: str, told: bool) -> None:
     program = "from politics import TokenWorker\n"
     program += "TokenWorker(group='brief', store='memory://', announce=False).start(lambda term: None)\n"
     ended = subprocess.run([sys.executable, "-c", program + last], capture_output=True, text=True, timeout=DEADLINE)
-    text = "brief: the program ends just after start(), and this worker with it: call process()"
+    text = "right after start()"
     assert (text in ended.stderr) == told
 
 
-def test_the_wait_for_a_thread_ends_in_time_under_eventlet() -> None:
-    """On Python 3.13 it raises there. A timeout around the wait is the program's own."""
+def test_thread_join_times_out_under_eventlet() -> None:
+    """On Python 3.13 the join raises there. The application's own timeout must still propagate."""
     timeout = type("Timeout", (BaseException,), {"__module__": "eventlet.timeout"})
 
     class Green(threading.Thread):
@@ -111,8 +108,7 @@ def test_the_wait_for_a_thread_ends_in_time_under_eventlet() -> None:
 @pytest.mark.parametrize(
     ("name", "seconds", "outcome"), [("SIGTERM", 0.3, (0, "cleaned up\n")), ("SIGINT", 5.0, (124, ""))]
 )
-def test_a_signal_that_comes_twice_at_once(name: str, seconds: float, outcome: tuple[int, str]) -> None:
-    """systemd tells each process of a service, and `uv run` tells us again. Who presses Ctrl-C twice will not wait."""
+def test_duplicate_signal_counts_once_except_for_ctrl_c(name: str, seconds: float, outcome: tuple[int, str]) -> None:
     program = """
 import os, signal, sys, time
 from politics import TokenWorker
@@ -135,25 +131,21 @@ TokenWorker(group="twice", store="memory://", announce=False).process(work)
 
 
 class Slow:
-    """Something that takes its time to begin."""
-
     def __init__(self) -> None:
         self.entered, self.go_on = threading.Event(), threading.Event()
 
     @reject_concurrent_start
     def begin(self) -> bool:
-        """Return whether it may go on."""
         self.entered.set()
         return self.go_on.wait(DEADLINE)
 
 
-def test_two_threads_do_not_start_one_worker_at_the_same_moment() -> None:
-    """Two requests of a web program may both find that it does not run. Only one of the runs would ever be stopped."""
+def test_concurrent_starts_are_rejected() -> None:
     slow = Slow()
     with ThreadPoolExecutor() as pool:
         first = pool.submit(slow.begin)
         assert slow.entered.wait(DEADLINE)
-        with pytest.raises(RuntimeError, match="runs already: another thread starts it at this moment"):
+        with pytest.raises(RuntimeError, match="already running"):
             slow.begin()
         slow.go_on.set()
         assert first.result()

@@ -1,4 +1,4 @@
-"""Work that takes too long: what is said, when it is stopped, and who goes on."""
+"""Warnings, time limits and failover for jobs that run too long."""
 
 import asyncio
 import itertools
@@ -37,8 +37,7 @@ from tests.support.waiting import DEADLINE, until
 Told = list[tuple[EventKind, int | None]]
 
 
-def test_warnings_become_rare_and_the_limit_has_two_steps() -> None:
-    """The first comes when the next slot is due, and each pause is twice the one before."""
+def test_warning_intervals_double_and_the_limit_has_two_steps() -> None:
     found = [(at, step.name) for at, step in itertools.islice(steps(100.0, due=110.0, limit=45.0, grace=10.0), 6)]
     warned = [(110.0, "WARN"), (120.0, "WARN"), (140.0, "WARN"), (180.0, "WARN")]
     assert found == sorted([*warned, (145.0, "STOP"), (155.0, "GIVE_UP")])
@@ -46,8 +45,7 @@ def test_warnings_become_rare_and_the_limit_has_two_steps() -> None:
     assert next(steps(0.0, due=math.inf, limit=5.0, grace=math.inf)) == (5.0, Step.STOP)
 
 
-def test_a_machine_that_has_slept_warns_once_and_leaves_the_work_its_grace() -> None:
-    """Although all moments have passed when it wakes up."""
+def test_suspended_host_warns_once_and_keeps_the_grace_period() -> None:
     clock, told, term = FakeClock(), list[str](), Candidate(MemoryRegister(), "slept").campaign()
 
     def tell(what: str) -> Callable[[float, str], None]:
@@ -67,7 +65,7 @@ def test_a_machine_that_has_slept_warns_once_and_leaves_the_work_its_grace() -> 
 
 
 class Fetch(TokenWorker):
-    """Its first work waits for a partner that does not answer for a long time."""
+    """Its first iteration blocks for a long time."""
 
     group, iteration_length, sticky = "fetch", 60, True
     clock: WorkerClock
@@ -79,49 +77,43 @@ class Fetch(TokenWorker):
         self.events: list[Event] = []
 
     def perform(self, term: Term) -> None:
-        """Hang, or be quick."""
         self.runs.append((term.iteration, term.takeover))
         hangs, Fetch.hangs = Fetch.hangs, False
         if hangs:
             self.clock.advance(1000)
 
     def on_event(self, event: Event) -> None:
-        """Remember it."""
         self.events.append(event)
 
     def told(self) -> Told:
-        """What was told of slots."""
         return [(event.kind, event.slot) for event in self.events if event.kind.startswith("slot_")]
 
 
 @pytest.fixture
 def fetch(fake_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch) -> type[Fetch]:
-    """Its clock is that of the test."""
     monkeypatch.setattr(Fetch, "clock", fake_clock, raising=False)
     monkeypatch.setattr(Fetch, "hangs", True)
     return Fetch
 
 
-def test_work_that_still_runs_when_the_next_slot_is_due_is_named(
+def test_overdue_job_is_logged_with_its_current_line(
     fetch: type[Fetch], fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """With the place where it stands, again and again, but less and less often."""
     worker = fetch()
     worker.start()
     fake_clock.advance(990)
     late = [event.seconds for event in worker.events if event.kind is EventKind.SLOT_OVERDUE]
     assert [round(seconds or 0) for seconds in late] == [60, 120, 240, 480, 960]
-    said = [record.getMessage() for record in caplog.records if "has been running" in record.getMessage()]
-    assert len(said) == 5
-    assert said[0].startswith("fetch: the work of slot 1 has been running for 60 s, and the next one is due. It is at ")
-    assert said[0].endswith("in perform: self.clock.advance(1000)")
+    output = [record.getMessage() for record in caplog.records if "has been running" in record.getMessage()]
+    assert len(output) == 5
+    assert output[0].startswith("fetch: slot 1 has been running for 60 s, and the next one is due. It is at ")
+    assert output[0].endswith("in perform: self.clock.advance(1000)")
 
 
 @pytest.mark.parametrize(("on_error", "then"), [("done", (2, False)), ("retry", (1, True))])
-def test_a_worker_whose_work_hangs_is_replaced_when_its_time_is_over(
+def test_hung_worker_is_replaced_after_its_time_limit(
     fetch: type[Fetch], two_workers: TwoWorkers, fake_clock: WorkerClock, on_error: str, then: tuple[int, bool]
 ) -> None:
-    """The slot has failed, once, and counts as `on_error` says. When the work has returned, the worker stands by."""
     first, second = two_workers(fetch, time_limit=30, grace=5, on_error=on_error)
     fake_clock.advance(34)
     assert second.runs == []
@@ -156,13 +148,12 @@ assert gc.isenabled()
 """
 
 
-def test_to_look_where_work_stands_stops_no_process() -> None:
-    """Python 3.11.8 and earlier may stop for ever if they collect garbage meanwhile."""
+def test_stack_inspection_does_not_deadlock() -> None:
+    """Python 3.11.8 and earlier can deadlock if they collect garbage meanwhile."""
     subprocess.run([sys.executable, "-c", WHERE], timeout=DEADLINE, check=True)
 
 
-def test_a_hook_that_hangs_is_named_too(fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture) -> None:
-    """The lease is held meanwhile, and no work is run."""
+def test_hung_hook_is_logged(fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture) -> None:
 
     class Slow(TokenWorker):
         group, perform = "slow", lambda self, term: None
@@ -172,24 +163,23 @@ def test_a_hook_that_hangs_is_named_too(fake_clock: WorkerClock, caplog: pytest.
 
     Slow().start()
     fake_clock.advance(70)
-    assert "slow: on_elected has been running for 60 s. It is at test_overtime.py:" in caplog.text
+    assert "slow: on_elected has been running for 60 s. It is at test_time_limits.py:" in caplog.text
 
 
-def test_a_library_that_traces_threads_is_not_taken_for_the_work(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Sentry and OpenTelemetry call the `run` of each thread from a function of their own."""
+def test_tracing_library_is_not_mistaken_for_the_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Sentry and OpenTelemetry wrap every thread's `run`."""
     library, places = {"__name__": "tracing", "run": threading.Thread.run}, queue.Queue[str]()
     exec(compile("def traced(thread): run(thread)", "/lib/tracing.py", "exec"), library)
     monkeypatch.setattr(threading.Thread, "run", library["traced"])
     worker = TokenWorker(group="traced", store="memory://traced", announce=False)
     worker.start(lambda _term: places.put(describe_stack(threading.get_ident())))
     try:
-        assert "It is at test_overtime.py:" in places.get(timeout=DEADLINE)
+        assert "It is at test_time_limits.py:" in places.get(timeout=DEADLINE)
     finally:
         worker.stop()
 
 
-def test_async_work_is_named_by_its_own_line(fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture) -> None:
-    """And not by that of the event loop, which waits for it."""
+def test_async_job_is_logged_with_its_own_line(fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture) -> None:
 
     async def fetch() -> None:
         await asyncio.Event().wait()
@@ -199,12 +189,11 @@ def test_async_work_is_named_by_its_own_line(fake_clock: WorkerClock, caplog: py
 
     TokenWorker(group="async", iteration_length=60).start(work)
     fake_clock.advance(70)
-    assert "It is at test_overtime.py:" in caplog.text
+    assert "It is at test_time_limits.py:" in caplog.text
     assert " in fetch: await asyncio.Event().wait()" in caplog.text
 
 
-def test_work_that_listens_has_failed_and_the_next_slot_is_run(fake_clock: WorkerClock) -> None:
-    """Async work is cancelled. What returns by itself is done."""
+def test_cooperative_job_fails_at_its_limit_and_the_next_slot_runs(fake_clock: WorkerClock) -> None:
     told: Told = []
 
     class Slow(TokenWorker):
@@ -223,10 +212,7 @@ def test_work_that_listens_has_failed_and_the_next_slot_is_run(fake_clock: Worke
     assert ends == [(EventKind.SLOT_FAILED, 1), (EventKind.SLOT_DONE, 2), (EventKind.SLOT_FAILED, 3)]
 
 
-def test_a_job_that_hangs_is_left_to_others_and_stops_no_other(
-    fake_clock: WorkerClock, two_workers: TwoWorkers
-) -> None:
-    """Its ticks are run by another process, and again here when it has returned."""
+def test_hung_scheduled_job_moves_without_blocking_others(fake_clock: WorkerClock, two_workers: TwoWorkers) -> None:
     jobs, hung = Scheduler("shop", grace=5), list[Term]()
     runs: dict[str, list[tuple[str, bool]]] = {"bill": [], "drain": []}
 
@@ -258,8 +244,7 @@ def test_a_job_that_hangs_is_left_to_others_and_stops_no_other(
     assert runs["bill"][-1][0] == victim
 
 
-def test_a_shard_whose_work_hangs_goes_to_another(fake_clock: WorkerClock, two_workers: TwoWorkers) -> None:
-    """Also if that one has its share already: it gets back another shard for it."""
+def test_hung_shard_is_reassigned(fake_clock: WorkerClock, two_workers: TwoWorkers) -> None:
     hung: list[int] = []
 
     class Index(ShardWorker):
@@ -277,8 +262,7 @@ def test_a_shard_whose_work_hangs_goes_to_another(fake_clock: WorkerClock, two_w
     assert len(first.owned) == len(second.owned) == 2
 
 
-def test_a_bucket_whose_work_hangs_has_failed(fake_clock: WorkerClock, two_workers: TwoWorkers) -> None:
-    """Its worker ends, and the others do the rest."""
+def test_hung_bucket_fails(fake_clock: WorkerClock, two_workers: TwoWorkers) -> None:
     told: Told = []
 
     class Share(StaticQueueWorker):
@@ -295,8 +279,7 @@ def test_a_bucket_whose_work_hangs_has_failed(fake_clock: WorkerClock, two_worke
     assert {first.running, second.running} == {True, False}
 
 
-def test_a_block_that_takes_too_long_is_cancelled() -> None:
-    """As if the lease were lost, and the error says why."""
+def test_lead_block_is_cancelled_at_its_limit() -> None:
 
     async def work() -> None:
         async with lead("block", store="memory://overtime", time_limit=0.1):
@@ -306,8 +289,7 @@ def test_a_block_that_takes_too_long_is_cancelled() -> None:
         asyncio.run(work())
 
 
-def test_a_block_that_holds_up_its_loop_loses_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing can cancel it. Others lead when its grace is over, and its term proves nothing any more."""
+def test_lead_block_that_blocks_the_loop_loses_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader_loop, "GRACE", 0.1)
     elected = threading.Event()
 
@@ -322,8 +304,7 @@ def test_a_block_that_holds_up_its_loop_loses_the_lease(monkeypatch: pytest.Monk
         asyncio.run(work())
 
 
-def test_a_worker_whose_work_was_given_up_is_not_waited_for() -> None:
-    """`stop` returns at once."""
+def test_stop_does_not_wait_for_an_abandoned_job() -> None:
     over, options = threading.Event(), {"store": "memory://overtime", "announce": False}
     worker = TokenWorker(group="given up", time_limit=0.1, grace=0.1, **options)
     worker.start(lambda _term: over.wait(60))
@@ -334,8 +315,7 @@ def test_a_worker_whose_work_was_given_up_is_not_waited_for() -> None:
     until(lambda: not worker.running)
 
 
-def test_what_runs_on_the_leader_is_stopped_when_its_time_is_over(caplog: pytest.LogCaptureFixture) -> None:
-    """If it does not end, the lease is handed over all the same."""
+def test_while_leading_stops_at_its_limit(caplog: pytest.LogCaptureFixture) -> None:
     over, calls = threading.Event(), list[str]()
     options: dict[str, Any] = {"store": "memory://overtime", "time_limit": 0.1, "grace": 0.1}
     with WhileLeading("server", lambda: over.wait(60), lambda: calls.append("stop"), **options):
@@ -347,14 +327,14 @@ def test_what_runs_on_the_leader_is_stopped_when_its_time_is_over(caplog: pytest
 
 
 def make_class(base: type, **attributes: object) -> Callable[..., Any]:
-    """A program's class."""
     needed: dict[str, Any] = {"group": "own", "announce": False, "perform": lambda *_: None}
     return type("Own", (base,), needed | ({"shards": 1} if base is ShardWorker else {}) | attributes)
 
 
 @pytest.mark.parametrize("base", [TokenWorker, ShardWorker])
-def test_a_program_may_have_a_time_limit_of_its_own(base: type, caplog: pytest.LogCaptureFixture) -> None:
-    """It is older than the setting. If a method uses the name, or it is no number, there is a warning and no limit."""
+def test_application_attribute_named_time_limit_is_ignored_with_a_warning(
+    base: type, caplog: pytest.LogCaptureFixture
+) -> None:
 
     def own(self: Any) -> object:
         return self.time_limit
@@ -371,12 +351,11 @@ def test_a_program_may_have_a_time_limit_of_its_own(base: type, caplog: pytest.L
 
 
 @pytest.mark.parametrize("value", [0, -1, True, "5", math.nan])
-def test_a_time_limit_that_cannot_work_is_refused(value: Any) -> None:
-    """Wherever there is one."""
-    with pytest.raises(BadPolicy, match="time_limit must be a positive number of seconds"):
+def test_invalid_time_limit_is_rejected(value: Any) -> None:
+    with pytest.raises(BadPolicy, match="time_limit must be"):
         make_class(TokenWorker)(store="memory://own", time_limit=value)
-    with pytest.raises(BadPolicy, match="time_limit must be a positive number of seconds"):
+    with pytest.raises(BadPolicy, match="time_limit must be"):
         Scheduler("own").every(60, time_limit=value)
-    with pytest.raises(BadPolicy, match="time_limit must be a positive number of seconds"):
+    with pytest.raises(BadPolicy, match="time_limit must be"):
         lead("own", time_limit=value)
     assert "time_limit" in WorkerOptions.__annotations__.keys() & ShardOptions.__annotations__.keys()

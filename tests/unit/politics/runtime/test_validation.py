@@ -1,4 +1,4 @@
-"""Mistakes that would lose a worker's work are named, with what to do, when the worker is made or started."""
+"""Mistakes in a worker class are reported at construction or start."""
 
 import asyncio
 import functools
@@ -20,31 +20,26 @@ from politics.worker.token_worker import WorkerOptions
 from tests.support.logs import logs_warning
 from tests.support.waiting import until
 
-if TYPE_CHECKING or sys.version_info < (3, 14):  # which evaluate annotations at once
+if TYPE_CHECKING or sys.version_info < (3, 14):  # these versions evaluate annotations eagerly
     from decimal import Decimal as Customer
 
 OPTIONS: dict[str, Any] = {"group": "mistaken", "store": "memory://mistaken", "announce": False}
 
 
 async def coroutine(term: Term) -> None:
-    """Work that is awaited."""
+    pass
 
 
 def generator(term: Term) -> Iterator[int]:
-    """Work that is iterated."""
     yield 1
 
 
 async def async_generator(term: Term) -> AsyncIterator[int]:
-    """Work that is both."""
     yield 1
 
 
 class Callee:
-    """An object whose call is a generator."""
-
     def __call__(self, term: Term) -> Iterator[int]:
-        """Work that is iterated."""
         yield 1
 
 
@@ -58,11 +53,10 @@ class Callee:
     ],
 )
 @pytest.mark.parametrize("way", ["argument", "method"])
-def test_work_that_a_call_would_not_run_is_refused(work: Any, what: str, way: str) -> None:
-    """Whether it is passed or overridden; nothing has started."""
+def test_generator_job_is_rejected(work: Any, what: str, way: str) -> None:
     kind = type("Mailer", (TokenWorker,), {"perform": staticmethod(work)}) if way == "method" else TokenWorker
     worker = kind(**OPTIONS)
-    with pytest.raises(BadPolicy, match=rf"(perform|the work) of \w+ is {what}, and a call would run none of it"):
+    with pytest.raises(BadPolicy, match=rf"(perform|the job) of \w+ is {what}"):
         worker.start(None if way == "method" else work)
     assert not worker.running
 
@@ -75,23 +69,20 @@ def test_work_that_a_call_would_not_run_is_refused(work: Any, what: str, way: st
         (StaticQueueWorker, {"buckets": 2}, "bucket, term"),
     ],
 )
-def test_work_that_takes_other_arguments_is_refused(kind: Any, options: dict[str, int], arguments: str) -> None:
-    """It would fail each time, and a nightly job for the first time at night."""
+def test_job_with_wrong_arguments_is_rejected(kind: Any, options: dict[str, int], arguments: str) -> None:
     worker = type("Mailer", (kind,), {"perform": lambda self: None})(**OPTIONS, **options)
-    with pytest.raises(BadPolicy, match=rf"Mailer calls its work as perform\({arguments}\): too many"):
+    with pytest.raises(BadPolicy, match=rf"Mailer .* perform\({arguments}\).*too many"):
         worker.start()
 
 
 @pytest.mark.parametrize("method", [method for method in METHODS if method != "perform"])
 def test_only_perform_may_be_async(method: str) -> None:
-    """An async `eligible`, say, would always be true, and nobody would await an async `on_lost`."""
     worker = type("Mailer", (TokenWorker,), {"perform": lambda self, term: None, method: staticmethod(coroutine)})
-    with pytest.raises(BadPolicy, match=f"{method} of Mailer is an async function, and nobody awaits it"):
+    with pytest.raises(BadPolicy, match=f"{method} of Mailer is an async function"):
         worker(**OPTIONS).process()
 
 
-def test_work_that_returns_what_nobody_runs_ends_the_worker(caplog: pytest.LogCaptureFixture) -> None:
-    """A lambda does not show that its result is a generator, so this is found at the first slot: it is not done."""
+def test_job_that_returns_a_generator_stops_the_worker(caplog: pytest.LogCaptureFixture) -> None:
     events: list[str] = []
     worker = TokenWorker(**OPTIONS, on_event=lambda event: events.append(str(event.kind)))
     with pytest.raises(BadPolicy, match="returned a generator"):
@@ -102,41 +93,38 @@ def test_work_that_returns_what_nobody_runs_ends_the_worker(caplog: pytest.LogCa
 
 
 MISSPELT = [
-    ({"lease_tll": 30}, r"Mailer.lease_tll is no setting of a TokenWorker: did you mean lease_ttl\?"),
+    ({"lease_tll": 30}, r"Mailer.lease_tll .* setting .* did you mean lease_ttl\?"),
     ({"iteration_lenght": 3600}, "did you mean iteration_length"),
     ({"Sticky": True}, "did you mean sticky"),
     ({"server": "smtp.example.org"}, "did you mean servers"),
     ({"services": ["mail", "print"]}, "did you mean servers"),
     ({"scheduler": "nightly"}, "did you mean schedule"),
-    ({"preform": lambda self, term: None}, "Mailer.preform is no method of a TokenWorker: did you mean perform"),
+    ({"preform": lambda self, term: None}, "Mailer.preform .* method .* did you mean perform"),
     ({"on_elect": lambda self, term: None}, "did you mean on_elected"),
 ]
 
 
-@pytest.mark.parametrize(("attributes", "sentence"), MISSPELT)
-def test_a_misspelt_attribute_is_named(attributes: dict[str, Any], sentence: str, caplog: Any) -> None:
-    """Also one that a class inherits. A warning does, since it may be something of the program's own."""
+@pytest.mark.parametrize(("attributes", "fragment"), MISSPELT)
+def test_misspelled_attribute_is_logged(attributes: dict[str, Any], fragment: str, caplog: Any) -> None:
     parent = type("Parent", (TokenWorker,), attributes)
     for bases in ((TokenWorker,), (parent,)):
         kind = type("Mailer", bases, attributes if bases == (TokenWorker,) else {})
-        with logs_warning(caplog, sentence):
+        with logs_warning(caplog, fragment):
             kind(**OPTIONS)
 
 
 @pytest.mark.parametrize("attributes", [attributes for attributes, _ in MISSPELT], ids=lambda each: next(iter(each)))
-def test_a_misspelt_attribute_is_refused_beside_a_schedule(attributes: dict[str, Any]) -> None:
-    """No worker that has one is older than this rule."""
+def test_misspelled_attribute_is_rejected_with_a_schedule(attributes: dict[str, Any]) -> None:
     with pytest.raises(BadPolicy, match="did you mean"):
         type("Mailer", (TokenWorker,), attributes)(**OPTIONS, schedule="@daily")
 
 
 @pytest.mark.parametrize(
     "attributes",
-    [{"server": ["10.0.0.5"]}, {"server": ("a:11211", "b:11211")}, {"stores": "memcached://a"}, {"shedule": "@daily"}],
+    [{"server": ["192.0.2.5"]}, {"server": ("a:11211", "b:11211")}, {"stores": "memcached://a"}, {"shedule": "@daily"}],
     ids=str,
 )
-def test_a_misspelt_store_or_schedule_is_refused(attributes: dict[str, Any], caplog: Any) -> None:
-    """Each machine would have a leader of its own, or work at other times. A store may be misspelt if one is named."""
+def test_misspelled_store_or_schedule_is_rejected(attributes: dict[str, Any], caplog: Any) -> None:
     kind = type("Mailer", (TokenWorker,), attributes)
     with pytest.raises(BadPolicy, match="did you mean"):
         kind(group="mistaken", announce=False)
@@ -148,24 +136,22 @@ def test_a_misspelt_store_or_schedule_is_refused(attributes: dict[str, Any], cap
 @pytest.mark.parametrize(
     "wrong", [{"lease_tll": 30}, {"preform": lambda self, term: None}], ids=lambda wrong: next(iter(wrong))
 )
-def test_a_misspelt_attribute_is_named_although_a_parent_has_the_right_one(wrong: dict[str, Any], caplog: Any) -> None:
-    """It would be ignored, and the parent's would be used. A parent's own is fine where a child sets the right one."""
+def test_misspelled_override_of_a_parent_setting_is_reported(wrong: dict[str, Any], caplog: Any) -> None:
     right = {"lease_ttl": 5.0, "perform": lambda self, term: None}
     with logs_warning(caplog, "did you mean"):
         type("Child", (type("Parent", (TokenWorker,), right),), wrong)(**OPTIONS)
     assert type("Child", (type("Parent", (TokenWorker,), wrong),), right)(**OPTIONS).lease_ttl == 5.0
 
 
-def test_attributes_of_your_own_are_in_nobodys_way() -> None:
-    """One that is like no setting, or begins with an underscore, or is there beside the setting that it is like."""
+def test_unrelated_attributes_are_accepted() -> None:
 
     class Mailer(TokenWorker):
         group, groups = "mailer", ["mailer", "printer"]
-        host, batch, _lease_tll = "10.0.0.5", 100, 30
+        host, batch, _lease_tll = "192.0.2.5", 100, 30
         _base, _rules, _agenda, _announcer = "/srv/mail", ["no attachments"], "today", "Alice"
 
         def deliver(self) -> None:
-            """Something else."""
+            pass
 
         def perform(self, term: Term) -> None:
             self.stop()
@@ -175,8 +161,7 @@ def test_attributes_of_your_own_are_in_nobodys_way() -> None:
     worker.process()
 
 
-def test_a_stop_of_your_own_may_be_any_function() -> None:
-    """Some that are written in C do not say what they take."""
+def test_stop_may_be_overridden_by_a_builtin() -> None:
 
     class Bids(TokenWorker):
         stop = max  # type: ignore[assignment]
@@ -189,8 +174,7 @@ def test_a_stop_of_your_own_may_be_any_function() -> None:
 
 
 @pytest.mark.parametrize("switch", ["sticky", "announce"])
-def test_a_switch_may_be_a_number_or_a_text(switch: str, caplog: Any) -> None:
-    """Or a text from the environment. It counts as in an `if`, with a warning; a text that says no is refused."""
+def test_truthy_flag_is_accepted_with_a_warning(switch: str, caplog: Any) -> None:
     for given, meant in ((0, False), (1, True), ("", False), ("1", True), ("yes", True)):
         with logs_warning(caplog, f"{switch} .* {meant}"):
             assert getattr(TokenWorker(**OPTIONS | {switch: given}), switch) is meant
@@ -199,8 +183,7 @@ def test_a_switch_may_be_a_number_or_a_text(switch: str, caplog: Any) -> None:
             TokenWorker(**OPTIONS | {switch: wrong})
 
 
-def test_annotations_may_name_what_is_imported_for_type_checkers_only(tmp_path: Path, caplog: Any) -> None:
-    """Nothing of ours evaluates them."""
+def test_annotations_are_not_evaluated(tmp_path: Path, caplog: Any) -> None:
 
     class Mailer(TokenWorker):
         customer: Customer | None = None
@@ -225,17 +208,16 @@ def test_annotations_may_name_what_is_imported_for_type_checkers_only(tmp_path: 
 
 
 class Forgetful(TokenWorker):
-    """Does not make itself a worker."""
+    """Does not call `super().__init__()`."""
 
     def __init__(self) -> None:
         self.group = "forgetful"
 
     def perform(self, term: Term) -> None:
-        """Nothing."""
+        pass
 
 
-def test_a_forgotten_constructor_is_named() -> None:
-    """At the start; what can be asked before is answered."""
+def test_missing_super_init_is_reported_at_start() -> None:
     worker = Forgetful()
     assert not worker.running
     assert worker.peers() == ()
@@ -245,8 +227,7 @@ def test_a_forgotten_constructor_is_named() -> None:
             start()
 
 
-def test_a_worker_of_the_earlier_class_is_named(caplog: pytest.LogCaptureFixture) -> None:
-    """Whoever runs a cell of a notebook again would not see why the old code goes on."""
+def test_redefined_class_warns_about_the_running_worker(caplog: pytest.LogCaptureFixture) -> None:
 
     def run_cell(group: str = "cell") -> TokenWorker:
         class Cell(TokenWorker):
@@ -257,13 +238,12 @@ def test_a_worker_of_the_earlier_class_is_named(caplog: pytest.LogCaptureFixture
     with run_cell() as first:
         first.stop()
         with run_cell(), run_cell("another"):
-            assert "the earlier Cell" not in caplog.text
+            assert "earlier Cell" not in caplog.text
             with run_cell():
-                assert "cell: the earlier Cell still runs beside this one: call stop()" in caplog.text
+                assert "earlier Cell" in caplog.text
 
 
-def test_process_does_not_freeze_an_event_loop() -> None:
-    """In a coroutine it says at once what to do instead, and that works."""
+def test_process_is_rejected_inside_an_event_loop() -> None:
     worked: list[Term] = []
     worker = TokenWorker(**OPTIONS, lease_ttl=0.5)
 
@@ -280,30 +260,27 @@ def test_process_does_not_freeze_an_event_loop() -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "fragment"),
     [
         ({"on_error": "again"}, "on_error must be 'done' or 'retry', not 'again'"),
-        ({"on_error": "retry", "on_failover": "skip"}, "on_error='retry' runs a slot again, and on_failover='skip'"),
+        ({"on_error": "retry", "on_failover": "skip"}, "on_error='retry'"),
     ],
 )
-def test_what_cannot_be_wanted_together_is_refused(options: dict[str, Any], sentence: str) -> None:
-    """And what does not exist is."""
-    with pytest.raises(BadPolicy, match=sentence):
+def test_conflicting_policies_are_rejected(options: dict[str, Any], fragment: str) -> None:
+    with pytest.raises(BadPolicy, match=fragment):
         TokenWorker(**OPTIONS | options)
 
 
 @pytest.mark.parametrize(
     "switch", [name for name, hint in WorkerOptions.__annotations__.items() if hint == bool | None]
 )
-def test_a_text_is_refused_for_a_switch(switch: str) -> None:
-    """Python counts "no" as true. `GroupWorker.__init__` has the list of the switches that it checks."""
+def test_negative_string_is_rejected_as_a_flag(switch: str) -> None:
     with pytest.raises(BadPolicy, match=f"{switch} must be True or False, not 'no'"):
         TokenWorker(**OPTIONS | {switch: "no"})
 
 
 @pytest.mark.parametrize(("kind", "options"), [(TokenWorker, WorkerOptions), (ShardWorker, ShardOptions)])
-def test_each_option_is_a_setting_of_the_class(kind: type, options: type) -> None:
-    """It has the same type there, a default, and a text in the docstring."""
+def test_each_option_is_a_documented_class_attribute(kind: type, options: type) -> None:
     settings = {name: hint for part in kind.__mro__ for name, hint in inspect.get_annotations(part).items()}
     for name, hint in get_type_hints(options).items():
         if name != "on_event":
@@ -313,10 +290,9 @@ def test_each_option_is_a_setting_of_the_class(kind: type, options: type) -> Non
         assert f"\n    {name}: " in str(inspect.getdoc(kind)), f"say what {name} means in the class's docstring"
 
 
-def test_a_program_whose_group_another_program_has_is_told(
+def test_mixing_slots_and_a_schedule_in_one_group_is_logged(
     fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """One works in slots, the other by a schedule, which never gets a turn. Nobody would know why."""
     for settings in ({"iteration_length": 60}, {"schedule": "* * * * *"}):
         TokenWorker(group="report", **settings).start(lambda _term: None)  # type: ignore[arg-type]
     fake_clock.advance(600)

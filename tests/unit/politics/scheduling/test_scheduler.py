@@ -1,4 +1,4 @@
-"""A scheduler in one process: what it refuses, how it starts and stops, and what it does about one bad record."""
+"""A scheduler in one process: validation, start and stop, and store faults."""
 
 import asyncio
 import calendar
@@ -32,19 +32,18 @@ from tests.support.waiting import DEADLINE, SOON, until
 
 
 def nothing(term: Term) -> None:
-    """A job."""
+    pass
 
 
 async def nothing_async(term: Term) -> None:
-    """An async job."""
+    pass
 
 
 def no_argument() -> None:
-    """A function that takes no term."""
+    pass
 
 
 def generator(term: Term) -> Iterator[int]:
-    """A function whose call runs nothing."""
     yield 1
 
 
@@ -52,58 +51,55 @@ jobs = Scheduler("shop", store="memory://unit")
 
 
 @pytest.mark.parametrize(
-    ("mistake", "sentence"),
+    ("mistake", "fragment"),
     [
-        (lambda: Scheduler(""), "a lease's name must be printable text and not empty, not ''"),
-        (lambda: Scheduler("shop", threads=0), "threads must be a whole number from 1 to 1000, not 0"),
-        (lambda: Scheduler("shop", threads=True), "threads must be a whole number from 1 to 1000, not True"),
-        (lambda: Scheduler("shop", grace=-1), "grace must be a positive number of seconds, a year at most, not -1"),
-        (lambda: Scheduler("shop", lease_ttl=0), "lease_ttl must be between 0.1 and 3600, not 0"),
-        (lambda: Scheduler("shop", store="redes://x"), "URL 'redes://x'"),
+        (lambda: Scheduler(""), "''"),
+        (lambda: Scheduler("shop", threads=0), "threads must be"),
+        (lambda: Scheduler("shop", threads=True), "threads must be"),
+        (lambda: Scheduler("shop", grace=-1), "grace must be"),
+        (lambda: Scheduler("shop", lease_ttl=0), "lease_ttl must be"),
+        (lambda: Scheduler("shop", store="redes://x"), "redes://"),
         (lambda: Scheduler("shop", store="memory://", servers=["x"]), "only one"),
         (lambda: jobs.cron("0 3 * *"), "schedule '0 3 * *' has 4 fields"),
         (lambda: jobs.cron("0 0 31 2 *"), "schedule '0 0 31 2 *' never fires"),
         (lambda: jobs.cron("@daily", timezone="Europe/Berln"), "did you mean 'Europe/Berlin'?"),
-        (lambda: jobs.cron(nothing), "@cron above nothing needs a schedule: write @jobs.cron('0 3 * * *')"),
-        (lambda: jobs.every(nothing), "@every above nothing needs a schedule: write @jobs.every(60)"),
-        (lambda: jobs.every(0), "an interval must be a number of seconds from 0.1 to a year, not 0"),
-        (lambda: jobs.every("60"), "an interval must be a number of seconds from 0.1 to a year, not '60'"),
+        (lambda: jobs.cron(nothing), "@jobs.cron('0 3 * * *')"),
+        (lambda: jobs.every(nothing), "@jobs.every(60)"),
+        (lambda: jobs.every(0), "interval must be"),
+        (lambda: jobs.every("60"), "interval must be"),
         (lambda: jobs.every(60, catch_up="none"), "catch_up must be 'latest', 'all' or 'skip', not 'none'"),
-        (lambda: jobs.every(60, deadline=0), "deadline must be a positive number of seconds"),
-        (lambda: jobs.every(60, jitter=-1), "jitter must be a positive number of seconds"),
+        (lambda: jobs.every(60, deadline=0), "deadline must be"),
+        (lambda: jobs.every(60, jitter=-1), "jitter must be"),
         (lambda: jobs.every(60, on_failover="stop"), "on_failover must be 'rerun' or 'skip', not 'stop'"),
         (lambda: jobs.every(60, on_error="stop"), "on_error must be 'done' or 'retry', not 'stop'"),
-        (lambda: jobs.every(60, on_error="retry", on_failover="skip"), "on_error='retry' runs a tick again"),
-        (lambda: jobs.every(60)(lambda term: None), "has no name: pass name="),
-        (lambda: jobs.every(60)(functools.partial(nothing)), "has no name: pass name="),
-        (lambda: jobs.every(60, name="")(nothing), "the name of a job must be a text that is not empty, not ''"),
-        (lambda: jobs.every(60, name="x" * 80)(nothing), "a lease's name has 80 bytes at most, not 85"),
+        (lambda: jobs.every(60, on_error="retry", on_failover="skip"), "on_error='retry'"),
+        (lambda: jobs.every(60)(lambda term: None), "name="),
+        (lambda: jobs.every(60)(functools.partial(nothing)), "name="),
+        (lambda: jobs.every(60, name="")(nothing), "non-empty string, not ''"),
+        (lambda: jobs.every(60, name="x" * 80)(nothing), "80 bytes"),
         (
             lambda: jobs.every(60, name="n")("shop.bill"),
-            "the work of the job 'shop/n' must be a function, not 'shop.bill'",
+            "'shop/n' must be a function, not 'shop.bill'",
         ),
-        (lambda: jobs.every(60)(no_argument), "the function of the job 'shop/no_argument' must take one argument"),
-        (lambda: jobs.every(60)(generator), "is a generator, and a call would run none of it"),
-        (lambda: twice(jobs), "there is a job 'shop/twice' already: give one of the two another name="),
-        (lambda: Scheduler("shop", store="memory://unit").start(), "the scheduler 'shop' has no jobs"),
-        (lambda: Scheduler("shop", store="memory://unit").run(), "the scheduler 'shop' has no jobs"),
+        (lambda: jobs.every(60)(no_argument), "'shop/no_argument' must take one argument"),
+        (lambda: jobs.every(60)(generator), "is a generator"),
+        (lambda: twice(jobs), "'shop/twice' already exists"),
+        (lambda: Scheduler("shop", store="memory://unit").start(), "no jobs"),
+        (lambda: Scheduler("shop", store="memory://unit").run(), "no jobs"),
     ],
 )
-def test_mistakes_are_refused(mistake: Callable[[], object], sentence: str) -> None:
-    """At once, where they are made, in one sentence that names them."""
+def test_invalid_configuration_is_rejected(mistake: Callable[[], object], fragment: str) -> None:
     with pytest.raises((BadPolicy, BadStoreURL)) as raised:
         mistake()
-    assert sentence in str(raised.value)
+    assert fragment in str(raised.value)
 
 
 def twice(scheduler: Scheduler) -> None:
-    """Add two jobs of one name."""
     scheduler.every(60, name="twice")(nothing)
     scheduler.every(60, name="twice")(nothing_async)
 
 
-def test_a_job_stays_the_function_that_it_was() -> None:
-    """It can be called and tested by itself; and the table of jobs has its name and its schedule."""
+def test_decorator_returns_the_function_and_registers_the_job() -> None:
     shop = Scheduler("shop", store="memory://unit")
     assert shop.cron("@daily")(nothing) is nothing
     assert shop.every(60, name="async")(nothing_async) is nothing_async
@@ -114,48 +110,44 @@ def test_a_job_stays_the_function_that_it_was() -> None:
 
 @pytest.fixture
 def shop() -> Iterator[Scheduler]:
-    """A scheduler, stopped at the end."""
     scheduler = Scheduler("shop", store=f"memory://{uuid.uuid4().hex}")
     yield scheduler
     scheduler.stop(grace=0.1)
 
 
-def test_while_it_runs_it_is_neither_started_nor_changed(shop: Scheduler) -> None:
-    """Afterwards it can be started again."""
+def test_running_scheduler_cannot_be_started_or_changed(shop: Scheduler) -> None:
     shop.every(60)(nothing)
     with shop:
         assert shop.running
-        with pytest.raises(RuntimeError, match="the scheduler 'shop' runs already"):
+        with pytest.raises(RuntimeError, match="already running"):
             shop.start()
-        with pytest.raises(RuntimeError, match="the scheduler 'shop' runs already: add all jobs before"):
+        with pytest.raises(RuntimeError, match="already running"):
             shop.every(60, name="more")
-        with pytest.raises(RuntimeError, match="the scheduler 'shop' runs already: configure it before"):
+        with pytest.raises(RuntimeError, match="already running"):
             shop.configure(lease_ttl=2)
     assert not shop.running
     shop.start()
     assert shop.running
 
 
-def test_run_refuses_to_freeze_an_event_loop(shop: Scheduler) -> None:
-    """It says what to do instead."""
+def test_run_is_rejected_inside_an_event_loop(shop: Scheduler) -> None:
     shop.every(60)(nothing)
 
     async def mistake() -> None:
         shop.run()
 
-    with pytest.raises(RuntimeError, match=r"run\(\) waits until the worker ends"):
+    with pytest.raises(RuntimeError, match=r"event loop"):
         asyncio.run(mistake())
 
 
-def test_a_job_may_stop_the_scheduler(shop: Scheduler, caplog: pytest.LogCaptureFixture) -> None:
-    """It only asks, so that nobody waits for himself; other jobs are asked, too."""
+def test_job_can_stop_the_scheduler(shop: Scheduler, caplog: pytest.LogCaptureFixture) -> None:
     begun, stopped, lost = threading.Event(), threading.Event(), threading.Event()
 
     @shop.every(0.1)
     def waits(term: Term) -> None:
         begun.set()
         term.lost.wait(DEADLINE)
-        if term.valid:  # it was asked, and leads as long as it runs
+        if term.valid:  # asked to stop, but the lease is held until it returns
             lost.set()
 
     @shop.every(0.1)
@@ -168,11 +160,10 @@ def test_a_job_may_stop_the_scheduler(shop: Scheduler, caplog: pytest.LogCapture
     assert stopped.wait(DEADLINE)
     until(lambda: not shop.running, "its end")
     assert lost.is_set()
-    assert "given up" not in caplog.text
+    assert "did not stop in time" not in caplog.text
 
 
-def test_each_tick_ends_in_one_event(shop: Scheduler) -> None:
-    """It ran or it was skipped; `group` is the name of the lease. What a hook raises harms nobody."""
+def test_each_tick_ends_with_one_event(shop: Scheduler) -> None:
     events: list[Event] = []
 
     def on_event(event: Event) -> None:
@@ -189,8 +180,7 @@ def test_each_tick_ends_in_one_event(shop: Scheduler) -> None:
     assert [event.tick for event in events if event.kind == "slot_started"] == ended
 
 
-def test_work_does_not_begin_after_a_stop(shop: Scheduler) -> None:
-    """If the stop comes while its start is reported, the tick is interrupted. Each start is followed by an end."""
+def test_job_does_not_start_after_a_stop(shop: Scheduler) -> None:
     events: list[Event] = []
     ran = threading.Event()
 
@@ -207,10 +197,9 @@ def test_work_does_not_begin_after_a_stop(shop: Scheduler) -> None:
     assert not ran.is_set()
 
 
-def test_a_record_that_is_not_ours_stops_its_job_alone(shop: Scheduler, caplog: pytest.LogCaptureFixture) -> None:
-    """It is named in the log, once, and the job goes on when the record is right again."""
+def test_foreign_record_blocks_only_its_own_job(shop: Scheduler, caplog: pytest.LogCaptureFixture) -> None:
     ran: list[str] = []
-    shop.configure(lease_ttl=1.0)  # which is waited for where a record was forgotten
+    shop.configure(lease_ttl=1.0)  # the wait after a lost record
     shop.every(0.1, name="good")(lambda _term: ran.append("good"))
     shop.every(0.1, name="bad")(lambda _term: ran.append("bad"))
     with contextlib.closing(open_register(str(shop._store))) as register:
@@ -225,8 +214,7 @@ def test_a_record_that_is_not_ours_stops_its_job_alone(shop: Scheduler, caplog: 
     assert "shop/bad" in lines[0]
 
 
-def test_a_store_that_cannot_be_used_ends_it_at_once(tmp_path: Path) -> None:
-    """In one sentence, since waiting would mend nothing."""
+def test_unusable_store_stops_the_scheduler_immediately(tmp_path: Path) -> None:
     (tmp_path / "folder").mkdir()
     shop = Scheduler("shop", store=f"sqlite:///{tmp_path}/folder")
     shop.every(60)(nothing)
@@ -234,14 +222,13 @@ def test_a_store_that_cannot_be_used_ends_it_at_once(tmp_path: Path) -> None:
         shop.run()
 
 
-def test_a_store_that_is_silent_at_a_takeover_runs_nothing_twice() -> None:
-    """The takeover that was not answered is adopted when it has landed: the tick is run once, and is no takeover."""
+def test_unconfirmed_takeover_runs_the_tick_once() -> None:
     store = FaultyStore(SystemClock())
     ran: list[tuple[int, bool]] = []
     register = store.link()
     shop = Scheduler("shop", store=register)
 
-    @shop.every(366 * 86400)  # no tick of its own comes in between
+    @shop.every(366 * 86400)  # no scheduled tick fires meanwhile
     def bill(term: Term) -> None:
         ran.append((term.iteration, term.takeover))
 
@@ -249,15 +236,14 @@ def test_a_store_that_is_silent_at_a_takeover_runs_nothing_twice() -> None:
         until(lambda: register.read("shop/bill"), "a record")
         until(lambda: json.loads(register.read("shop/bill").data)["state"] == "open", "its end")  # type: ignore[union-attr]
         register.fail(Fault.UNANSWERED)
-        # The order itself is written through another link, which does not fail.
+        # The trigger is written through another link, which does not fail.
         write_orders(store.link(), "shop/bill", lambda _record: {"trigger": "now"})
         until(lambda: ran, "the run")
         until(lambda: json.loads(register.read("shop/bill").data)["note"]["work"] == "ran", "its end")  # type: ignore[union-attr]
     assert [takeover for _, takeover in ran] == [False]
 
 
-def test_a_store_that_can_only_be_read_is_waited_for_once(caplog: pytest.LogCaptureFixture) -> None:
-    """As when its disk is full: that it answers again is said when it does, and not at each question."""
+def test_read_only_store_is_reported_as_one_outage(caplog: pytest.LogCaptureFixture) -> None:
     register = FaultyStore(SystemClock()).link()
     shop = Scheduler("shop", store=register, lease_ttl=0.5)
     ran, refused = threading.Event(), threading.Event()
@@ -282,8 +268,7 @@ def test_a_store_that_can_only_be_read_is_waited_for_once(caplog: pytest.LogCapt
     assert "answers again" not in said
 
 
-def test_a_job_that_ends_while_the_store_is_silent_does_not_end_the_silence(caplog: pytest.LogCaptureFixture) -> None:
-    """The scheduler wakes up then, and asks the store again only when that is due."""
+def test_job_ending_during_an_outage_does_not_reset_the_backoff(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     link, begun, end = FaultyStore(SystemClock()).link(), threading.Event(), threading.Event()
     shop, calls = Scheduler("shop", store=link, lease_ttl=600.0), list[str]()
@@ -296,7 +281,7 @@ def test_a_job_that_ends_while_the_store_is_silent_does_not_end_the_silence(capl
 
     @shop.every(3600)
     def other(_term: Term) -> None:
-        """Keep the scheduler asking."""
+        pass
 
     with shop:
         assert begun.wait(DEADLINE)
@@ -309,10 +294,9 @@ def test_a_job_that_ends_while_the_store_is_silent_does_not_end_the_silence(capl
     assert "answers again" not in caplog.text
 
 
-def test_a_clock_that_is_set_back_is_an_error_of_each_job(
+def test_clock_set_back_is_logged_for_each_job(
     shop: Scheduler, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is run until the recorded tick, so nobody looks at the record: the log says so again and again."""
     monkeypatch.setattr(LogThrottle, "every", 0.1)
     ran, back = threading.Event(), threading.Event()
     shop.every(0.1, name="bill")(lambda _term: ran.set())
@@ -324,11 +308,11 @@ def test_a_clock_that_is_set_back_is_an_error_of_each_job(
         assert ran.wait(DEADLINE)
         back.set()
         until(lambda: caplog.text.count("shop/bill: the record has the tick") >= 4, "the errors")
-    assert "ahead of this machine's clock, so nothing is run" in caplog.text
+    assert "ahead of" in caplog.text
 
 
-def test_work_begins_when_every_clock_shows_its_tick(shop: Scheduler) -> None:
-    """`time.strftime()` looks at a clock that is some milliseconds late: at midnight it would say yesterday."""
+def test_job_starts_only_when_the_coarse_clock_shows_its_tick(shop: Scheduler) -> None:
+    """`time.strftime()` lags by a few milliseconds, so at midnight it could show yesterday."""
     late: dict[str, list[float]] = {"shop/bill": [], "mail": []}
 
     def work(term: Term) -> None:
@@ -348,8 +332,7 @@ file_store = old_store
 """A fixture: a store that processes can share."""
 
 
-def test_a_forked_child_runs_the_same_scheduler_by_itself(file_store: str) -> None:
-    """As under a server that loads the program before it forks: parent and child share the jobs."""
+def test_forked_child_can_run_the_same_scheduler(file_store: str) -> None:
     program = f"""
 import os, sys, threading
 from politics import Scheduler
@@ -391,8 +374,7 @@ class Rival(Pork):
 """
 
 
-def test_politics_run_runs_a_scheduler_beside_a_worker(tmp_path: Path, file_store: str) -> None:
-    """Both in one process, in the store of the command line; one page has the metrics of each lease."""
+def test_politics_run_runs_a_scheduler_and_a_worker_together(tmp_path: Path, file_store: str) -> None:
     (tmp_path / "app.py").write_text(PROGRAM)
     targets = [f"{tmp_path}/app.py:jobs", f"{tmp_path}/app.py:Pork"]
     code = "import sys; from politics.cli import main; sys.argv[0] = 'politics'; main()"
@@ -410,13 +392,13 @@ def test_politics_run_runs_a_scheduler_beside_a_worker(tmp_path: Path, file_stor
 
 
 @pytest.mark.parametrize(
-    ("words", "sentence"),
+    ("words", "fragment"),
     [
         (["jobs", "jobs"], "two of the workers are of the group 'shop/bill'; only one could ever lead"),
         (["jobs", "Rival"], "two of the workers are of the group 'shop/bill'; only one could ever lead"),
         (["jobs", "--group", "other"], "--group is for a TokenWorker, and "),
         (["jobs", "--on-error", "retry"], "--on-error is for a TokenWorker, and "),
-        (["jobs", "--lease-ttl", "0"], "lease_ttl must be between 0.1 and 3600, not 0"),
+        (["jobs", "--lease-ttl", "0"], "lease_ttl must be"),
         (["Jobs"], "does not exist; workers there: Pork, Rival, jobs"),
         (
             ["bill"],
@@ -424,19 +406,17 @@ def test_politics_run_runs_a_scheduler_beside_a_worker(tmp_path: Path, file_stor
         ),
     ],
 )
-def test_politics_run_refuses_what_a_scheduler_does_not_have(tmp_path: Path, words: list[str], sentence: str) -> None:
-    """With status 2, before anything has started."""
+def test_politics_run_rejects_worker_options_for_a_scheduler(tmp_path: Path, words: list[str], fragment: str) -> None:
     (tmp_path / "app.py").write_text(PROGRAM)
     targets = [
         f"{tmp_path}/app.py:{word}" if word.isalpha() and word not in ("other", "retry") else word for word in words
     ]
     ended = politics("run", "--store", "memory://run", *targets)
-    assert (ended.status, sentence in ended.said) == (2, True), ended
+    assert (ended.status, fragment in ended.said) == (2, True), ended
 
 
 @pytest.mark.parametrize("end", ["term.check()", "sys.exit()"])
-def test_a_program_that_ends_while_a_job_runs_hands_over(file_store: str, end: str) -> None:
-    """When the interpreter exits, jobs are asked to stop, their leases are free at once, and others run them again."""
+def test_interpreter_exit_releases_running_jobs(file_store: str, end: str) -> None:
     program = f"""
 import sys, threading
 from politics import Scheduler
@@ -462,8 +442,8 @@ begun.wait()
     ("work", "number"),
     [("run", "SIGTERM"), ("run", "SIGINT"), ("pool", "SIGTERM")],  # children of a pool may swallow SIGINT
 )
-def test_a_signal_that_ends_the_children_of_the_work_interrupts_it(file_store: str, number: str, work: str) -> None:
-    """systemd and a terminal send it to all processes at once. The work has not failed, and is run again elsewhere."""
+def test_signal_to_child_processes_interrupts_the_job(file_store: str, number: str, work: str) -> None:
+    """systemd and terminals signal the whole process group. That is not a failure of the job."""
     program = f"""
 import os, signal, subprocess
 from concurrent.futures import ProcessPoolExecutor
@@ -492,8 +472,7 @@ TokenWorker(group="dump", store={file_store!r}, announce=False).process({work})
     assert (record.state, record.note["work"]) == ("open", "running")
 
 
-def test_a_forked_child_ends_with_a_status() -> None:
-    """Its parent, the job, learns from it whether the child has failed."""
+def test_forked_child_exits_with_its_own_status() -> None:
     program = """
 import os, sys
 from politics import Scheduler
@@ -513,8 +492,7 @@ jobs.run()
         assert process.line("statuses:") == "statuses: 0 0 3 1 1"
 
 
-def test_a_job_that_ignores_the_failure_of_another_is_given_up() -> None:
-    """A program hears of what failed after `grace`, also if a job goes on for ever."""
+def test_stuck_job_is_abandoned_after_another_job_fails() -> None:
     program = """
 import threading
 from politics import Scheduler

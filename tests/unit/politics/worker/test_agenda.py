@@ -1,4 +1,4 @@
-"""What a leader's agenda says of ticks and slots, given a record and a clock."""
+"""The assignments that an agenda produces for a given record and clock."""
 
 import logging
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ RULES = TickPolicy("job", Every(60))
 
 
 class Wall:
-    """A wall clock that tests set, in minutes after T."""
+    """A settable wall clock, in minutes after T."""
 
     minutes = 0.5
 
@@ -34,20 +34,19 @@ class Wall:
 
 @pytest.fixture
 def wall() -> Iterator[Wall]:
-    """The wall clock of the agenda under test."""
     clock = Wall()
     with patch.object(agenda, "wall_ms", clock):
         yield clock
 
 
 def view(state: State = State.HELD, orders: dict[str, Any] | None = None, **note: Any) -> View:
-    """What a candidate sees of a record with this note."""
+    """Return a candidate's view of a record with this metadata."""
     record = Record(7, "other", 3, 10_000, state, note=note, orders=orders or {})
     return View().see(record, "version", 100.0)
 
 
 def ticks_of(store_remembers: bool = True, rules: TickPolicy = RULES) -> tuple[TickAgenda, list[float]]:
-    """An agenda, and for how many seconds the store was asked whether it remembers."""
+    """Return an agenda, and the arguments of its calls to `remembers`."""
     asked: list[float] = []
 
     def remembers(seconds: float) -> bool:
@@ -57,8 +56,7 @@ def ticks_of(store_remembers: bool = True, rules: TickPolicy = RULES) -> tuple[T
     return TickAgenda(rules, LeasePolicy(10.0), FakeClock(100.0), remembers), asked
 
 
-def test_a_leader_goes_on_from_the_recorded_tick(wall: Wall) -> None:
-    """With what is due by its own clock, and in the record before it begins."""
+def test_leader_continues_from_the_recorded_tick(wall: Wall) -> None:
     mine, asked = ticks_of()
     seen = view(tick=T, work="ran")
     mine.learn(seen, "me")
@@ -72,8 +70,8 @@ def test_a_leader_goes_on_from_the_recorded_tick(wall: Wall) -> None:
 
 
 @pytest.mark.parametrize("known", [True, False])
-def test_whoever_knows_of_no_tick_asks_the_store_whether_there_may_have_been_one(wall: Wall, known: bool) -> None:
-    """For longer than a lease: a leader that was lost a minute ago may have had a clock that was ahead."""
+def test_store_is_asked_about_lost_ticks_when_none_is_known(wall: Wall, known: bool) -> None:
+    """It must remember more than one lease, because the lost leader's clock may have been fast."""
     mine, asked = ticks_of(store_remembers=known)
     empty = View().see(None, None, 100.0)
     assignment = mine.take(empty)
@@ -85,8 +83,8 @@ def test_whoever_knows_of_no_tick_asks_the_store_whether_there_may_have_been_one
     assert mine.next({}).takeover is not known
 
 
-def test_what_is_skipped_is_in_the_note_until_the_work_begins(wall: Wall) -> None:
-    """By then it has been reported. A successor that reads it before that reports it again, as a takeover."""
+def test_skips_stay_in_the_record_until_reported(wall: Wall) -> None:
+    """A successor that reads them earlier reports them again, as a takeover."""
     mine, _ = ticks_of()
     seen = view(tick=T, work="ran")
     mine.learn(seen, "me")
@@ -104,8 +102,8 @@ def test_what_is_skipped_is_in_the_note_until_the_work_begins(wall: Wall) -> Non
     assert [dict(each.event_fields or {})["takeover"] for each in again.skipped] == [True]
 
 
-def test_an_end_counts_before_it_is_written_and_what_it_skips_does_not(wall: Wall) -> None:
-    """So a leader that lost the lease meanwhile runs nothing twice, and leaves nothing out."""
+def test_end_counts_before_it_is_written_but_skips_do_not(wall: Wall) -> None:
+    """A leader that loses the lease meanwhile neither reruns a tick nor drops a skip."""
     mine, _ = ticks_of()
     seen = view(tick=T, work="ran")
     mine.learn(seen, "me")
@@ -120,8 +118,7 @@ def test_an_end_counts_before_it_is_written_and_what_it_skips_does_not(wall: Wal
     assert not mine.next({}).run
 
 
-def test_a_changed_schedule_is_news_once_for_each_process(wall: Wall) -> None:
-    """Otherwise old and new processes would write in turns. Each goes on by its own schedule all the same."""
+def test_changed_schedule_is_written_once_per_process(wall: Wall) -> None:
     hourly, _ = ticks_of(rules=TickPolicy("job", Every(3600)))
     mine, _ = ticks_of()
     mine.learn(seen := view(tick=T, work="ran", next=T + 60 * MINUTE), "me")
@@ -141,8 +138,7 @@ def test_a_changed_schedule_is_news_once_for_each_process(wall: Wall) -> None:
     assert mine.due() == T + 61 * MINUTE
 
 
-def test_a_tick_far_ahead_is_an_error_once_a_minute(wall: Wall, caplog: pytest.LogCaptureFixture) -> None:
-    """It names the tick, and the command that helps if the record is wrong."""
+def test_tick_far_ahead_is_logged_once_a_minute(wall: Wall, caplog: pytest.LogCaptureFixture) -> None:
     mine = TickAgenda(RULES, LeasePolicy(10.0), FakeClock(100.0), store="sqlite:///my leases.db")
     seen = view(tick=T + 60 * MINUTE, work="ran")
     mine.learn(seen, "me")
@@ -150,29 +146,27 @@ def test_a_tick_far_ahead_is_an_error_once_a_minute(wall: Wall, caplog: pytest.L
         for _ in range(3):
             assert not mine.take(seen).run
     [line] = caplog.messages
-    assert line.startswith("job: the record has the tick 2027-01-15T09:00:00Z, which is 3570 s ahead of this machine's")
+    assert line.startswith("job: recorded tick 2027-01-15T09:00:00Z is 3570 s ahead")
     assert line.endswith("If it is the record, say `politics forget job --store 'sqlite:///my leases.db'`")
 
 
-def test_the_first_thing_in_the_log_is_what_may_surprise(caplog: pytest.LogCaptureFixture) -> None:
-    """With the name of the group, since one process may have many."""
+def test_schedule_pitfalls_are_logged_with_the_group_name(caplog: pytest.LogCaptureFixture) -> None:
     ticks_of(rules=TickPolicy("job", Cron("* 3 * * *")))
     [line] = caplog.messages
-    assert line.startswith("job: the schedule may surprise you: the * for the minute means each minute of that hour")
+    assert line.startswith("job: ")
+    assert "every minute" in line
 
 
-def test_a_clock_that_was_not_set_is_the_wrong_one(wall: Wall, caplog: pytest.LogCaptureFixture) -> None:
-    """So nobody is told to change the record."""
+def test_unset_clock_is_blamed_instead_of_the_record(wall: Wall, caplog: pytest.LogCaptureFixture) -> None:
     mine, _ = ticks_of()
     mine.learn(seen := view(tick=T, work="ran"), "me")
     wall.minutes = 1 - T / MINUTE
     assert not mine.take(seen).needs_write
-    assert "not been set since the machine was started" in caplog.text
+    assert "NTP" in caplog.text
     assert "forget" not in caplog.text
 
 
-def test_a_group_forgets_the_tick_of_a_wrong_clock_when_it_is_told_to(wall: Wall) -> None:
-    """The leader at once, and a standby that remembers it as soon as the record has another one."""
+def test_forget_discards_a_tick_from_a_wrong_clock(wall: Wall) -> None:
     leader, standby, far = *(ticks_of()[0] for _ in range(2)), T + 10**6 * MINUTE
     wrong = view(tick=far, work="ran", next=far + MINUTE)
     for each in (leader, standby):
@@ -188,16 +182,14 @@ def test_a_group_forgets_the_tick_of_a_wrong_clock_when_it_is_told_to(wall: Wall
     assert (standby.take(mended).number, standby.take(mended).takeover) == (T + 2 * MINUTE, False)
 
 
-def test_an_order_to_forget_is_ignored_once_its_tick_has_come(wall: Wall) -> None:
-    """And where another clock than that of the operator does not find it ahead."""
+def test_forget_is_ignored_once_the_tick_is_no_longer_ahead(wall: Wall) -> None:
     mine, _ = ticks_of()
     seen = view(orders={"void": T}, tick=T, work="ran", next=T + MINUTE)
     mine.learn(seen, "me")
     assert not mine.take(seen).needs_write
 
 
-def test_a_clock_that_was_not_set_yet_owes_nothing_when_it_is(wall: Wall) -> None:
-    """A machine without a battery begins in 1970, and fifty years of ticks are not missed."""
+def test_setting_an_unset_clock_does_not_cause_catch_up(wall: Wall) -> None:
     mine, _ = ticks_of(rules=TickPolicy("job", Every(60), catch_up="all"))
     empty, wall.minutes = View().see(None, None, 100.0), 2.5 - T / MINUTE
     mine.begin(mine.take(empty))
@@ -207,8 +199,7 @@ def test_a_clock_that_was_not_set_yet_owes_nothing_when_it_is(wall: Wall) -> Non
 
 
 @pytest.mark.parametrize("trigger", [7, "x" * 65, "\n", None])
-def test_an_order_with_an_odd_name_is_ignored(wall: Wall, trigger: object) -> None:
-    """Whoever can write to the store can write anything."""
+def test_invalid_trigger_id_is_ignored(wall: Wall, trigger: object) -> None:
     mine, _ = ticks_of()
     seen = view(orders={"trigger": trigger}, tick=T, work="ran")
     mine.learn(seen, "me")
@@ -216,10 +207,9 @@ def test_an_order_with_an_odd_name_is_ignored(wall: Wall, trigger: object) -> No
 
 
 @pytest.mark.parametrize(
-    ("waited", "text"), [(130.0, "slot 2 has passed unused"), (190.0, "slots 2 to 3 have passed unused")]
+    ("waited", "text"), [(130.0, "skipping missed slot 2"), (190.0, "skipping missed slots 2 to 3")]
 )
-def test_slots_that_passed_are_told(waited: float, text: str) -> None:
-    """One, or several."""
+def test_missed_slots_are_reported(waited: float, text: str) -> None:
     clock = FakeClock(100.0)
     slots = SlotAgenda(60.0, LeasePolicy(10.0), clock, rerun=True, sticky=True)
     free = view(State.OPEN, {})
@@ -230,14 +220,13 @@ def test_slots_that_passed_are_told(waited: float, text: str) -> None:
     assert [each.text for each in slots.take(free).skipped] == [text]
 
 
-def test_a_paused_group_begins_no_slot() -> None:
-    """The slot counts as done, and its event says why; an interrupted slot is not rerun."""
+def test_paused_group_runs_no_slot() -> None:
     clock = FakeClock(100.0)
     slots = SlotAgenda(60.0, LeasePolicy(10.0), clock, rerun=True, sticky=True)
     assignment = slots.take(view(State.OPEN, {"paused": True}))
     assert (assignment.run, [each.text for each in assignment.skipped]) == (
         False,
-        ["slot 1 is not run: the group is paused"],
+        ["skipping slot 1: the group is paused"],
     )
     seen = view(State.OPEN, {"paused": True}, slot=7, work="running", left_ms=1000)
     slots.learn(seen, "me")

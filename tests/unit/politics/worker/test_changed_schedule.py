@@ -1,4 +1,4 @@
-"""What a new version of a program with another schedule owes, and what it does beside the old one."""
+"""Which ticks run when a deploy changes the schedule."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -15,13 +15,13 @@ Start = Callable[..., list[Daemon]]
 
 @pytest.fixture
 def ran() -> list[datetime]:
-    """The ticks that were run, in order."""
+    """The ticks that ran, in order."""
     return []
 
 
 @pytest.fixture(params=["worker", "scheduler"])
 def start(request: pytest.FixtureRequest, two_workers: TwoWorkers, ran: list[datetime]) -> Start:
-    """What starts a program that works by itself, and one whose processes share its jobs."""
+    """Return a function that starts two workers or two schedulers."""
 
     def perform(term: Term) -> None:
         assert term.tick
@@ -40,20 +40,16 @@ def start(request: pytest.FixtureRequest, two_workers: TwoWorkers, ran: list[dat
 
 
 def day(number: int, hour: int, minute: int = 0, month: int = 1) -> datetime:
-    """A moment of the year 2030, in UTC."""
+    """Return a time in 2030, in UTC."""
     return datetime(2030, month, number, hour, minute, tzinfo=UTC)
 
 
 def stop(workers: list[Daemon]) -> None:
-    """End the old version of the program."""
     for worker in workers:
         worker.stop()
 
 
-def test_a_time_zone_that_is_set_later_sends_no_invoice_twice(
-    start: Start, fake_clock: WorkerClock, ran: list[datetime]
-) -> None:
-    """And the first one in the new zone is made up for, if everything was down at that time."""
+def test_changing_the_time_zone_runs_no_tick_twice(start: Start, fake_clock: WorkerClock, ran: list[datetime]) -> None:
     fake_clock.advance_to(day(1, 4, 59))
     old = start("0 5 1 * *")
     fake_clock.advance(120)
@@ -69,10 +65,9 @@ def test_a_time_zone_that_is_set_later_sends_no_invoice_twice(
     assert ran == [day(1, 5), day(1, 10, month=2)]
 
 
-def test_old_and_new_processes_run_each_tick_of_both_once(
+def test_rolling_deploy_runs_each_tick_of_both_schedules_once(
     start: Start, fake_clock: WorkerClock, ran: list[datetime]
 ) -> None:
-    """While they are deployed one after the other, and after a change back."""
     fake_clock.advance_to(day(1, 0) + timedelta(seconds=55))
     old = start("*/20 * * * * *")
     fake_clock.advance(20)
@@ -91,10 +86,9 @@ def test_old_and_new_processes_run_each_tick_of_both_once(
 
 
 @pytest.mark.parametrize("schedule", ["0 4 * * *", "0 2 * * *", "*/30 * * * *"])
-def test_what_the_old_schedule_missed_is_made_up_for_once(
+def test_tick_missed_by_the_old_schedule_is_caught_up_once(
     start: Start, fake_clock: WorkerClock, ran: list[datetime], schedule: str
 ) -> None:
-    """Everything was stopped, and comes back a minute after the next night's tick, with another schedule."""
     fake_clock.advance_to(day(1, 2, 59))
     old = start("0 3 * * *")
     fake_clock.advance(120)

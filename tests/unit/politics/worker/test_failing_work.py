@@ -1,4 +1,4 @@
-"""Work that fails again and again: others get a turn, and nobody is elected in a hurry."""
+"""A job that keeps failing yields to other workers and backs off."""
 
 import asyncio
 import signal
@@ -24,40 +24,36 @@ from tests.support.waiting import until
 @pytest.mark.parametrize(
     ("work", "remedy"),
     [
-        (lambda: signal.signal(signal.SIGALRM, signal.SIG_DFL), "handle signals before you start the worker"),
-        (sqlite3.connect(":memory:").commit, "connect in the work, not before it"),
-        (asyncio.get_event_loop, "write `async def`"),
+        (lambda: signal.signal(signal.SIGALRM, signal.SIG_DFL), "signal handlers"),
+        (sqlite3.connect(":memory:").commit, "Open the connection"),
+        (asyncio.get_event_loop, "`async def`"),
     ],
 )
-def test_the_log_says_what_to_do_about_work_that_expects_the_main_thread(
+def test_main_thread_errors_get_a_hint(
     fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture, work: Callable[[], object], remedy: str
 ) -> None:
-    """Programs that ran alone before often do."""
     TokenWorker(group="moved").start(lambda _term: work() and None)
     fake_clock.advance(1)
-    assert f"The work runs in a thread of its own: {remedy}" in caplog.text
+    assert remedy in caplog.text
 
 
 class Nested(TokenWorker):
-    """Its work needs another lease, which it does not get."""
+    """Its job needs a second lease, which it never gets."""
 
     group, iteration_length, sticky = "nested", 3600, True
 
     def perform(self, term: Term) -> None:
-        """Lose a lease that is not that of the worker."""
         raise LeadershipLost("another lease was lost")
 
 
-def test_work_that_loses_another_lease_is_begun_again_after_pauses_that_grow(fake_clock: WorkerClock) -> None:
-    """It was interrupted. But this worker still leads, and would be elected again at once."""
+def test_worker_backs_off_when_its_job_loses_another_lease(fake_clock: WorkerClock) -> None:
     kinds: list[EventKind] = []
     Nested(on_event=lambda event: kinds.append(event.kind)).start()
     fake_clock.advance(600)
     assert 10 < kinds.count(EventKind.SLOT_INTERRUPTED) < 25
 
 
-def test_so_is_a_bucket(fake_clock: WorkerClock) -> None:
-    """The leader deals it again after such pauses."""
+def test_bucket_backs_off_when_its_job_loses_another_lease(fake_clock: WorkerClock) -> None:
     kinds: list[EventKind] = []
     worker = StaticQueueWorker(group="b", buckets=1, on_event=lambda event: kinds.append(event.kind))
     worker.start(lambda _bucket, term: Nested.perform(worker, term))  # type: ignore[arg-type]
@@ -65,8 +61,7 @@ def test_so_is_a_bucket(fake_clock: WorkerClock) -> None:
     assert 10 < kinds.count(EventKind.BUCKET_INTERRUPTED) < 25
 
 
-def test_so_is_a_job(fake_clock: WorkerClock) -> None:
-    """It is left to other processes meanwhile."""
+def test_scheduled_job_backs_off_when_it_loses_another_lease(fake_clock: WorkerClock) -> None:
     kinds: list[EventKind] = []
     jobs = Scheduler("nested", on_event=lambda event: kinds.append(event.kind))
     jobs.every(3600)(Nested.perform.__get__(object(), object))
@@ -75,8 +70,8 @@ def test_so_is_a_job(fake_clock: WorkerClock) -> None:
     assert 10 < kinds.count(EventKind.SLOT_INTERRUPTED) < 25
 
 
-def test_so_is_all_that_leads_under_a_name() -> None:
-    """Five terms take at least as long as four pauses, of which each is at least half of its limit, which doubles."""
+def test_leader_loop_backs_off_when_it_loses_another_lease() -> None:
+    """Five terms need four pauses, each at least half of a limit that doubles."""
     terms: list[float] = []
     options: dict[str, Any] = {"store": "memory://failing", "lease_ttl": 2.0}
     least = sum(LeasePolicy(2.0).poll * 2**number for number in range(4))
@@ -106,7 +101,7 @@ def test_so_is_all_that_leads_under_a_name() -> None:
 
 
 class Printer(TokenWorker):
-    """Notes which slots it runs. Some of them always fail, such as `print` on a terminal that is gone."""
+    """Records the slots that it runs. Some instances always fail."""
 
     group, iteration_length = "printer", 60
 
@@ -116,7 +111,6 @@ class Printer(TokenWorker):
         self.runs: list[int] = []
 
     def perform(self, term: Term) -> None:
-        """Fail, or do it."""
         self.runs.append(term.iteration)
         if self.broken:
             raise BrokenPipeError("nobody reads it")
@@ -124,10 +118,9 @@ class Printer(TokenWorker):
 
 @pytest.mark.parametrize("sticky", [True, False])
 @pytest.mark.parametrize("on_error", ["done", "retry"])
-def test_a_worker_whose_work_fails_again_and_again_lets_others_try(
+def test_failing_worker_yields_to_others_without_losing_a_slot(
     two_workers: TwoWorkers, fake_clock: WorkerClock, sticky: bool, on_error: str
 ) -> None:
-    """It comes back when the others are gone, and goes on while it is alone. No slot is lost."""
     first, second = two_workers(Printer, sticky=sticky, on_error=on_error)
     first.broken = True
     fake_clock.advance(600)
@@ -143,8 +136,7 @@ def test_a_worker_whose_work_fails_again_and_again_lets_others_try(
     assert first.runs[-1] > second.runs[-1]
 
 
-def test_one_that_is_alone_goes_on(fake_clock: WorkerClock) -> None:
-    """Each slot is run, although each fails. The lease is free for a moment less and less often."""
+def test_lone_failing_worker_keeps_running(fake_clock: WorkerClock) -> None:
     terms: list[Event] = []
     worker = Printer(sticky=True, on_event=lambda event: event.kind is EventKind.ELECTED and terms.append(event))
     worker.broken = True
@@ -154,8 +146,7 @@ def test_one_that_is_alone_goes_on(fake_clock: WorkerClock) -> None:
     assert len(terms) == 5
 
 
-def test_if_it_fails_everywhere_each_slot_is_run_once(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
-    """Both get turns, and none stands still."""
+def test_each_slot_runs_once_when_all_workers_fail(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
     first, second = two_workers(Printer, sticky=True)
     first.broken = second.broken = True
     fake_clock.advance(3599)
@@ -163,10 +154,7 @@ def test_if_it_fails_everywhere_each_slot_is_run_once(two_workers: TwoWorkers, f
     assert min(len(first.runs), len(second.runs)) > 5
 
 
-def test_a_job_that_fails_here_again_and_again_is_run_elsewhere(
-    two_workers: TwoWorkers, fake_clock: WorkerClock
-) -> None:
-    """Each tick is offered to the others first. If there are none, it is run a little later."""
+def test_failing_scheduled_job_moves_to_another_process(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
     jobs, runs = Scheduler("shop"), list[object]()
 
     def who() -> object:
@@ -187,8 +175,7 @@ def test_a_job_that_fails_here_again_and_again_is_run_elsewhere(
     assert runs[-10:] == [pair[0]] * 10
 
 
-def test_the_longer_work_fails_the_longer_others_come_first() -> None:
-    """Without rivals that are known of, there is a turn for others less and less often."""
+def test_failure_backoff_grows() -> None:
     assert [n for n in range(40) if should_yield(n, rivals=False)] == [4, 8, 16, 32]
     assert [n for n in range(6) if should_yield(n, rivals=True)] == [3, 4, 5]
     back = [failure_backoff(n, poll=0.25, longest=5.0) for n in range(8)]

@@ -1,4 +1,4 @@
-"""Which slot is due, and whose it is: by example, and for whatever may happen."""
+"""The slot rules, with examples and property tests."""
 
 import math
 from dataclasses import replace
@@ -47,8 +47,7 @@ RUNNING, DONE = Slot(7, 100.0), Slot(7, 100.0, done=True)
         (RUNNING, 135.0, False, Turn(Slot(11, 140.0), run=True, skipped=3, given_up=(7,))),
     ],
 )
-def test_the_next_turn(known: Slot | None, now: float, rerun: bool, turn: Turn) -> None:
-    """What a leader does with what it knows, at that time."""
+def test_next_turn(known: Slot | None, now: float, rerun: bool, turn: Turn) -> None:
     assert next_turn(known, LENGTH, now, rerun=rerun) == turn
 
 
@@ -64,10 +63,9 @@ def test_the_next_turn(known: Slot | None, now: float, rerun: bool, turn: Turn) 
         (RUNNING, 100.0, False, Turn(Slot(8, 110.0, done=True), run=False, given_up=(7, 8))),
     ],
 )
-def test_the_next_turn_after_record_and_leader_were_lost_together(
+def test_next_turn_after_losing_the_record_and_the_leader(
     known: Slot | None, now: float, rerun: bool, turn: Turn
 ) -> None:
-    """The slot whose time it is may have been begun, so that it counts as interrupted."""
     assert next_turn(known, LENGTH, now, rerun=rerun, lost=True) == turn
 
 
@@ -85,8 +83,7 @@ def test_the_next_turn_after_record_and_leader_were_lost_together(
         (DONE, Slot(1, 10.0), Slot(1, 10.0)),
     ],
 )
-def test_what_is_known_after_one_more_look(known: Slot | None, seen: Slot | None, merged: Slot | None) -> None:
-    """The leaders' word counts, the earliest end is the best, and nothing done becomes undone."""
+def test_merge(known: Slot | None, seen: Slot | None, merged: Slot | None) -> None:
     assert merge(known, seen) == merged
 
 
@@ -109,8 +106,7 @@ def test_what_is_known_after_one_more_look(known: Slot | None, seen: Slot | None
         {"slot": -1, "work": "done", "left_ms": 10},
     ],
 )
-def test_a_note_that_tells_of_no_slot(note: dict[str, Any]) -> None:
-    """Somebody else's note, or half of one of ours, is no news and no error."""
+def test_metadata_without_a_slot_is_ignored(note: dict[str, Any]) -> None:
     assert read_note(note, 50.0, LENGTH) is None
 
 
@@ -134,10 +130,9 @@ MINE = replace(SEEN, holder="me")
         (DONE, SEEN, (3, 95.0), Slot(8, 110.0)),
     ],
 )
-def test_what_is_learned_from_a_record(
+def test_learn_ignores_our_unconfirmed_takeover(
     known: Slot | None, seen: Record | None, attempt: tuple[int, float] | None, learned: Slot | None
 ) -> None:
-    """Each record tells of its slot, except our own takeover that was not confirmed: nobody has begun that."""
     view = View(attempt=attempt).see(seen, "version", 100.0)
     assert learn(known, view, "me", LENGTH) == learned
 
@@ -155,8 +150,7 @@ def test_what_is_learned_from_a_record(
         (DONE, State.OPEN, 200.0, False),
     ],
 )
-def test_whether_a_slot_may_be_lost(known: Slot | None, state: State | None, now: float, lost: bool) -> None:
-    """It may be where nothing is recorded, if we know of an earlier slot or had to wait out the vacancy."""
+def test_may_be_lost(known: Slot | None, state: State | None, now: float, lost: bool) -> None:
     record = None if state is None else replace(SEEN, state=state)
     view = View().see(record, "version", 100.0)
     assert may_be_lost(known is not None, view, LeasePolicy(10.0, drift=0.01), now) is lost
@@ -165,8 +159,7 @@ def test_whether_a_slot_may_be_lost(known: Slot | None, state: State | None, now
 @pytest.mark.parametrize(
     ("failed", "retry", "done"), [(False, False, True), (False, True, True), (True, False, True), (True, True, False)]
 )
-def test_whether_a_slot_is_done(failed: bool, retry: bool, done: bool) -> None:
-    """Only one that failed and is to be run again is not."""
+def test_is_done(failed: bool, retry: bool, done: bool) -> None:
     assert is_done(failed=failed, retry=retry) is done
 
 
@@ -176,8 +169,7 @@ lengths = st.floats(0.1, 1e5)
 
 
 @given(slots, times, times)
-def test_a_note_is_read_as_it_was_written(slot: Slot, written: float, received: float) -> None:
-    """What is left of the slot is the same on both clocks, to the millisecond."""
+def test_metadata_round_trips_across_clocks(slot: Slot, written: float, received: float) -> None:
     read = read_note(slot.note(written), received, math.inf)
     assert read is not None
     assert (read.number, read.done) == (slot.number, slot.done)
@@ -185,8 +177,7 @@ def test_a_note_is_read_as_it_was_written(slot: Slot, written: float, received: 
 
 
 @given(slots, slots, slots)
-def test_merging_forgets_nothing(a: Slot, b: Slot, c: Slot) -> None:
-    """In whatever order looks at one slot arrive: done stays done, and the earliest end stays."""
+def test_merge_keeps_done_and_the_earliest_end_in_any_order(a: Slot, b: Slot, c: Slot) -> None:
     looks = [Slot(a.number, look.ends, look.done) for look in (a, b, c)]
     known: Slot | None = None
     for look in looks:
@@ -195,10 +186,7 @@ def test_merging_forgets_nothing(a: Slot, b: Slot, c: Slot) -> None:
 
 
 @given(st.none() | slots, lengths, times, st.booleans(), st.booleans())
-def test_no_slot_is_run_twice_but_as_a_takeover(
-    known: Slot | None, length: float, now: float, rerun: bool, lost: bool
-) -> None:
-    """What is run is new, or was interrupted (or may have been) and is run again because that was asked for."""
+def test_slot_reruns_only_as_a_takeover(known: Slot | None, length: float, now: float, rerun: bool, lost: bool) -> None:
     turn = next_turn(known, length, now, rerun=rerun, lost=lost)
     assert turn.takeover or not turn.run or not lost
     if known is None:
@@ -214,8 +202,7 @@ def test_no_slot_is_run_twice_but_as_a_takeover(
 
 
 @given(lengths, times, st.lists(st.tuples(st.floats(0, 5), st.booleans(), st.booleans()), max_size=30))
-def test_the_grid_never_drifts(length: float, start: float, leaders: list[tuple[float, bool, bool]]) -> None:
-    """After any number of leaders, late ones and interrupted ones, every slot ends where the first one's grid says."""
+def test_slot_grid_never_drifts(length: float, start: float, leaders: list[tuple[float, bool, bool]]) -> None:
     first = next_turn(None, length, start, rerun=True).slot
     slot, now = first, start
     for late, done, rerun in leaders:
@@ -224,19 +211,18 @@ def test_the_grid_never_drifts(length: float, start: float, leaders: list[tuple[
         turn = next_turn(known, length, now, rerun=rerun)
         slot = turn.slot
         assert slot.ends == pytest.approx(first.ends + (slot.number - 1) * length, rel=1e-9)
-        # A new slot is the one whose time it is.
+        # A new slot is always the current one.
         if turn.run and not turn.takeover:
             assert slot.ends - length == pytest.approx(now, abs=length * 1.001)
             assert slot.ends >= now - 1e-6 * max(now, 1)
 
 
 def by(holder: str, seq: int = 1) -> Record:
-    """A record of somebody."""
+    """Return a record held by this candidate."""
     return Record(1, holder, seq, 10_000, State.OPEN)
 
 
-def test_a_worker_that_is_alone_gives_way_to_nobody() -> None:
-    """What a dead predecessor left, and what it writes itself, makes no rival; it gives way once in ten slots."""
+def test_lone_worker_yields_once_in_ten_slots() -> None:
     rivals = Rivals("me")
     for record in (by("old"), by("old"), by("me"), by("me", 2)):
         rivals.observe(record)
@@ -246,8 +232,7 @@ def test_a_worker_that_is_alone_gives_way_to_nobody() -> None:
 
 
 @pytest.mark.parametrize("first", [None, by("old"), by("other"), by("me")])
-def test_a_worker_gives_way_to_whom_it_has_seen(first: Record | None) -> None:
-    """Somebody who wrote since our first look stands by, until ten slots in a row were ours."""
+def test_worker_yields_after_seeing_another_writer(first: Record | None) -> None:
     rivals = Rivals("me")
     rivals.observe(first)
     rivals.observe(by("other", 2))
@@ -259,8 +244,7 @@ def test_a_worker_gives_way_to_whom_it_has_seen(first: Record | None) -> None:
     assert rivals.may_exist(has_peers=False)
 
 
-def test_a_worker_gives_way_to_whom_it_hears() -> None:
-    """While other members announce themselves it always gives way."""
+def test_worker_always_yields_when_it_has_peers() -> None:
     rivals = Rivals("me")
     rivals.observe(None)
     assert all(rivals.may_exist(has_peers=True) for _ in range(3 * MAX_SLOTS_WITHOUT_YIELDING))
@@ -275,6 +259,6 @@ def test_a_worker_gives_way_to_whom_it_hears() -> None:
         ("Jürgen fehlt heute", "Jürgen …"),
     ],
 )
-def test_an_error_that_is_cut_says_so(error: str, kept: str) -> None:
-    """Otherwise half of a URL would look like one. The room is in bytes of JSON, in which `ü` and `…` take six."""
+def test_truncated_error_ends_with_an_ellipsis(error: str, kept: str) -> None:
+    """The limit is in bytes of JSON, where `ü` and `…` take six each."""
     assert first_line(error, 20) == first_line(kept, 20) == kept

@@ -1,4 +1,4 @@
-"""Which tick is due, which are skipped and why, and what a note says of it: pure rules."""
+"""The tick rules, with examples and property tests."""
 
 import itertools
 import math
@@ -48,17 +48,16 @@ T = 30_000_000 * MINUTE
 
 
 def skips(turn: TickTurn) -> list[tuple[int, int | None, str]]:
-    """What a turn skips: the last tick in minutes after T, how many, and why."""
+    """Return a turn's skips as (last tick in minutes after T, count, reason)."""
     return [((skip.last - T) // MINUTE, skip.count, skip.reason) for skip in turn.tick.skipped]
 
 
 def at(minutes: float) -> int:
-    """An instant, in minutes after T."""
+    """Return the instant that is this many minutes after T."""
     return T + round(minutes * MINUTE)
 
 
-def test_the_first_election_begins_with_the_next_tick() -> None:
-    """Where nothing is known nothing was missed, and the moment of the election is written down."""
+def test_first_election_starts_with_the_next_tick() -> None:
     turn = next_turn(None, RULES, at(0.5))
     assert (turn.tick, turn.run, turn.needs_write, turn.tick.following) == (Tick(at(0.5), NONE), False, True, at(1))
     later = next_turn(turn.tick, RULES, at(1))
@@ -66,15 +65,13 @@ def test_the_first_election_begins_with_the_next_tick() -> None:
 
 
 def test_nothing_is_written_while_nothing_is_due() -> None:
-    """A leader that waits for its next tick has no news."""
     turn = next_turn(Tick(T, RAN), RULES, at(0.9))
     assert (turn.run, turn.needs_write, turn.tick) == (False, False, Tick(T, RAN))
 
 
 @pytest.mark.parametrize("work", [RAN, FAILED, SKIPPED, NONE])
 @pytest.mark.parametrize("wall", [-3.0, 0.0, 0.99])
-def test_a_clock_that_is_behind_runs_nothing_that_is_recorded(work: str, wall: float) -> None:
-    """The tick after the recorded one is the next, whatever the clock shows."""
+def test_slow_clock_reruns_no_recorded_tick(work: str, wall: float) -> None:
     turn = next_turn(Tick(T, work), RULES, at(wall))
     assert (turn.run, turn.tick.following) == (False, at(1))
 
@@ -83,22 +80,19 @@ def test_a_clock_that_is_behind_runs_nothing_that_is_recorded(work: str, wall: f
     ("catch_up", "run", "skipped"),
     [("latest", 3, [(2, 2, "later")]), ("all", 1, []), ("skip", 3, [(2, 2, "missed")])],
 )
-def test_missed_ticks(catch_up: str, run: int, skipped: list[Any]) -> None:
-    """The latest one is run, or each from the oldest on, or only one that is on time."""
+def test_catch_up_policies(catch_up: str, run: int, skipped: list[Any]) -> None:
     turn = next_turn(Tick(T, RAN), replace(RULES, catch_up=catch_up), at(3.1))
     assert (turn.run, turn.tick.at, skips(turn)) == (True, at(run), skipped)
 
 
-def test_a_tick_that_is_not_on_time_is_skipped_if_nothing_is_made_up_for() -> None:
-    """On time is what can begin within the lease and two seconds, by then the leader has been replaced."""
+def test_catch_up_skip_runs_only_ticks_that_are_on_time() -> None:
     rules = replace(RULES, catch_up="skip")
     assert next_turn(Tick(T, RAN), rules, at(1) + rules.lateness).run
     turn = next_turn(Tick(T, RAN), rules, at(1) + rules.lateness + 1)
     assert (turn.run, turn.tick.work, turn.tick.at, skips(turn)) == (False, SKIPPED, at(1), [(1, 1, "missed")])
 
 
-def test_a_tick_is_not_begun_after_its_deadline() -> None:
-    """Those that are too late are skipped, also where each is made up for."""
+def test_tick_is_skipped_after_its_deadline() -> None:
     rules = replace(RULES, catch_up="all", deadline=90_000)
     turn = next_turn(Tick(T, RAN), rules, at(3.1))
     assert (turn.tick.at, skips(turn)) == (at(2), [(1, 1, "deadline")])
@@ -106,8 +100,7 @@ def test_a_tick_is_not_begun_after_its_deadline() -> None:
     assert (turn.tick.at, skips(turn)) == (at(4), [(2, 2, "deadline"), (3, 1, "later")])
 
 
-def test_of_very_many_missed_ticks_the_last_hundred_are_made_up_for() -> None:
-    """The older ones are skipped together, and counted if there are not too many of them."""
+def test_catch_up_is_limited_to_the_last_hundred_ticks() -> None:
     rules = replace(RULES, catch_up="all")
     turn = next_turn(Tick(T, RAN), rules, at(150))
     assert (turn.tick.at, skips(turn)) == (at(51), [(50, 50, "many")])
@@ -117,24 +110,21 @@ def test_of_very_many_missed_ticks_the_last_hundred_are_made_up_for() -> None:
     assert (turn.tick.at, skips(turn)) == (at(1_000_000), [(999_900, None, "later"), (999_999, 99, "later")])
 
 
-def test_a_tick_that_was_left_running_is_run_again_unless_paused() -> None:
-    """As a takeover, and before those that came due since."""
+def test_interrupted_tick_is_rerun_unless_paused() -> None:
     turn = next_turn(Tick(T), RULES, at(5))
     assert (turn.tick, turn.run, turn.takeover) == (Tick(T), True, True)
     turn = next_turn(Tick(T), RULES, at(0), paused=True)
     assert (turn.run, skips(turn)) == (False, [(0, 1, "interrupted")])
 
 
-def test_a_tick_that_was_left_running_is_given_up_if_nothing_may_run_twice() -> None:
-    """It counts as skipped, and the next one is run."""
+def test_interrupted_tick_is_skipped_without_rerun() -> None:
     turn = next_turn(Tick(T), replace(RULES, rerun=False), at(1))
     assert (turn.tick.at, turn.run, turn.takeover, skips(turn)) == (at(1), True, False, [(0, 1, "interrupted")])
     turn = next_turn(Tick(T), replace(RULES, rerun=False), at(0))
     assert (turn.tick.at, turn.tick.work, turn.run, turn.needs_write) == (T, ticks.INTERRUPTED, False, True)
 
 
-def test_after_the_loss_of_a_leader_with_its_record_ticks_are_takeovers_for_a_minute() -> None:
-    """Its clock may have been ahead by that much, so it may have begun them."""
+def test_ticks_are_takeovers_for_a_minute_after_a_lost_record() -> None:
     turn = next_turn(Tick(T, RAN), RULES, at(2), lost=True)
     assert (turn.tick.at, turn.takeover, turn.tick.doubt) == (at(2), True, at(2) + DOUBT_MS)
     known = replace(turn.tick, work=RAN)
@@ -143,8 +133,7 @@ def test_after_the_loss_of_a_leader_with_its_record_ticks_are_takeovers_for_a_mi
     assert next_turn(None, RULES, at(0.5), lost=True).tick == Tick(at(0.5), NONE, doubt=at(0.5) + DOUBT_MS)
 
 
-def test_what_a_lost_leader_may_have_begun_is_not_run_if_nothing_may_run_twice() -> None:
-    """It is skipped, until the minute is over."""
+def test_doubtful_ticks_are_skipped_without_rerun() -> None:
     rules = replace(RULES, rerun=False, catch_up="all")
     turn = next_turn(Tick(T, RAN), rules, at(2), lost=True)
     assert (turn.run, skips(turn)) == (False, [(2, 2, "doubt")])
@@ -152,14 +141,12 @@ def test_what_a_lost_leader_may_have_begun_is_not_run_if_nothing_may_run_twice()
     assert (turn.tick.at, turn.run, turn.takeover) == (at(4), True, False)
 
 
-def test_a_pause_skips_what_is_due() -> None:
-    """Ticks of a paused group are not made up for later."""
+def test_pause_skips_due_ticks() -> None:
     turn = next_turn(Tick(T, RAN), replace(RULES, catch_up="all"), at(2), paused=True)
     assert (turn.run, turn.tick.at, turn.tick.work, skips(turn)) == (False, at(2), SKIPPED, [(2, 2, "paused")])
 
 
-def test_an_order_runs_once_at_once_after_what_is_due() -> None:
-    """It has a name of its own, and is written down with its tick; also where no tick is known, and while paused."""
+def test_trigger_runs_once_after_the_due_ticks() -> None:
     turn = next_turn(Tick(T, RAN), RULES, at(1), trigger="a")
     assert (turn.tick.at, turn.tick.trigger) == (at(1), "")
     turn = next_turn(Tick(at(1), RAN), RULES, at(1.5), trigger="a", paused=True)
@@ -168,15 +155,13 @@ def test_an_order_runs_once_at_once_after_what_is_due() -> None:
     assert next_turn(replace(turn.tick, work=RAN), RULES, at(1.6), trigger="b").run
 
 
-def test_an_order_from_before_a_group_worked_by_slots_is_not_carried_out_again() -> None:
-    """Slots leave the order in the record and say nothing of it; a new order is carried out."""
+def test_stale_trigger_is_not_run_again_after_switching_from_slots() -> None:
     turn = next_turn(None, RULES, at(1.5), trigger="a")
     assert (turn.run, turn.tick) == (False, Tick(at(1.5), ticks.NONE, trigger="a"))
     assert next_turn(turn.tick, RULES, at(1.6), trigger="b").run
 
 
-def test_a_run_that_was_ordered_takes_no_tick_away() -> None:
-    """It is named before the next tick, which may wait for its jitter or be a millisecond away."""
+def test_triggered_run_displaces_no_tick() -> None:
     rules = replace(RULES, jitter=50_000)
     wall = next(wall for wall in itertools.count(at(1)) if rules.due(at(1)) > wall)
     turn = next_turn(Tick(T, RAN), rules, wall, trigger="a")
@@ -185,8 +170,7 @@ def test_a_run_that_was_ordered_takes_no_tick_away() -> None:
     assert next_turn(Tick(T, RAN), TickPolicy("job", Every(2.5)), T + 2499, trigger="a").tick.at == T + 2499
 
 
-def test_the_name_of_a_run_that_was_ordered_is_no_whole_second() -> None:
-    """So it is that of no tick of a cron expression."""
+def test_triggered_run_is_never_on_a_whole_second() -> None:
     turn = next_turn(Tick(T, RAN), RULES, at(0.5) - 1, trigger="a")
     assert turn.tick.at == at(0.5) + 1
     turn = next_turn(Tick(1_000_000 * 501, RAN), TickPolicy("job", Every(0.501)), 1_000_000 * 501 + 498, trigger="a")
@@ -194,22 +178,19 @@ def test_the_name_of_a_run_that_was_ordered_is_no_whole_second() -> None:
     assert turn.tick.at < 1_000_001 * 501
 
 
-def test_ticks_that_come_due_while_one_runs_are_skipped() -> None:
-    """They are not missed, and not made up for; the note says up to where."""
+def test_ticks_that_fire_during_a_run_are_skipped() -> None:
     turn = ended(Tick(T), RAN, replace(RULES, catch_up="all"), at(0), at(2.5))
     assert (turn.tick.at, turn.tick.work, turn.tick.through) == (T, RAN, at(2))
     assert (turn.tick.following, skips(turn)) == (at(3), [(2, 2, "overrun")])
     assert next_turn(turn.tick, replace(RULES, catch_up="all"), at(3)).tick == Tick(at(3), skipped=turn.tick.skipped)
 
 
-def test_ticks_that_were_due_before_the_work_began_are_left() -> None:
-    """What is made up for one by one is not lost because it takes its time."""
+def test_ticks_due_before_a_run_stay_due() -> None:
     turn = ended(Tick(T), RAN, RULES, at(1.5), at(2.5))
     assert (turn.tick, skips(turn)) == (Tick(T, RAN), [])
 
 
-def test_what_is_skipped_is_in_the_note_until_it_is_reported() -> None:
-    """Whoever reads it then reports it again, since nobody knows whether it was."""
+def test_skips_stay_in_the_metadata_until_reported() -> None:
     turn = next_turn(Tick(T, RAN), RULES, at(3))
     assert "skipped" not in turn.note(reported=True)
     seen = read_note(turn.note(reported=False))
@@ -219,8 +200,7 @@ def test_what_is_skipped_is_in_the_note_until_it_is_reported() -> None:
     assert ended(seen, RAN, RULES, at(3), at(3)).tick.skipped == ()
 
 
-def test_of_too_many_skips_the_first_are_made_one() -> None:
-    """However many leaders are lost one after the other, the note stays small and counts all of them."""
+def test_excess_skip_entries_are_merged() -> None:
     tick = Tick(T, RAN)
     for _ in range(3 * MAX_SKIP_ENTRIES):
         tick = replace(next_turn(tick, RULES, tick.at + 2 * MINUTE).tick, work=RAN)
@@ -231,16 +211,14 @@ def test_of_too_many_skips_the_first_are_made_one() -> None:
 
 
 @pytest.mark.parametrize(("minutes", "found"), [(-3.0, 0), (0, 0), (1, 0), (1.001, 60_060), (60, 60 * MINUTE)])
-def test_a_tick_that_is_too_far_ahead_is_noticed(minutes: float, found: int) -> None:
-    """Two clocks of a group may be a minute apart, and no more. Whichever is wrong, nothing is run twice."""
+def test_tick_beyond_the_clock_skew_is_detected(minutes: float, found: int) -> None:
     known = Tick(at(minutes), RAN)
     assert tick_lead_ms(known, T) == found
     assert tick_lead_ms(None, T) == 0
     assert next_turn(known, RULES, T).run is (minutes < 0)
 
 
-def test_jitter_is_the_same_for_all_and_different_for_each() -> None:
-    """It follows from the names of group and tick, and is below what was asked for."""
+def test_jitter_is_deterministic_and_bounded() -> None:
     mine, other = (replace(RULES, group=group, jitter=10_000) for group in ("a", "b"))
     late = [mine.due(at(n)) - at(n) for n in range(1000)]
     assert late == [mine.due(at(n)) - at(n) for n in range(1000)]
@@ -251,8 +229,7 @@ def test_jitter_is_the_same_for_all_and_different_for_each() -> None:
     assert tick.note()["due"] == mine.due(at(1)), "others can tell when it is late"
 
 
-def test_how_long_a_leader_may_rest() -> None:
-    """Until the next tick is due, its jitter included; for ever if there is none."""
+def test_wait_until_the_next_tick() -> None:
     assert wait(Tick(T, RAN, through=at(2)), RULES, at(2.5)) == MINUTE // 2
     assert wait(Tick(T, RAN), RULES, at(5)) == 0
     jitter = replace(RULES, jitter=9000)
@@ -266,19 +243,18 @@ NIGHT = 20_000 * 24 * 60 * MINUTE + 3 * 60 * MINUTE
 
 
 def by(rules: TickPolicy, tick: Tick) -> Tick:
-    """What others read of a tick that a worker with these rules has written."""
+    """Return the tick as others read it after a worker with these rules wrote it."""
     found = read_note(rules.follow(tick).note())
     assert found
     return found
 
 
 def hours(instant: int | None) -> float:
-    """An instant, in hours after that night began."""
+    """Return the instant that is this many hours into the test's night."""
     return ((instant or 0) - NIGHT) / (60 * MINUTE) + 3
 
 
-def test_a_changed_schedule_owes_nothing_that_the_old_one_did_not() -> None:
-    """Its first tick is the next one, by a record that older versions read in the same way."""
+def test_changed_schedule_does_not_catch_up_its_own_past_ticks() -> None:
     monthly, zoned = (TickPolicy("job", Cron("0 5 1 * *", zone)) for zone in ("UTC", "America/New_York"))
     ran, wall = by(monthly, Tick(NIGHT, RAN)), NIGHT + 20 * 24 * 60 * MINUTE
     turn = next_turn(ran, zoned, wall)
@@ -293,7 +269,7 @@ def test_a_changed_schedule_owes_nothing_that_the_old_one_did_not() -> None:
     [
         ("0 4 * * *", 10, None),  # the old one ran at three
         ("0 4 * * *", 27.5, 27),
-        ("0 4 * * *", 34, 28),  # one run for a night that was missed, whatever they call it
+        ("0 4 * * *", 34, 28),  # a missed night gets one run, under either schedule
         ("0 2 * * *", 27.5, 27),  # without the old tick this night would have none
         ("0 3 * * *", 34, 27),
         ("* * * * *", 26.9, None),
@@ -302,30 +278,26 @@ def test_a_changed_schedule_owes_nothing_that_the_old_one_did_not() -> None:
         ("0 3 1 * *", 27, 27),
     ],
 )
-def test_what_was_missed_by_the_old_schedule_is_made_up_for(expression: str, clock: float, run: float | None) -> None:
-    """Everything was down from this night on, and comes back with another schedule in the next one."""
+def test_tick_missed_by_the_old_schedule_is_caught_up(expression: str, clock: float, run: float | None) -> None:
     wall = NIGHT + round((clock - 3) * 60 * MINUTE)
     turn = next_turn(by(DAILY, Tick(NIGHT, RAN)), replace(DAILY, schedule=Cron(expression)), wall)
     assert (hours(turn.tick.at) if turn.run else None) == run
 
 
-def test_a_changed_schedule_counts_from_when_the_old_one_was_seen_last() -> None:
-    """So a store that does not answer while the new one has its first tick loses nothing."""
+def test_changed_schedule_applies_from_when_the_old_one_was_last_seen() -> None:
     ran, new = by(DAILY, Tick(NIGHT, RAN)), replace(DAILY, schedule=Cron("0 4 * * *"))
     turn = next_turn(ran, new, NIGHT + 90 * MINUTE, since=NIGHT + 30 * MINUTE)
     assert (turn.run, hours(turn.tick.at)) == (True, 4)
 
 
-def test_a_clock_that_is_behind_changes_nothing_about_a_changed_schedule() -> None:
-    """A machine may begin in 1970. When its clock is right, the new schedule owes nothing."""
+def test_slow_clock_does_not_affect_a_changed_schedule() -> None:
     new = replace(DAILY, schedule=Cron("0 4 * * *"))
     turn = next_turn(by(DAILY, Tick(NIGHT, RAN)), new, 7)
     assert (turn.run, hours(turn.tick.following)) == (False, 27)
     assert not next_turn(turn.tick, new, NIGHT + 600 * MINUTE).run
 
 
-def test_a_tick_that_the_old_schedule_left_running_is_run_again_and_the_one_behind_it_too() -> None:
-    """The new schedule has neither."""
+def test_interrupted_and_overdue_ticks_of_the_old_schedule_still_run() -> None:
     new = replace(DAILY, schedule=Cron("0 9 * * *"))
     wall = NIGHT + 25 * 60 * MINUTE
     turn = next_turn(by(DAILY, Tick(NIGHT)), new, wall)
@@ -341,10 +313,9 @@ def test_a_tick_that_the_old_schedule_left_running_is_run_again_and_the_one_behi
     st.tuples(st.integers(1, 7), st.integers(1, 7)),
     st.lists(st.tuples(st.booleans(), st.integers(0, 25), st.integers(0, 25)), min_size=1, max_size=20),
 )
-def test_while_two_schedules_are_in_use_no_tick_of_both_is_lost_or_run_twice(
+def test_tick_in_both_schedules_runs_exactly_once(
     catch_up: str, minutes: tuple[int, int], leaders: list[tuple[bool, int, int]]
 ) -> None:
-    """Leaders with one and the other follow each other. Each stays for a while, after a while in which nobody led."""
     every = [TickPolicy("job", Every(60 * each), catch_up) for each in minutes]
     step = math.lcm(*minutes) * MINUTE
     known, wall, run, skipped = by(every[0], Tick(T, RAN)), T, [T], set[int]()
@@ -382,8 +353,7 @@ NOTES = st.fixed_dictionaries(
 
 @given(NOTES)
 @example({"tick": 7, "work": RAN, "through": 7, "doubt": 3})
-def test_a_forged_note_is_none_or_one_of_ours(note: dict[str, Any]) -> None:
-    """Whatever is in the record, what is read of it can be written again and reckoned with."""
+def test_forged_metadata_is_rejected_or_usable(note: dict[str, Any]) -> None:
     tick = read_note(note)
     if tick is not None:
         assert read_note(tick.note()) == tick
@@ -393,8 +363,7 @@ def test_a_forged_note_is_none_or_one_of_ours(note: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("tick", [True, "7", 7.0, -1, YEAR_9999_MS, None])
-def test_what_is_no_tick_is_ignored(tick: object) -> None:
-    """A note without a tick of ours says nothing."""
+def test_metadata_without_a_tick_is_ignored(tick: object) -> None:
     assert read_note({"tick": tick, "work": RAN}) is None
     assert read_note({"tick": 7, "work": RAN}) == Tick(7, RAN)
     assert read_note({"tick": 7, "work": "odd"}) is None
@@ -412,13 +381,11 @@ def test_what_is_no_tick_is_ignored(tick: object) -> None:
         [[7, 10**300, "later"]],
     ],
 )
-def test_what_is_no_skip_is_ignored(entries: object) -> None:
-    """The tick counts all the same."""
+def test_malformed_skips_are_ignored(entries: object) -> None:
     assert read_note({"tick": 7, "work": RAN, "skipped": entries}) == Tick(7, RAN)
 
 
-def test_the_longest_note_fits_into_a_record_with_the_longest_orders() -> None:
-    """No order and no number of skipped ticks stops the election."""
+def test_largest_metadata_fits_in_a_record() -> None:
     trigger = '"' * MAX_TRIGGER_LENGTH
     longest = YEAR_9999_MS - 1
     skipped = tuple(Skip(longest, longest, "interrupted") for _ in range(MAX_SKIP_ENTRIES))
@@ -448,8 +415,7 @@ TICKS = st.builds(
 
 
 @given(st.lists(TICKS, min_size=1))
-def test_what_is_known_only_grows(looks: list[Tick]) -> None:
-    """In whatever order looks arrive: no earlier tick comes back, and what has ended does not begin again."""
+def test_merge_only_advances(looks: list[Tick]) -> None:
     known: Tick | None = None
     for seen in looks:
         before, known = known, merge(merge(known, seen, at(100)), None, at(100))
@@ -472,7 +438,7 @@ def test_what_is_known_only_grows(looks: list[Tick]) -> None:
     TICKS,
     st.integers(T - 20 * MINUTE, T + 400 * MINUTE),
 )
-def test_each_due_tick_is_run_or_skipped_or_left(
+def test_each_due_tick_is_run_or_skipped_or_still_due(
     catch_up: str,
     deadline: int | None,
     jitter: int,
@@ -483,7 +449,6 @@ def test_each_due_tick_is_run_or_skipped_or_left(
     known: Tick,
     wall: int,
 ) -> None:
-    """Whatever the settings: those before the one that is run are skipped and counted, and those after it are left."""
     rules = TickPolicy("job", Every(60), catch_up, deadline, jitter, rerun=rerun)
     turn = next_turn(known, rules, wall, lost=lost, paused=paused, trigger=trigger)
     assert turn.tick.passed >= known.passed
@@ -521,10 +486,7 @@ def test_each_due_tick_is_run_or_skipped_or_left(
 
 
 @given(TICKS, st.integers(0, 5 * MINUTE), st.integers(-5 * MINUTE, 300 * MINUTE), st.sampled_from([RAN, FAILED]))
-def test_the_end_of_the_work_accounts_for_those_that_came_due_meanwhile(
-    tick: Tick, late: int, ran: int, work: str
-) -> None:
-    """Each of them is skipped, and no other; they are counted up to some two hundred."""
+def test_ended_accounts_for_every_overrun_tick(tick: Tick, late: int, ran: int, work: str) -> None:
     tick = replace(tick, work=RUNNING, through=0)
     begun = tick.at + late
     turn = ended(tick, work, RULES, begun, begun + ran)
@@ -536,8 +498,7 @@ def test_the_end_of_the_work_accounts_for_those_that_came_due_meanwhile(
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(-90, 90), st.booleans(), st.booleans()), max_size=40))
-def test_ticks_only_grow_whatever_the_clocks_of_the_leaders_show(leaders: list[tuple[int, int, bool, bool]]) -> None:
-    """Of four processes each leads from time to time, with a wall clock that shows anything; none runs a tick twice."""
+def test_ticks_advance_whatever_the_leaders_clocks_show(leaders: list[tuple[int, int, bool, bool]]) -> None:
     record: dict[str, Any] = {}
     knows: dict[int, Tick | None] = {}
     run: list[int] = []
@@ -557,22 +518,20 @@ def test_ticks_only_grow_whatever_the_clocks_of_the_leaders_show(leaders: list[t
     ("settings", "message"),
     [
         ({"catch_up": "every"}, "catch_up must be 'latest', 'all' or 'skip', not 'every'"),
-        ({"deadline": 0}, "deadline must be a positive number of seconds, a year at most, not 0"),
-        ({"deadline": True}, "deadline must be a positive number of seconds, a year at most, not True"),
-        ({"jitter": -1}, "jitter must be a positive number of seconds, a year at most, not -1"),
-        ({"jitter": False}, "jitter must be a positive number of seconds, a year at most, not False"),
-        ({"jitter": "1"}, "jitter must be a positive number of seconds, a year at most, not '1'"),
+        ({"deadline": 0}, "deadline must be"),
+        ({"deadline": True}, "deadline must be"),
+        ({"jitter": -1}, "jitter must be"),
+        ({"jitter": False}, "jitter must be"),
+        ({"jitter": "1"}, "jitter must be"),
     ],
 )
-def test_settings_that_cannot_work_are_named(settings: dict[str, Any], message: str) -> None:
-    """One sentence says which."""
+def test_invalid_settings_are_rejected(settings: dict[str, Any], message: str) -> None:
     given_all = {"catch_up": "latest", "deadline": None, "jitter": 0.0} | settings
     with pytest.raises(BadPolicy) as caught:
         make_rules("job", Every(60), lease_ttl=10, rerun=True, **given_all)
     assert str(caught.value) == message
 
 
-def test_settings_are_kept_in_milliseconds() -> None:
-    """A tick is on time within the lease and two seconds."""
+def test_settings_are_converted_to_milliseconds() -> None:
     rules = make_rules("job", Every(60), catch_up="all", deadline=1.5, jitter=2, lease_ttl=10, rerun=False)
     assert rules == TickPolicy("job", rules.schedule, "all", 1500, 2000, 12_000, rerun=False)
