@@ -16,7 +16,7 @@ BOUND = TTL * (1 + DRIFT) + POLL + 1.0
 """Seconds in which somebody leads after a single fault, if all that has to run for it runs within a second."""
 SPARED = TTL / 2
 """Seconds without a claim, after the loss of one server of several, that are more than a busy machine's delays."""
-_SAID = re.compile(r"slots? (\d+)(?: to (\d+) have passed unused| has passed unused| may be unfinished)")
+_SAID = re.compile(r"(?:skipping missed|not rerunning) slots? (\d+)(?: to (\d+))?")
 SEVERAL = "two at once"
 
 Event = dict[str, Any]

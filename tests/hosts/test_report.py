@@ -38,8 +38,8 @@ def test_a_lease_that_was_taken_before_its_end_is_seen() -> None:
 
 def test_a_slot_that_is_begun_twice_is_seen_unless_it_is_a_takeover() -> None:
     """Its work must be told that another has begun it."""
-    said = {"event": "log", "text": "pork 1: slot 2 has passed unused"}
-    also = {"event": "log", "text": "pork 1: slot 4 may be unfinished, and is not run again"}
+    said = {"event": "log", "text": "pork 1: skipping missed slot 2"}
+    also = {"event": "log", "text": "pork 1: not rerunning slot 4, which may be unfinished"}
     report = study([slot(1.0, 1), slot(1.5, 1, takeover=True), slot(2.0, 5), said, also], [])
     assert (report.broken, report.slots) == ([], {"run": 2, "run again": 1, "skipped": 3, "unsaid": 1, "eras": 1})
     assert len(study([slot(1.0, 1), slot(1.5, 1)], []).repeated) == 1
