@@ -213,11 +213,11 @@ def test_newer_record_format_is_replaced_only_on_request(tmp_path: Path) -> None
     with contextlib.closing(open_register(url)) as register:
         write(register, data, "a")
         for use in (Candidate(register, "a").attempt, lambda: ask_to_resign(register, "a")):
-            with pytest.raises(BadRecord, match="upgrade this one"):
+            with pytest.raises(BadRecord, match="upgrade"):
                 use()
         refused = politics("forget", "a", "--yes", "--store", url)
-        assert (refused.status, "upgrade this one" in refused.err) == (1, True)
-        with pytest.raises(BadRecord, match="upgrade this one"):
+        assert (refused.status, "upgrade" in refused.err) == (1, True)
+        with pytest.raises(BadRecord, match="upgrade"):
             forget(register, "a")
         assert (cell := register.read("a"))
         assert data.startswith(cell.data[:1000])
@@ -271,7 +271,7 @@ def test_maximum_fencing_token_has_no_successor() -> None:
     term = world.leader()
     assert term.fence == MAX_NUMBER
     term.resign()
-    with pytest.raises(BadRecord, match="no room"):
+    with pytest.raises(BadRecord, match="largest possible"):
         world.candidate().attempt()
 
 
@@ -331,8 +331,8 @@ def test_forget_command_replaces_a_corrupt_record(data: bytes, store_url: str) -
         assert register.read(group).data[:1024] == data[:1024]  # type: ignore[union-attr]
         done = politics("forget", group, "--newer", "--store", store_url, "--yes")
         assert done.status == 0, done
-        assert "cannot be used" in done.out
-        assert "fence" in done.out
+        assert "unreadable" in done.out
+        assert "fencing token" in done.out
         found = look(register, group)
         assert found is not None
         assert (found.state, found.forgotten) == (State.VACANT, True)
@@ -364,7 +364,7 @@ def test_forget_command_asks_for_confirmation(
 def test_forget_command_fails_without_a_record_or_a_store(tmp_path: Path) -> None:
     done = politics("forget", "nobody", "--store", f"sqlite:///{tmp_path}/a.db", "--yes")
     assert done.status == 1
-    assert "there is no record of 'nobody'" in done.err
+    assert "record of 'nobody'" in done.err
     done = politics("forget", "nobody", "--servers", "127.0.0.1:1", "--yes")
     assert done.status == 1
     assert "did not answer" in done.err

@@ -103,7 +103,7 @@ def test_tls_and_mutual_tls_reject_untrusted_peers() -> None:
     assert first == "Server authentication:"
     assert trusting.endswith(": Hello, world!")
     assert "certificate verify failed" in wrong_ca
-    assert "use TLS" in plain
+    assert "only one side speaks TLS" in plain
     assert second == "Mutual TLS:"
     assert known.endswith(": Hello, world!")
     assert "certificate required" in unknown
