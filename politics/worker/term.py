@@ -7,7 +7,7 @@ from election.clock import LostEvent
 from politics.worker.agenda import Assignment
 
 
-class Lease(Protocol):
+class TermSource(Protocol):
     """What backs a term: a `LeaseTerm`, or an item that a coordinator has assigned to this worker."""
 
     name: str
@@ -35,7 +35,7 @@ class Term:
             charge(invoice, fence=term.fence)
     """
 
-    def __init__(self, lease: Lease, assignment: Assignment) -> None:
+    def __init__(self, lease: TermSource, assignment: Assignment) -> None:
         self._lease = lease
         self.name = lease.name
         """The lease name: the group, or the job of a `Scheduler`."""

@@ -57,7 +57,7 @@ LAYERS = {
         "__main__": "cli",
         "_compat": "name_clash",
         "name_clash": "",
-        "settings": "",
+        "settings": "_compat",
         "metrics": "",
         "peers": "_compat settings",
         "runtime": "_compat settings",

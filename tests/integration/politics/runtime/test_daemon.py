@@ -192,7 +192,7 @@ if sys.argv[3:]:
 """
 
 
-@pytest.mark.parametrize("when", [[], ["begun"]], ids=["at once", "later"])
+@pytest.mark.parametrize("when", [[], ["begun"]], ids=["immediately", "later"])
 @pytest.mark.parametrize(("kind", "lease"), [("worker", "mailer"), ("shards", "mailer/0"), ("job", "mailer/job")])
 def test_job_is_handed_over_if_the_main_thread_has_exited(
     old_store: str, kind: str, lease: str, when: list[str]

@@ -209,7 +209,7 @@ def test_foreign_record_blocks_only_its_own_job(shop: Scheduler, caplog: pytest.
             assert "bad" not in ran
             assert politics("forget", "shop/bad", "--store", shop._store, "--yes").status == 0
             until(lambda: "bad" in ran, "the other job")
-    lines = [record.getMessage() for record in caplog.records if "cannot be run" in record.getMessage()]
+    lines = [record.getMessage() for record in caplog.records if "cannot run" in record.getMessage()]
     assert len(lines) == 1
     assert "shop/bad" in lines[0]
 

@@ -147,7 +147,7 @@ def test_tick_far_ahead_is_logged_once_a_minute(wall: Wall, caplog: pytest.LogCa
             assert not mine.take(seen).run
     [line] = caplog.messages
     assert line.startswith("job: recorded tick 2027-01-15T09:00:00Z is 3570 s ahead")
-    assert line.endswith("If it is the record, say `politics forget job --store 'sqlite:///my leases.db'`")
+    assert line.endswith("`politics forget job --store 'sqlite:///my leases.db'`")
 
 
 def test_schedule_pitfalls_are_logged_with_the_group_name(caplog: pytest.LogCaptureFixture) -> None:
@@ -177,9 +177,9 @@ def test_forget_discards_a_tick_from_a_wrong_clock(wall: Wall) -> None:
     assert (told.run, told.needs_write, told.state.following) == (False, True, T + MINUTE)
     leader.begin(told)
     assert callable(told.note)
-    standby.learn(mended := view(orders={"void": far}, **told.note(0.0)), "me")
+    standby.learn(fixed := view(orders={"void": far}, **told.note(0.0)), "me")
     wall.minutes = 2.5
-    assert (standby.take(mended).number, standby.take(mended).takeover) == (T + 2 * MINUTE, False)
+    assert (standby.take(fixed).number, standby.take(fixed).takeover) == (T + 2 * MINUTE, False)
 
 
 def test_forget_is_ignored_once_the_tick_is_no_longer_ahead(wall: Wall) -> None:

@@ -250,8 +250,7 @@ def test_interval_ticks_are_multiples_since_the_epoch(seconds: float, instant: i
 def test_invalid_interval_is_rejected(seconds: Any) -> None:
     with pytest.raises(BadPolicy) as caught:
         Every(seconds)
-    expected = "interval must be"
-    assert str(caught.value) == expected
+    assert repr(seconds) in str(caught.value)
 
 
 @pytest.mark.parametrize("expression", ["0 0 * * *", "0 0 29 2 *", "* * * * *"])

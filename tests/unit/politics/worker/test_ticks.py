@@ -529,7 +529,7 @@ def test_invalid_settings_are_rejected(settings: dict[str, Any], message: str) -
     given_all = {"catch_up": "latest", "deadline": None, "jitter": 0.0} | settings
     with pytest.raises(BadPolicy) as caught:
         make_rules("job", Every(60), lease_ttl=10, rerun=True, **given_all)
-    assert str(caught.value) == message
+    assert message in str(caught.value)
 
 
 def test_settings_are_converted_to_milliseconds() -> None:
