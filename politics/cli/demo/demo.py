@@ -113,7 +113,7 @@ def _show_service(cluster: Cluster) -> None:
     _heading("4. Service discovery")
     url = f"distributed://{cluster.group}/Printer"
     cluster.narrate("Dave has registered a Printer object")
-    _run_politics(cluster, "lookup", url)
+    _run_politics(cluster, "lookup", url, "--timeout", "10")
     with Registry(interfaces=[LOOPBACK], secret="") as registry:
         with registry.borrow(url, timeout=STEP_TIMEOUT_SECONDS) as printer:
             cluster.narrate(f"borrowed it: printer.print('report.pdf') returns {printer.print('report.pdf')!r}")
