@@ -72,7 +72,7 @@ class Expiring(Protocol):
     _clock: Clock
 
     @property
-    def _asked(self) -> str: ...
+    def _stop_reason(self) -> str: ...
 
     @property
     def valid(self) -> bool: ...
@@ -88,7 +88,7 @@ class LostEvent:
 
     def is_set(self) -> bool:
         """Return whether the work must stop."""
-        return bool(self._term._asked) or not self._term.valid
+        return bool(self._term._stop_reason) or not self._term.valid
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until the event is set or `timeout` seconds have passed, and return whether it is set."""

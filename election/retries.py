@@ -76,13 +76,6 @@ class LogThrottle:
         problem, self.problem = self.problem, None
         return problem is not None
 
-    over = clear
-
-    @property
-    def trouble(self) -> str | None:
-        """Alias of `problem`."""
-        return self.problem
-
 
 class OutageTracker:
     """Tracks a store outage: computes the backoff, logs the outage and emits its events.
@@ -147,8 +140,6 @@ class OutageTracker:
             fields = Event(EventKind.STORE_ANSWERS, self._name).fields
             self._log.info("%s: %s is reachable again", self._name, self._store, extra=fields)
             self._emit(EventKind.STORE_ANSWERS)
-
-    goes_on, ends = record_failure, record_success
 
     def _emit(self, kind: EventKind, reason: str | None = None) -> None:
         for lease in self._leases:

@@ -76,7 +76,7 @@ class LeaseTerm:
         self._encoder: Callable[[Mapping[str, Any]], bytes] | None = None
         self._encoder_generation = ""  # the store generation that `_encoder` writes
         self._forked = fork_detector()
-        self._asked = ""
+        self._stop_reason = ""
         self._end_reason = ""
         self.resigned = False
         """Whether `resign` was called. After that the store may be closed, so no more requests may be sent."""
@@ -103,7 +103,7 @@ class LeaseTerm:
         if self._clock.now() < self._lease.deadline:
             return True
         # Latch the expiry, or a renewal that another thread is accepting could make the term valid again.
-        self._end_reason = self._asked or expired(self._lease)
+        self._end_reason = self._stop_reason or expired(self._lease)
         return False
 
     def remaining(self) -> float:
@@ -117,7 +117,7 @@ class LeaseTerm:
             return "this process is a fork of the leader"
         if self._end_reason:
             return self._end_reason
-        return self._asked if self.valid else expired(self._lease)
+        return self._stop_reason if self.valid else expired(self._lease)
 
     def check(self) -> None:
         """Raise if the work must stop.
@@ -130,7 +130,7 @@ class LeaseTerm:
 
     def ask_to_stop(self, reason: str) -> None:
         """Set `lost` so that the work stops. The lease is still renewed until `resign` is called."""
-        self._asked = self._asked or reason or "asked to stop"
+        self._stop_reason = self._stop_reason or reason or "asked to stop"
         self.lost.wake()
 
     def proclaim(self, note: Note) -> None:
@@ -394,7 +394,7 @@ class LeaseTerm:
         emit_event(self._on_event, Event(EventKind.RENEWAL_FAILED, self.name, self.fence, reason=str(exc)))
 
     def _end(self, reason: str) -> None:
-        self._end_reason = self._end_reason or self._asked or reason
+        self._end_reason = self._end_reason or self._stop_reason or reason
         self.lost.wake()
 
     def __enter__(self) -> "LeaseTerm":

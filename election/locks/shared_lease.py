@@ -136,7 +136,7 @@ class SharedTerm(LockTerm):
         found, version = self._shared.read()
         if found is None or not self._shared.is_ours(found):
             return False
-        if (found.asked and not self._asked) or found.orders != self.orders:
+        if (found.asked and not self._stop_reason) or found.orders != self.orders:
             return False
         # The next renewal replaces the version just read. No other thread writes for this term in the meantime.
         self._lease = replace(self._lease, version=version)

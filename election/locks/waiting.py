@@ -52,7 +52,7 @@ class WaitStrategy:
         self._clock.wait(self._wake_event, seconds)
         self._wake_event.clear()
 
-    def tell(self, name: str, error: StoreUnavailable | None) -> None:
+    def report(self, name: str, error: StoreUnavailable | None) -> None:
         """Log why `name` is waiting: a store error, or None if the lock is held. Called before each pause."""
         if in_event_loop():
             _warn_blocked_event_loop(name)
@@ -172,7 +172,7 @@ class Acquisition:
                     raise
                 error, failures = exc, failures + 1
                 delay = backoff(failures, random.random(), first=self._policy.poll, longest=self._policy.longest_pause)
-            self._waiting.tell(self._name, error)
+            self._waiting.report(self._name, error)
             remaining = end - self._clock.now()
             self._waiting.pause(min(delay, remaining) if remaining > 0 else delay)
 

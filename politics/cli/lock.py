@@ -291,7 +291,7 @@ class InterruptibleWait(WaitStrategy):
         pause(self._signals, seconds)
         self._woken = False
 
-    def tell(self, name: str, trouble: StoreUnavailable | None) -> None:
+    def report(self, name: str, trouble: StoreUnavailable | None) -> None:
         """Report a switch between waiting for the lock and waiting for the store, but not every new store error.
 
         Raises:

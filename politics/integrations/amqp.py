@@ -247,7 +247,7 @@ class ElectedConsumer(Daemon):
 
             for queue in self._queues:
                 queue(channel).declare()
-            if self._trouble.over():
+            if self._trouble.clear():
                 log.warning("%s: gets messages again", self.group)
             # A quorum queue counts how often it has delivered a message, and drops it after 20 times. One that ends
             # this process comes again each time. No other message may wait here meanwhile, since it would be counted.

@@ -130,7 +130,7 @@ class LeaderJobs:
             return LOOK
         finally:
             self._asked = math.inf
-        if self._trouble.over():
+        if self._trouble.clear():
             log.warning("%s: the job store answers again", self._name)
         if not shared:
             return wait

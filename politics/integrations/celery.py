@@ -277,7 +277,7 @@ class LeaderScheduler(Scheduler):
             found = self._agenda.next(_wall())
             if not isinstance(found, float):
                 self._send(term, found)
-                self._trouble.over()
+                self._trouble.clear()
                 return
         except LeadershipLost:
             return

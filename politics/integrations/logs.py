@@ -129,7 +129,7 @@ class RemoteLogHandler(logging.Handler):
         atexit.unregister(self.close)
         if not self._ends and not self._forked():
             self._ends = True
-            if self._trouble.trouble:
+            if self._trouble.problem:
                 self._stop.set()
             with contextlib.suppress(Full):
                 self._queue.put(None, timeout=GRACE)
@@ -155,7 +155,7 @@ class RemoteLogHandler(logging.Handler):
             self._dropped += len(batch)
             return
         self._registry.find(self._service, timeout=PATIENCE).write(batch)
-        if self._trouble.over():
+        if self._trouble.clear():
             log.warning("the log %r is there again", self._service)
         if self._dropped and self._queue.empty():
             dropped, self._dropped = self._dropped, 0

@@ -86,7 +86,7 @@ class Holds:
                 continue
             try:
                 self.renew(holds)
-                self._silence.over()
+                self._silence.clear()
             except (StoreUnavailable, StoreUnusable) as error:
                 pause = min(1.0, self._lease / 10)  # it may be back before they have run out
                 if self._silence.due("silent"):

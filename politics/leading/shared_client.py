@@ -137,7 +137,7 @@ class SharedCalls:
             if self._failure or self._place != attendance.place:
                 return False
             self._attendance = attendance
-            self._trouble.over()
+            self._trouble.clear()
             self._news.notify_all()
             return True
 

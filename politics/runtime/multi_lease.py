@@ -197,9 +197,9 @@ class MultiLeaseRun(Run, Generic[W]):
             if poll_due or not store.outage.failures:
                 self._poll_leases(store)
             if asked:  # only after any writes, because a store with a full disk can still be read
-                store.outage.ends()
+                store.outage.record_success()
         except StoreUnavailable as exc:
-            store.next_poll_at = self._clock.now() + store.outage.goes_on(exc)
+            store.next_poll_at = self._clock.now() + store.outage.record_failure(exc)
         return self._seconds_until_next(store)
 
     def _attempt(self, watch: W, plan: Plan) -> LeaseTerm | None:
@@ -211,7 +211,7 @@ class MultiLeaseRun(Run, Generic[W]):
         lease = None
         try:
             lease = watch.candidate.attempt(plan)
-            watch.bad_record.over()
+            watch.bad_record.clear()
         except BadRecord as exc:
             if watch.bad_record.due(str(exc)):
                 log.error("%s: cannot run the job: %s", watch.name, exc)

@@ -233,7 +233,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
                 self._take(watch, lease)
             else:
                 self._serve(watch, lease)
-        elif watch.bad_record.trouble:
+        elif watch.bad_record.problem:
             watch.due, watch.retry_at = math.inf, math.inf
         else:
             watch.schedule_next_read(free, now, self._poll_interval)

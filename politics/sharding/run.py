@@ -112,7 +112,7 @@ class ShardWatch(LeaseWatch):
 
     def may_take(self, now: float, me: str, idle: bool) -> bool:
         """Return whether this member may try to take the shard once it is free. `idle` means that it holds none."""
-        if now < max(self.retry_at, self.pause_until) or self.abandoned or self.bad_record.trouble:
+        if now < max(self.retry_at, self.pause_until) or self.abandoned or self.bad_record.problem:
             return False
         view, policy = self.candidate.view, self.candidate.policy
         if view.record is None or not view.record.note.get("asked") or now >= view.since + RESERVED_POLLS * policy.poll:

@@ -347,7 +347,7 @@ class Consumer:
 
     def _reset_failures(self) -> None:
         self._failures = 0
-        self._outage_log.over()
+        self._outage_log.clear()
 
     def _on_connection_lost(self, connection: Connection | None, error: CoordinatorLost) -> None:
         """Handle a failed connection, or a failure to connect if `connection` is None.

@@ -71,7 +71,7 @@ class ItemTerm:
         self.outcome: ItemOutcome | None = None
         self.result: str | None = None
         """The encoded result or error, reported with the outcome."""
-        self._clock, self._stop_reason, self._lost_reason = clock, "", ""
+        self._clock, self._own_stop_reason, self._lost_reason = clock, "", ""
         self._forked = fork_detector()
 
     @property
@@ -81,9 +81,9 @@ class ItemTerm:
         return event
 
     @property
-    def _asked(self) -> str:
+    def _stop_reason(self) -> str:
         """Why the job must stop although the item is still held."""
-        return self._stop_reason or self.proof.reason
+        return self._own_stop_reason or self.proof.reason
 
     @property
     def held(self) -> bool:
@@ -117,12 +117,12 @@ class ItemTerm:
         """
         if self.lost.is_set():
             forked = "this process is a fork" if self._forked() else ""
-            reason = forked or self._lost_reason or self._asked or "its work has ended"
+            reason = forked or self._lost_reason or self._stop_reason or "its work has ended"
             raise LeadershipLost(f"{self.name} (fence {self.fence}): {reason}")
 
     def ask_to_stop(self, reason: str) -> None:
         """Set `lost` so that the job stops. The item stays held until it is returned."""
-        self._stop_reason = self._stop_reason or reason
+        self._own_stop_reason = self._own_stop_reason or reason
         self.lost.wake()
 
     def drop(self, reason: str) -> None:

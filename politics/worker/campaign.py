@@ -100,7 +100,7 @@ class LeaseRun(Run):
                 lease = with_retries(candidate.campaign, plan=self._plan, stop=self._stop)
             except NotElected:
                 return
-            self._bad_record.over()
+            self._bad_record.clear()
             pause = self._serve(lease)
             self.hangs = False
             if pause:
@@ -294,7 +294,7 @@ class TokenRun(LeaseRun):
             if self._eligible_errors.due(repr(exc)):
                 log.exception("%s: eligible failed, so this worker will not lead", self._worker.group)
             return False
-        self._eligible_errors.over()
+        self._eligible_errors.clear()
         return eligible
 
     def _releases_to_standby(self, assignment: Assignment) -> bool:

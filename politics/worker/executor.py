@@ -286,7 +286,7 @@ def write_metadata(lease: LeaseTerm, note: Note, label: str, clock: Clock, rng: 
     )
     with contextlib.suppress(StoreUnavailable, BadRecord, LeadershipLost):
         with_retries(write)
-        if outage.over():
+        if outage.clear():
             log.info("%s: recorded %s", lease.name, label)
         return True
     return False

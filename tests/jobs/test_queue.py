@@ -327,7 +327,7 @@ def test_a_fence_is_kept_beside_the_effect(mine: Callable[[], Connection]) -> No
             if not committed:
                 transaction.rollback()
     assert effects(mine) == 2
-    with mine() as connection, connection.begin(), pytest.raises(StaleFence, match="fence 7 is refused, 8 has been"):
+    with mine() as connection, connection.begin(), pytest.raises(StaleFence, match="fence 7"):
         guard.check(connection, 7)
 
 

@@ -70,7 +70,7 @@ def test_a_leader_that_wakes_up_late_puts_nothing(jobs: Jobs) -> None:
     """Once there are jobs for a later tick, those for an earlier one are refused."""
     bill = jobs.task(name="bill")(lambda: None)
     bill.later(once=term(2000))
-    with pytest.raises(StaleFence, match="shop/bill: fence 1000 is refused, 2000 has been here"):
+    with pytest.raises(StaleFence, match="shop/bill: stale fence 1000"):
         bill.later(once=term(1000))
     slot: Any = SimpleNamespace(name="shop", iteration=7, tick=None)
     with pytest.raises(BadJob, match="wants the term of a tick"):

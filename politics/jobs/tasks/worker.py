@@ -208,14 +208,14 @@ class JobRun(Run):
                 try:
                     for queue in self._queues:
                         if job := queue.claim(0):
-                            self._silence.ends()
+                            self._silence.record_success()
                             return job
                     seconds = min(queue.rest() for queue in self._queues)
-                    self._silence.ends()
+                    self._silence.record_success()
                 except StoreUnavailable as error:
                     if error.permanent and not self._silence.answered:
                         raise  # as it is: programs of earlier versions expect this class
-                    seconds = self._silence.goes_on(error)
+                    seconds = self._silence.record_failure(error)
                 if not self._stop.is_set():
                     self._news.wait(count, seconds)
         return None

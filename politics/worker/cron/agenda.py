@@ -120,7 +120,7 @@ class TickAgenda:
         """Log an error, at most once a minute, while the recorded tick is ahead of our clock."""
         ahead = ticks.tick_lead_ms(self._tick, tick_ms())
         if not ahead:
-            self._clock_error.over()
+            self._clock_error.clear()
         elif self._tick and self._clock_error.due(name := format_instant(self._tick.passed)):
             hint = "This host's clock has not been set since boot; run NTP"
             if tick_ms() >= ticks.EARLIEST_VALID_CLOCK_MS:

@@ -18,6 +18,7 @@ from typing import Any, TypeGuard
 
 from election.durations import YEAR_SECONDS, to_seconds
 from election.errors import BadPolicy
+from election.validation import check_number
 from politics.worker.attempts import MAX_CRASHES, Attempts, read_attempts
 from politics.worker.cron.schedule import YEAR_9999_MS, Prefixed, Schedule
 from politics.worker.slots import FAILURES, Failures, count_crash, read_failures, read_success, success_note
@@ -199,8 +200,7 @@ def make_rules(
         raise BadPolicy(f"catch_up must be 'latest', 'all' or 'skip', not {catch_up!r}")
     if deadline is not None:
         to_seconds(deadline, "deadline", positive=True, maximum=YEAR_SECONDS)
-    if jitter != 0 or isinstance(jitter, bool):
-        to_seconds(jitter, "jitter", positive=True, maximum=YEAR_SECONDS)
+    check_number(jitter, "jitter", maximum=YEAR_SECONDS)
     return TickPolicy(
         group,
         schedule,

@@ -329,8 +329,8 @@ def test_quiet_hides_contention_but_not_store_errors(locks: Locks, capsys: pytes
     assert (refused.status, refused.err) == (75, "")
     with SignalQueue() as signals:
         waiting = InterruptibleWait(signals, once=False, quiet=True)
-        waiting.tell("x", None)
-        waiting.tell("x", StoreUnavailable("it is down"))
+        waiting.report("x", None)
+        waiting.report("x", StoreUnavailable("it is down"))
     assert capsys.readouterr().err == "politics: Waiting for the store: it is down\n"
 
 

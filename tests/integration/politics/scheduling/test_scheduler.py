@@ -270,8 +270,10 @@ def test_ticks_missed_in_an_outage_are_caught_up(make_shop: MakeShop, own_memcac
     own_memcached.thaw()
     shop.wait("end", ended + 4)
     for process in processes:
-        process.line("the store answers again")
-        output = [text for line in process.lines for text in ("waiting for the store", "answers again") if text in line]
+        process.line("the store is reachable again")
+        output = [
+            text for line in process.lines for text in ("waiting for the store", "is reachable again") if text in line
+        ]
         assert all(
             one != other for one, other in itertools.pairwise(output)
         )  # a busy host may have caused an outage too

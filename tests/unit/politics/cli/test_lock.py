@@ -313,7 +313,7 @@ def test_store_outage_is_reported_once(capsys: pytest.CaptureFixture[str]) -> No
     with SignalQueue() as signals:
         waiting = InterruptibleWait(signals, once=False, quiet=False)
         for trouble in (StoreUnavailable("refused"), StoreUnavailable("timed out"), None, None):
-            waiting.tell("x", trouble)
+            waiting.report("x", trouble)
     said = [" ".join(line.split()) for line in capsys.readouterr().err.splitlines()]
     outage, held = said
     assert "store: refused" in outage
@@ -326,10 +326,10 @@ def test_outage_timer_resets_when_the_store_responds(monkeypatch: pytest.MonkeyP
         waiting = InterruptibleWait(signals, once=False, quiet=True, max_outage=60.0)
         monkeypatch.setattr(waiting, "_clock", clock)
         for trouble in (StoreUnavailable("first"), None, StoreUnavailable("second"), StoreUnavailable("third")):
-            waiting.tell("x", trouble)
+            waiting.report("x", trouble)
             clock.advance(30.0 if trouble else 1000.0)
         with pytest.raises(StoreUnavailable, match="last"):
-            waiting.tell("x", StoreUnavailable("last"))
+            waiting.report("x", StoreUnavailable("last"))
 
 
 def test_retry_delays_grow_with_jitter(monkeypatch: pytest.MonkeyPatch) -> None:

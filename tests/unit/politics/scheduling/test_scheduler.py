@@ -263,9 +263,9 @@ def test_read_only_store_is_reported_as_one_outage(caplog: pytest.LogCaptureFixt
         refused.set()
         ran.clear()
         assert ran.wait(DEADLINE)
-        until(lambda: "the store answers again" in caplog.text, "its return")
+        until(lambda: "the store is reachable again" in caplog.text, "its return")
     assert said.count("shop: waiting for the store") == 1
-    assert "answers again" not in said
+    assert "is reachable again" not in said
 
 
 def test_job_ending_during_an_outage_does_not_reset_the_backoff(caplog: pytest.LogCaptureFixture) -> None:
@@ -288,10 +288,10 @@ def test_job_ending_during_an_outage_does_not_reset_the_backoff(caplog: pytest.L
         link.before, link.cut = calls.append, True
         until(lambda: "waiting for the store" in caplog.text)
         end.set()
-        until(lambda: "could not hand over" in caplog.text)
+        until(lambda: "could not release" in caplog.text)
         asked = calls.count("read")
         until(lambda: calls.count("read") > asked + 1, "two more questions")
-    assert "answers again" not in caplog.text
+    assert "is reachable again" not in caplog.text
 
 
 def test_clock_set_back_is_logged_for_each_job(
