@@ -1,11 +1,24 @@
-"""Lead in a program of your own: in a coroutine, or with anything that has a start and a stop.
+"""Continuous leadership for applications that have their own main loop.
 
-All of this is built from a `Standing`: one thread that campaigns, calls a function with each term, and hands over when
-that has returned. None of it has slots or ticks, so none of it uses a `TokenWorker`.
+`lead` is for coroutines, `run_while_leading` for anything with a start and a stop, and `Shared` for an object that the
+leader serves. None of them has iterations or a schedule. All are built on `LeaderLoop`, so start reading at
+`leader_loop`.
 """
 
 from politics.leading.async_lead import AsyncTerm, lead, work_while_leading
-from politics.leading.leader_loop import Options, Standing
+from politics.leading.leader_loop import LeaderLoop, Options
 from politics.leading.while_leading import WhileLeading, run_while_leading
 
-__all__ = ["AsyncTerm", "Options", "Standing", "WhileLeading", "lead", "run_while_leading", "work_while_leading"]
+OLDNAME = LeaderLoop
+"""Alias of `LeaderLoop`."""
+
+__all__ = [
+    "AsyncTerm",
+    "LeaderLoop",
+    "Options",
+    "OLDNAME",
+    "WhileLeading",
+    "lead",
+    "run_while_leading",
+    "work_while_leading",
+]

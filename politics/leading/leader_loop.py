@@ -1,11 +1,11 @@
-"""`Standing`: campaigns for a lease, calls a function while it holds the lease, and hands it over."""
+"""`LeaderLoop`: a thread that campaigns for a lease, calls a function while it holds the lease, and releases it."""
 
 import logging
 import threading
 from collections.abc import Callable, Sequence
 from typing import TypedDict, Unpack
 
-from election import BadPolicy, Candidate, LeadershipLost, LeasePolicy, LeaseTerm, Register
+from election import Candidate, LeadershipLost, LeasePolicy, LeaseTerm, Register
 from election.candidate import Plan
 from election.clock import SystemClock
 from election.durations import Duration, total_seconds
@@ -17,8 +17,9 @@ from election.retries import backoff
 from election.rules import View
 from election.stores import address_of
 from election.term import Note
+from election.validation import check_number
 from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, WorkAbandoned, WorkDeadline
-from politics.runtime.user_code import close_stale_django_connections
+from politics.runtime.user_code import user_code
 from politics.runtime.validation import check_time_limit
 from politics.settings import find_store
 from politics.worker.campaign import LeaseRun
@@ -26,53 +27,55 @@ from politics.worker.campaign import LeaseRun
 log = logging.getLogger("politics")
 
 LONGEST_PAUSE = 60.0
-"""Seconds between a failure and the next campaign, at most."""
+"""The longest backoff between a failure and the next campaign."""
 
 GRACE = 10.0
-"""Seconds that what runs may take to end."""
 
 Govern = Callable[[LeaseTerm], object]
-"""Called with each term, on the thread of the `Standing`. The lease is handed over when it has returned."""
+"""Called with each term on the loop's thread. The lease is released when it returns."""
 
 
 class Options(TypedDict, total=False):
-    """Keyword arguments of all that leads under a name: `lead`, `run_while_leading`, `Shared`, `feed` and others."""
+    """The keyword arguments shared by `lead`, `run_while_leading`, `Shared`, `feed` and the integrations."""
 
     store: str | Register | None
-    """The store's URL, or a `Register`. Default: `$POLITICS_STORE`, else a file of this user, which elects a leader of
-    this machine."""
+    """The store's URL, or a `Register`. Defaults to `$POLITICS_STORE`, or else a per-user file on this host."""
     servers: Sequence[str] | None
-    """memcached servers, each `host:port`, instead of `store`."""
+    """memcached servers as `host:port`, instead of `store`."""
     lease_ttl: Duration
-    """Seconds after which a silent leader is replaced (10); the same for all who use this name."""
+    """Seconds until an unresponsive leader is replaced (default 10). It must be the same in every process."""
     on_event: OnEvent | None
-    """Called with each `Event`, in the thread in which it happens. It must return at once."""
+    """Called with each `Event` on the thread that emits it. It must not block."""
 
 
-OPTIONS = tuple(Options.__annotations__)
+def check_options(options: Options) -> None:
+    """Raise `TypeError` for keyword arguments that are not in `Options`."""
+    if unknown := options.keys() - Options.__annotations__.keys():
+        supported = ", ".join(Options.__annotations__)
+        raise TypeError(f"Unknown option {', '.join(sorted(unknown))}. Supported: {supported}")
 
 
 class Standing(LeaseRun):
-    """Campaigns for a lease, again and again until it is told to stop, and calls `govern` with each term that it wins.
+    """Campaigns for a lease until it is stopped, and calls `govern` with each term that it wins.
 
-    If `govern` raises, that is logged, the lease is handed over, and the next campaign begins after a pause that grows
-    with each failure. Constructing it does no I/O. All members may be used from any thread.
+    If `govern` raises, the error is logged, the lease is released, and the next campaign starts after an exponential
+    backoff. The constructor does no I/O. All members are thread-safe.
 
     Args:
-        name: the lease; printable, at most 80 bytes.
-        govern: see `Govern`. `term.lost` is set when it must return.
-        grace: seconds that `govern` may take to return when the process ends.
-        plan: see `Plan`; called at each look at the lease.
-        ended: called at the end, on the thread; look at `failure` then. Without it, a failure is logged.
-        time_limit: seconds that a term may last; None: as long as it can. Then `term.lost` is set.
+        name: the lease name; printable, at most 80 bytes.
+        govern: called with each term. It must return once `term.lost` is set.
+        grace: seconds that `govern` has to return at shutdown.
+        plan: called on every read of the lease; see `Plan`.
+        ended: called on the loop's thread as it exits, and expected to check `failure`. Without it, failures are logged.
+        time_limit: seconds until `term.lost` is set; None for no limit.
         options: see `Options`.
 
     Raises:
-        BadPolicy: the name or the timings cannot work.
-        TypeError: there is no such option.
+        BadPolicy: the name or a duration is invalid.
+        TypeError: an option is unknown.
     """
 
-    work = "what runs"
+    work = "the job"
 
     def __init__(
         self,
@@ -85,19 +88,17 @@ class Standing(LeaseRun):
         time_limit: Duration | None = None,
         **options: Unpack[Options],
     ) -> None:
-        if unknown := options.keys() - set(OPTIONS):
-            raise TypeError(f"there is no option {', '.join(sorted(unknown))}: there are {', '.join(OPTIONS)}")
+        check_options(options)
         grace = total_seconds(grace)
-        if isinstance(grace, bool) or not isinstance(grace, int | float) or not 0 <= grace <= threading.TIMEOUT_MAX:
-            raise BadPolicy(f"grace must be a number of seconds, not {grace!r}")
+        check_number(grace, "grace", maximum=threading.TIMEOUT_MAX)
         super().__init__(check_name(name), grace, SystemClock())
         self.policy = LeasePolicy(ttl=options.pop("lease_ttl", 10.0))
         self._govern, self._decide, self._ended, self._options = govern, plan, ended, options
         self._failures, self._limit = 0, check_time_limit(total_seconds(time_limit))
         self.store = ""
-        """The URL of the store without its password, from `begin` on; "" if it is a `Register` without one."""
+        """The store's URL without its password, set after `begin`. Empty for a `Register` that has no URL."""
 
-    # What follows is called on the thread.
+    # Campaign thread.
 
     def _main(self) -> None:
         store = self._options.get("store")
@@ -107,7 +108,7 @@ class Standing(LeaseRun):
             self._candidate = Candidate(register, self.group, self.policy, on_event=self._options.get("on_event"))
             self._campaign()
         finally:
-            if register is not store:  # otherwise it is the caller's, and may have other users
+            if register is not store:  # never close a store that the caller passed in
                 register.close()
 
     def _plan(self, view: View) -> Note | None:
@@ -118,39 +119,40 @@ class Standing(LeaseRun):
         try:
             with self._holding(lead):
                 log.info("%s: elected leader (fence %d)", self.group, lead.fence)
-                close_stale_django_connections()
                 try:
-                    with self._watch(lead):
+                    with user_code(), self._watch(lead):
                         self._govern(lead)
                 except LeadershipLost as exc:
                     log.info("%s", exc)
-                    if not lead.lost.is_set():  # it was another lease: without a pause we would be elected at once
+                    if not lead.lost.is_set():  # another lease was lost: back off, or this would spin
                         self._failures = failures + 1
                 except WorkAbandoned:
-                    log.warning("%s: what ran has ended at last", self.group)
+                    log.warning("%s: the abandoned job has finished", self.group)
                 except Exception:
-                    log.exception("%s: failed, and hands over", self.group)
+                    log.exception("%s: the job failed; releasing the lease", self.group)
                     self._failures = failures + 1
                 finally:
-                    reason = lead.reason  # why it was to stop, which is not known any more once it has resigned
+                    reason = lead.reason  # resigning overwrites it
         finally:
-            log.info("%s: leadership ended (fence %d): %s", self.group, lead.fence, reason or "it was given up")
+            log.info("%s: leadership ended (fence %d): %s", self.group, lead.fence, reason or "released")
         if self._failures:
             return backoff(self._failures, self._rng(), first=2 * self.policy.poll, longest=LONGEST_PAUSE)
-        return 1.2 * self.policy.poll  # somebody may have asked for this lease: let the others look first
+        return 1.2 * self.policy.poll  # after a requested handover, let the other candidates poll first
 
     def _watch(self, lead: LeaseTerm) -> WorkDeadline:
         def give_up(_seconds: float, where: str) -> None:
-            log.error("%s: %s, and something still runs: hands over%s", self.group, TIME_LIMIT_EXCEEDED, where)
+            log.error(
+                "%s: %s and the job is still running; releasing the lease%s", self.group, TIME_LIMIT_EXCEEDED, where
+            )
             self._abandon(lead)
 
-        grace = self.grace or GRACE  # `lead` leaves none when the process ends
+        grace = self.grace or GRACE  # the zero grace of `lead` applies only at shutdown
         return WorkDeadline(self._watchdog, lead, limit=self._limit, grace=grace, give_up=give_up)
 
     def _log_failure(self, exc: BaseException) -> None:
         if not (self._ended or self.foreground):
-            unexpected = not isinstance(exc, SystemExit | ElectionError)  # an error of ours says all in a sentence
-            log.critical("%s: does not campaign any more: %s", self.group, exc, exc_info=unexpected)
+            unexpected = not isinstance(exc, SystemExit | ElectionError)  # these errors need no traceback
+            log.critical("%s: stopped campaigning: %s", self.group, exc, exc_info=unexpected)
 
     def _end(self) -> None:
         if self._ended:

@@ -1,7 +1,7 @@
-"""How the processes of a lease reach the one that leads: it serves an object, and the lease's record says where.
+"""Lets a lease's candidates reach its leader: the leader serves an object, and the record holds its address.
 
-A machine may have several addresses, of which each other machine reaches only some. So the record has them all, as far
-as there is room, and a client goes on to the next one if nobody answers.
+A host may have several addresses, not all reachable from every peer. The record lists as many as fit, and clients try
+them in turn.
 """
 
 from __future__ import annotations
@@ -19,42 +19,37 @@ from discovery.remote.server import Server
 from election import BadPolicy, LeasePolicy
 
 OTHERS = "hosts"
-"""The key in the metadata of a record for all addresses of the machine but the first, which version 0.2.0 reads."""
+"""The metadata key for the host's addresses after the first. They are separate because 0.2.0 expects only one."""
 ROOM = 64
-"""The most characters of these: a record has little room."""
 
 
 class LeaseServer:
-    """A port on which a process serves one object to the others that know of a lease, and a client for theirs.
-
-    Args:
-        policy: the timings of the lease.
-    """
+    """An RPC server for one object, and a client for the objects of the lease's other candidates."""
 
     toward: Sequence[str] = ()
-    """Hosts that the others reach, too, such as that of the store. A machine may have several addresses."""
+    """Hosts that all peers can reach, such as the store's. They determine which local address is preferred."""
 
     def __init__(self, policy: LeasePolicy) -> None:
         self.client = Client(connect_timeout=policy.renew_every, server=lambda: self._server)
         self._server = Server(client=self.client)
         self.id = secrets.token_urlsafe(12)
-        """The id of the object, which nobody can guess. It is short, since the record has it."""
+        """The object's unguessable ID, kept short to fit the record."""
 
     def serve(self, target: object) -> None:
         """Serve the object until `close`.
 
         Raises:
-            BadPolicy: this machine cannot listen on the address that `$POLITICS_INTERFACES` names.
+            BadPolicy: this host cannot listen on the address in `$POLITICS_INTERFACES`.
         """
         try:
             self._server.serve(target, self.id)
         except OSError as exc:
-            where = f"{self._server.host}, which $POLITICS_INTERFACES names" if self._server.host else "any address"
-            raise BadPolicy(f"others cannot reach this process, as it cannot listen on {where}: {exc}") from exc
+            where = f"{self._server.host} (from $POLITICS_INTERFACES)" if self._server.host else "any address"
+            raise BadPolicy(f"Peers cannot reach this process because it cannot listen on {where}: {exc}") from exc
 
     @property
     def address(self) -> str:
-        """Where others reach the object now. It changes with the addresses of this machine."""
+        """The object's current address, which follows changes to this host's addresses."""
         self._server.toward = self.toward
         first, *others = self._server.hosts
         sizes = accumulate(len(host) + 1 for host in others)
@@ -62,12 +57,12 @@ class LeaseServer:
         return str(Address(self.id, ",".join(hosts), self._server.port))
 
     def close(self) -> None:
-        """Stop serving, and end all connections."""
+        """Stop serving and close all connections."""
         self._server.close()
 
 
 def written(key: str, address: str) -> dict[str, str]:
-    """Return an address as the metadata of a record has it; `address_in` reads it."""
+    """Encode an address as record metadata; `address_in` is the inverse."""
     with contextlib.suppress(BadAddress):
         found = Address.parse(address)
         first, _, others = found.host.partition(",")
@@ -76,7 +71,7 @@ def written(key: str, address: str) -> dict[str, str]:
 
 
 def address_in(note: Mapping[str, Any], key: str) -> str:
-    """Return the address in the metadata of a record; "" if there is none."""
+    """Return the address in a record's metadata, or an empty string."""
     address, others = note.get(key), note.get(OTHERS)
     if not isinstance(address, str):
         return ""

@@ -1,10 +1,10 @@
-"""`Shared`: one object for many processes. One of them is elected to serve it, and all call it.
+"""`Shared`: one object used by many processes. The elected process serves it, and all of them call it.
 
-The record of the lease says where the object is served. Each candidate looks at the record anyway, so clients are
-candidates, too. Those without `server` never take the lease. They need neither multicast nor a registry.
+The lease record holds the object's address. Every client polls the record as a candidate, and those without a `server`
+never take the lease, so neither multicast nor a registry is needed.
 
-The process that serves calls the object as the others do, through its own port. So an argument that cannot travel fails
-already while you run a single process.
+The serving process also calls the object through its own port. So an argument that cannot be serialized fails even in a
+single-process test.
 """
 
 from __future__ import annotations
@@ -37,34 +37,36 @@ log = logging.getLogger("politics")
 T = TypeVar("T")
 
 SERVED_AT = "shared"
-"""The key in the lease's metadata for the address where the object is served."""
+"""The metadata key for the object's address."""
 SETTLE = 3
-"""Polls that the other processes have, from the beginning of a term, to hear of it and connect."""
+"""How long the other processes have to connect after a term starts."""
 
 
 class Shared(Generic[T]):
-    """One object that many processes use, of which one serves it: `with Shared("inbox", Inbox) as inbox: …`.
+    """An object that many processes use and the elected one serves.
 
-    Every process does the same. One is elected, calls `server`, and serves the object that this returns. In each
-    process the block gets a proxy, whose calls go to the process that serves now. The object lives in that process, and
-    is lost with it: the next leader begins with what its own `server` returns. If a process is elected again and nobody
-    else has served meanwhile, it goes on with the same object.
+        with Shared("inbox", Inbox) as inbox:
+            inbox.add("hello")
 
-    A call to a server that has gone is made again at the next one if it was certainly not executed. Otherwise it raises
-    `discovery.errors.ConnectionLost`. While nobody serves, calls wait.
+    The leader calls `server` and serves the result. Every process gets a proxy that forwards calls to the current
+    leader. The object's state lives in the leader and is lost with it: the next leader calls `server` again. A process
+    that is re-elected with no other leader in between keeps its object.
 
-    If the block ends and this process serves, it goes on until the blocks of all others have ended too. If an error
-    ends the block, Ctrl-C included, this process hands over at once. The block is entered once. The idea is Starfish's.
+    Calls block while there is no leader. If the leader fails during a call, the call is retried on the next leader only
+    if it was certainly not executed; otherwise it raises `discovery.errors.ConnectionLost`.
+
+    When the leader's block exits normally, it keeps serving until all other blocks have exited. On an exception,
+    including Ctrl-C, it hands over immediately. An instance can be entered once. Inspired by the Ruby gem Starfish.
 
     Args:
-        name: what is shared: the name of the lease; printable, at most 80 bytes.
-        server: makes the object; None: this process never serves.
-        grace: seconds that calls which run here may take when we hand over (10).
-        options: `store`, `servers`, `lease_ttl`, `on_event`; see `Options`.
+        name: the lease name; printable, at most 80 bytes.
+        server: creates the object. With None, this process is only a client.
+        grace: seconds that running calls have to finish during a handover.
+        options: `store`, `servers`, `lease_ttl` and `on_event`; see `Options`.
 
     Raises:
-        BadPolicy: the name or the times cannot work, or calling `server` would run nothing. The block raises it if
-            this machine has nothing of what `$POLITICS_INTERFACES` names.
+        BadPolicy: the name or a duration is invalid, or `server` is async or a generator. Also raised on entry if this
+            host has no interface that matches `$POLITICS_INTERFACES`.
     """
 
     def __init__(
@@ -83,14 +85,14 @@ class Shared(Generic[T]):
         self._endpoint = SharedEndpoint(self._server.id)
         self._calls = SharedCalls(name, self._server.client, self._standing.policy)
         self._trouble = LogThrottle(log, SystemClock())
-        self._made: tuple[int, Any] = 0, None  # the object that we have served, and with which fence
-        self._fences: list[int] = []  # of the leaders that we have seen since the record was lost
+        self._made: tuple[int, Any] = 0, None  # the fencing token and object of this process's last term
+        self._fences: list[int] = []  # the last two leaders' tokens, cleared when the record is lost
 
     def process(self) -> None:
-        """Serve the object whenever this process is elected, until SIGTERM or SIGINT. It is used in other processes.
+        """Serve the object whenever this process is elected, without using it, until SIGTERM or SIGINT.
 
         Raises:
-            BadStoreURL, StoreUnusable: the store cannot be used, and waiting would not help.
+            BadStoreURL, StoreUnusable: the store has a permanent error.
         """
 
         def begin(finished: Callable[[], None]) -> Standing:
@@ -114,12 +116,12 @@ class Shared(Generic[T]):
         reason = "its client has ended"
         try:
             try:
-                self._calls.close(RequestCanceled(f"the block in which {self._name!r} was shared has been left"))
+                self._calls.close(RequestCanceled(f"The `with` block of the shared object {self._name!r} has exited"))
                 if kind is None and (serving := self._endpoint.serving):
                     serving.wait_until_alone(SETTLE * self._standing.policy.poll)
             finally:
                 stop_runs([self._standing], reason)
-        except BaseException:  # a signal that raises: the second one does not wait any longer
+        except BaseException:  # interrupted by a signal: skip the grace period
             stop_runs([self._standing], reason, grace=0.0)
             raise
         finally:
@@ -132,20 +134,20 @@ class Shared(Generic[T]):
             self._server.serve(self._endpoint)
         self._standing.begin()
 
-    # What follows is called on the thread that campaigns.
+    # Campaign thread.
 
     def _plan(self, view: View) -> Mapping[str, Any] | None:
-        """Take note of which process serves. Stand by if this one has no `server`."""
+        """Track the serving process, and decline the lease if this one has no `server`."""
         record = view.record
         if record is None or record.state is State.VACANT:
             self._fences.clear()
             hope = f"this process may be elected within {self._standing.policy.ttl:g} s" if self._make else "start one"
-            self._calls.rumour = f"nobody serves it; {hope}"
+            self._calls.rumour = f"no process is serving it; {hope}"
         else:
             if record.fence not in self._fences:
                 self._fences = [*self._fences[-1:], record.fence]
             address, who = address_in(record.note, SERVED_AT), f"{record.host}:{record.pid}"
-            self._calls.rumour = f"{who} served it last" if address else f"{who} leads, and has not served anything"
+            self._calls.rumour = f"{who} served it last" if address else f"{who} is the leader but is not serving it"
             if record.state is State.HELD and address:
                 self._hear(address, record.fence)
         return {} if self._make else None
@@ -155,10 +157,10 @@ class Shared(Generic[T]):
             self._calls.hear(Place(Address.parse(address), fence))
         except BadAddress as exc:
             if self._trouble.due(address):
-                log.warning("%s: the record does not say where it is served: %s", self._name, exc)
+                log.warning("%s: the lease record has an invalid server address: %s", self._name, exc)
 
     def _govern(self, term: LeaseTerm) -> None:
-        """Serve the object until the lease is to be handed over, or is lost."""
+        """Serve the object until the lease is lost or must be handed over."""
         target = self._object(term)
         term.check()
         self._server.toward = store_hosts(self._standing.store)  # all clients reach the store
@@ -167,26 +169,28 @@ class Shared(Generic[T]):
             try:
                 term.proclaim(lambda _now: written(SERVED_AT, self._server.address))
             except StoreUnavailable as exc:
-                log.info("%s: the others hear of this with the next renewal: %s", self._name, exc)
+                log.info("%s: could not publish the address; the next renewal will: %s", self._name, exc)
             self._hear(self._server.address, term.fence)
             log.info("%s: served here", self._name)
             while not term.lost.wait(term.policy.renew_every):
-                self._hear(self._server.address, term.fence)  # our own calls go there, too
+                self._hear(
+                    self._server.address, term.fence
+                )  # this host's address may change, and local calls use it too
         finally:
             serving.close(self._standing.grace)
             self._endpoint.serving = None
 
     def _object(self, term: LeaseTerm) -> Any:
-        """Return what is served: the object of our last term, if nobody else has served since; otherwise a new one."""
+        """Return the previous term's object if there was no other leader in between, or else a new one."""
         assert self._make
         fence, target = self._made
         if [fence] != [seen for seen in self._fences if seen != term.fence][-1:]:
             target = self._make()
             if target is None:
-                raise SystemExit(f"{self._name}: server() has returned None: let it return the object to share")
+                raise SystemExit(f"{self._name}: server() returned None. It must return the object to share")
         self._made = term.fence, target
         return target
 
     def _end(self) -> None:
-        self._calls.close(self._standing.failure or RequestCanceled(f"{self._name}: this process is told to stop"))
+        self._calls.close(self._standing.failure or RequestCanceled(f"{self._name}: this process is stopping"))
         self._finished()

@@ -1,4 +1,4 @@
-"""The calling side of a shared object: calls go to whichever process serves it now."""
+"""The client side of `Shared`: routes calls to whichever process currently serves the object."""
 
 from __future__ import annotations
 
@@ -22,36 +22,30 @@ from politics.leading.shared_server import is_not_served
 log = logging.getLogger("politics")
 
 QUIET = 1.0
-"""Seconds for which a call waits for a server before it logs that."""
+"""How long a call waits for a server before it logs a warning."""
 
 
 class Place(NamedTuple):
-    """Where the object is served, as the lease's record says, and the fence of the leader that serves it."""
+    """The object's address in the lease record, and the fencing token of the leader that serves it."""
 
     address: Address
     fence: int
 
 
 class Attendance:
-    """Our connection to one server, on which nothing is sent. The kernel ends it when either process dies.
+    """An idle connection to a server, which the kernel closes when either process dies.
 
-    So the server knows when its last client has gone, and a client looks for the next server also between two calls.
+    It tells the server when its last client has left, and lets a client notice a failover between calls.
     """
 
     def __init__(self, place: Place, stream: RemoteStream) -> None:
         self.place, self.stream = place, stream
         self.failed = False
-        """Whether a call has failed although this connection lasted."""
+        """Whether a call failed while this connection was open."""
 
 
 class SharedCalls:
-    """Calls the object of a name, wherever it is served. Any thread may use this.
-
-    Args:
-        name: what is shared.
-        client: makes the calls.
-        policy: the timings of the lease.
-    """
+    """Calls a shared object wherever it is served. Thread-safe."""
 
     def __init__(self, name: str, client: Client, policy: LeasePolicy) -> None:
         self._name, self._client, self._policy = name, client, policy
@@ -59,20 +53,20 @@ class SharedCalls:
         self._news = threading.Condition()
         self._place: Place | None = None
         self._attendance: Attendance | None = None
-        self._calls: dict[Call, Place] = {}  # those that wait for an answer; each step on a dict is atomic
+        self._calls: dict[Call, Place] = {}  # in flight; no lock, as dict operations are atomic
         self._failure: BaseException | None = None
         self._forked: Callable[[], bool] = lambda: False
         self._trouble = LogThrottle(log, SystemClock())
-        self.rumour = "the store has not yet said who"
-        """What the record says, for the log."""
+        self.rumour = "no response from the store yet"
+        """What the record says about the server, for logging."""
         self._silence = ""
-        """Why we cannot connect to where it is served; empty if we can, or do not know."""
+        """Why the server is unreachable, if it is known to be."""
 
     def hear(self, place: Place) -> None:
-        """Take note of where the object is served now.
+        """Switch to the current server.
 
-        The process that served it before does not any more. Calls that still wait there end: that process hangs, since
-        one that hands over answers them first.
+        Calls still waiting on the previous server are aborted. It must be hung, because a server that hands over
+        gracefully responds to them first.
         """
         with self._news:
             if place == self._place:
@@ -90,7 +84,7 @@ class SharedCalls:
             call.cancel()
 
     def close(self, failure: BaseException) -> None:
-        """End what `begin` began, and let every call from now on, and those that wait for a server, raise `failure`."""
+        """Disconnect, and make waiting and future calls raise `failure`."""
         with self._news:
             self._failure = self._failure or failure
             attendance, self._attendance = self._attendance, None
@@ -99,7 +93,7 @@ class SharedCalls:
             attendance.stream.close()
 
     def begin(self) -> None:
-        """Keep a connection to the server of the object, wherever that is, until `close`. A thread does this."""
+        """Start a thread that stays connected to the current server until `close`."""
         self._forked = fork_detector()
         threading.Thread(target=self._keep, name=f"politics-{self._name}-calls", daemon=True).start()
 
@@ -110,20 +104,20 @@ class SharedCalls:
             tried, failures = place, failures + 1 if place == tried else 1
             try:
                 stream = self._client.stream(place.address, "attend", within=self._policy.renew_every)
-            except Exception as exc:  # noqa: BLE001 - the program at that address may answer with any error
-                self._silence = f", and does not answer: {exc}" if isinstance(exc, ConnectionLost) else ""
+            except Exception as exc:  # noqa: BLE001 - whatever listens there may send any error
+                self._silence = f", but is unreachable: {exc}" if isinstance(exc, ConnectionLost) else ""
                 log.debug("%s: not served at %s: %s", self._name, place.address, exc)
                 continue
             attendance = Attendance(place, stream)
             if self._arrive(attendance):
                 with contextlib.suppress(Exception):
-                    stream.next_batch()  # returns when either side ends it
+                    stream.next_batch()  # returns when either side disconnects
                 self._lose(attendance)
             stream.drop()
             failures = failures if attendance.failed else 0
 
     def _next(self, tried: Place | None, failures: int) -> Place | None:
-        """Return where to connect to, after a pause if that has failed there before; None after `close`."""
+        """Return the server to connect to, backing off if it has failed before. Return None after `close`."""
         with self._news:
             if failures:
                 pause = backoff(failures, random.random(), first=self._policy.poll, longest=self._policy.renew_every)
@@ -132,7 +126,7 @@ class SharedCalls:
             return None if self._failure else self._place
 
     def _arrive(self, attendance: Attendance) -> bool:
-        """Let calls use this connection; return False if the object is served elsewhere by now."""
+        """Make a connection available to calls. Return False if the server has changed in the meantime."""
         with self._news:
             if self._failure or self._place != attendance.place:
                 return False
@@ -155,13 +149,13 @@ class SharedCalls:
         *,
         within: float | None = None,
     ) -> Any:
-        """Call a method of the object, again as long as it is certain that nobody has executed the call.
+        """Call a method of the object, retrying as long as the call was certainly not executed.
 
-        A `Proxy` calls this. Its address is of no use, since the object moves.
+        `Proxy` calls this. Its address is ignored, because the object moves.
 
         Raises:
-            ConnectionLost: the server has gone, and may have executed it.
-            CallTimeout: there was no answer `within` so many seconds.
+            ConnectionLost: the server is gone and may have executed the call.
+            CallTimeout: there was no response within the timeout.
         """
         end = math.inf if within is None else self._now() + within
         while True:
@@ -170,21 +164,23 @@ class SharedCalls:
                 return self._answer(attendance, [method, list(args), dict(kwargs or {})], end)
             except ConnectionLost as exc:
                 if exc.maybe_executed:
-                    text = f"{exc}; {method} may have been executed there, so it was not called again"
+                    text = f"{exc}. {method} may have been executed, so it was not retried"
                     raise type(exc)(text, maybe_executed=True, value=exc.value) from exc
             except NoSuchObject as exc:
                 if not is_not_served(exc, attendance.place.address.object_id):
-                    raise  # the object itself has raised it
+                    raise  # raised by the object itself
             attendance.failed = True
             self._lose(attendance)
             attendance.stream.close()
 
     def _reach(self, end: float) -> Attendance:
-        """Wait for a server until `end`, and log what we wait for."""
+        """Wait for a server until the deadline, logging why there is none."""
         begun = self._now()
         while True:
-            if self._forked() and not self._attendance:  # the thread is our parent's
-                raise RequestCanceled(f"{self._name!r} was shared before this process was forked: share it here, too")
+            if self._forked() and not self._attendance:  # the connecting thread exists only in the parent
+                raise RequestCanceled(
+                    f"{self._name!r} was shared before this process was forked. Enter a new Shared here"
+                )
             with self._news:
                 found: Callable[[], object] = lambda: self._attendance or self._failure  # noqa: E731
                 self._news.wait_for(found, max(0.0, min(end - self._now(), QUIET)))
@@ -193,17 +189,17 @@ class SharedCalls:
                 if self._attendance:
                     return self._attendance
             if self._now() >= end:
-                raise CallTimeout(f"nobody has served {self._name!r} in time")
+                raise CallTimeout(f"Timed out waiting for a process to serve {self._name!r}")
             rumour = self.rumour + self._silence
             if self._now() >= begun + QUIET and self._trouble.due(rumour):
-                log.warning("%s: waiting for a process that serves it: %s", self._name, rumour)
+                log.warning("%s: waiting for a server: %s", self._name, rumour)
 
     def _answer(self, attendance: Attendance, arguments: list[Any], end: float) -> Any:
         address, within = attendance.place.address, None if end == math.inf else max(0.001, end - self._now())
         call = Call(self._client, address, "call", arguments, within=within)
         self._calls[call] = attendance.place
         try:
-            if self._place != attendance.place:  # `hear` may not have seen this call
+            if self._place != attendance.place:  # `hear` may have missed this call
                 self._end(call)
             answer = call.result()
             if call.held:
@@ -211,8 +207,8 @@ class SharedCalls:
             return answer
         except RequestCanceled:
             if call in self._calls:
-                raise  # the object itself has raised it
-            text = f"{address.host}:{address.port} has not answered, and another process serves now"
+                raise  # raised by the object itself
+            text = f"{address.host}:{address.port} did not respond, and another process has taken over"
             raise ConnectionLost(text, maybe_executed=True) from None
         finally:
             self._calls.pop(call, None)

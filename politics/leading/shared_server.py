@@ -1,4 +1,4 @@
-"""The serving side of a shared object: until when it may be called, and which clients are connected."""
+"""The server side of `Shared`: accepts calls only while the lease is valid, and tracks connected clients."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ log = logging.getLogger("politics")
 
 
 class Serving:
-    """One term in which this process serves the object. Any thread may use this.
+    """Serves the object for one term. Thread-safe.
 
     Args:
-        term: proves that nobody else serves it.
+        term: the lease, which guarantees that no other process serves the object.
         target: the object.
-        object_id: under which others call us. An error that names it says that nothing was executed.
+        object_id: the ID that clients call. An error that contains it means that the call was not executed.
     """
 
     def __init__(self, term: LeaseTerm, target: Any, object_id: str) -> None:
@@ -38,7 +38,7 @@ class Serving:
         """Call a public method of the object.
 
         Raises:
-            NoSuchObject: it is not served here any more. The message has our id.
+            NoSuchObject: the term has ended; see `not_served`.
         """
         with self._news:
             if self._closed or not self._term.valid:
@@ -52,7 +52,7 @@ class Serving:
                 self._news.notify_all()
 
     def attend(self) -> Presence:
-        """Return a stream that ends when the client or this term does; raise as `call` does."""
+        """Register a client, and return a stream that lasts until it leaves or the term ends. Raises like `call`."""
         presence = Presence(self)
         with self._news:
             if self._closed or not self._term.valid:
@@ -61,30 +61,30 @@ class Serving:
         return presence
 
     def leave(self, presence: Presence) -> None:
-        """Take note that a client has gone."""
+        """Unregister a client."""
         with self._news:
             self._there.discard(presence)
             self._news.notify_all()
 
     def wait_until_alone(self, settle: float) -> None:
-        """Return when no client is connected any more, or when this term is over.
+        """Block until all clients have disconnected or the term ends.
 
-        Let several processes take tasks from a queue that they share. If the process that serves the queue ended as
-        soon as it is empty, the next leader would make a new queue, and fill it again.
+        Otherwise a shared task queue would disappear as soon as its server found it empty, and the next leader would
+        create and fill a new one.
 
         Args:
-            settle: seconds from the beginning of the term in which others may still hear of us and come.
+            connect_window: seconds from the start of the term during which clients may still arrive.
         """
         with self._news:
             remaining = self._begun + settle - self._now()
-            # Our own client needs a moment to leave, too.
+            # The local client also needs a moment to disconnect.
             self._news.wait_for(lambda: self._closed, max(remaining, 0.1))
             if self._there and not self._closed:
-                log.info("%s: is served here until the other clients have returned", self._term.name)
+                log.info("%s: serving until the other clients have finished", self._term.name)
             self._news.wait_for(lambda: self._closed or not self._there)
 
     def close(self, grace: float) -> None:
-        """Refuse calls from now on, and wait for those that run: `grace` seconds at most, and while the term lasts."""
+        """Reject new calls, and wait for running ones until `grace` seconds pass or the term expires."""
         with self._news:
             self._closed, there, until = True, tuple(self._there), self._now() + grace
             self._news.notify_all()
@@ -95,18 +95,18 @@ class Serving:
                 self._news.wait(remaining)
             running = self._running
         if running:
-            text = "%s: %d calls still run here, and the next process may serve already"
+            text = "%s: %d calls are still running, and the next leader may already be serving"
             log.warning(text, self._term.name, running)
 
 
 class Presence(Stream):
-    """A client of the object. It counts as present while its connection lasts, which the kernel ends if it dies."""
+    """A connected client. The kernel closes its connection if it dies."""
 
     def __init__(self, serving: Serving) -> None:
         self._serving, self._over = serving, threading.Event()
 
     def next_batch(self) -> None:
-        """Return when the client or the term has ended."""
+        """Block until the client leaves or the term ends."""
         self._over.wait()
 
     def cancel(self) -> None:
@@ -116,19 +116,16 @@ class Presence(Stream):
 
 
 class SharedEndpoint:
-    """What other processes may call. It has the same address in all terms in which this process serves.
+    """The RPC interface of a shared object. Its address is the same in every term of this process.
 
-    Each call asks first, in its own thread, whether the term is valid. A process that was paused would otherwise
-    execute what has arrived meanwhile, before another thread could end the service.
-
-    Args:
-        object_id: its id on our server.
+    Each call checks the term on its own thread. Otherwise a process that was paused would execute queued calls before
+    another thread noticed the expiry. Method names are the wire protocol, shared with other versions.
     """
 
     def __init__(self, object_id: str) -> None:
         self.object_id = object_id
         self.serving: Serving | None = None
-        """The present term; None while this process does not serve."""
+        """The current term, or None while this process is not serving."""
 
     def attend(self) -> Stream:
         """See `Serving.attend`."""
@@ -145,13 +142,13 @@ class SharedEndpoint:
 
 
 def not_served(object_id: str) -> NoSuchObject:
-    """Return the error that lets a caller go on to the next process: nothing was executed.
+    """Return the error which tells a client that its call was not executed and can go to the next leader.
 
-    It names the id, as the error for an unknown id does. The id is random, so no error of the object is taken for it.
+    Like the error for an unknown ID, it contains the ID. That is random, so the object's own errors never match.
     """
-    return NoSuchObject(f"the shared object is not served as {object_id!r} any more")
+    return NoSuchObject(f"The shared object is no longer served as {object_id!r}")
 
 
 def is_not_served(error: NoSuchObject, object_id: str) -> bool:
-    """Return whether an error says that the shared object is not served. If not, the object itself has raised it."""
+    """Return whether an error comes from `not_served` rather than from the object itself."""
     return repr(object_id) in str(error)

@@ -1,8 +1,8 @@
-"""`run_while_leading`: anything that has a start and a stop runs on the leader, and nowhere else.
+"""`run_while_leading`: runs a service with a start and a stop on the leader only.
 
-What runs cannot ask whether the lease is valid before each of its effects. So it is stopped while a third of the lease
-is left. A `start` that failed has left nothing to stop, as with any context manager. After a `stop` that failed
-something may still run, so nothing may be started after it.
+Such a service cannot check the lease before each side effect, so it is stopped while a third of the lease remains. As
+with a context manager, a failed `start` leaves nothing to stop. After a failed `stop` the service may still be running,
+so it is never started again.
 """
 
 import logging
@@ -16,41 +16,44 @@ from election.durations import Duration, total_seconds
 from politics.leading.leader_loop import Options, Standing, wait_until_ending
 from politics.runtime.daemon import process, reject_concurrent_start
 from politics.runtime.run import stop_runs
-from politics.runtime.user_code import close_stale_django_connections
+from politics.runtime.user_code import user_code
 from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
 
 log = logging.getLogger("politics")
 
 SETTLE = 1.0
-"""Seconds that `start` has to return before `stop` is called. If it takes longer, we assume that `stop` ends it."""
+"""How long `stop` is delayed to let `start` return. A `start` that takes longer is assumed to block until `stop`."""
 
 
 class WhileLeading:
-    """Calls `start` when this process is elected, and `stop` before it hands over. Constructing it does no I/O.
+    """Calls `start` when this process is elected, and `stop` before it releases the lease.
 
-    Both are called on threads of its own. `start` may return at once, or not before `stop` is called, as
-    `serve_forever` of a server does. So `stop` may be called while `start` runs, a second after its call at the
-    earliest. If `start` raises, that is logged, `stop` is not called, the lease is handed over, and this process pauses
-    before it campaigns again, longer with each failure. If `stop` raises, nobody knows whether something still runs:
-    that is logged, and this process does not campaign any more; `process` exits with status 1.
+        with WhileLeading("scheduler", scheduler.start, scheduler.shutdown):
+            serve_requests()
 
-    `stop` is called as soon as somebody asks for the lease, and at the latest while a third of the lease is left: then
-    the store has not answered for two thirds of it. So a `stop` that takes less than a third of the lease ends before
-    another process may start. One that takes longer is logged as an error, since two may have run meanwhile.
+    Use it as a context manager, or call its `start` and `stop` methods, to run in the background. `process` runs in the
+    foreground. The constructor does no I/O.
 
-    `with WhileLeading(...):` does this in the background; or call the object's own `start` and `stop`, or `process`.
+    Both callbacks run on dedicated threads. `start` may return immediately or block like `serve_forever`, so `stop` may
+    be called while `start` is running, though not during its first second. If `start` raises, `stop` is not called, the
+    lease is released, and the next campaign starts after a backoff. If `stop` raises, the service may still be running,
+    so this process stops campaigning and `process` exits with status 1. Both errors are logged.
+
+    `stop` is called when a handover is requested, or when renewals fail and a third of the lease remains. If it returns
+    within that third, it finishes before another process can start. Otherwise an error is logged, because two instances
+    may have overlapped.
 
     Args:
-        name: the lease; printable, at most 80 bytes.
-        start: begins what is to run.
-        stop: ends it, and returns when it has ended.
-        grace: seconds that `stop` may take when the process ends, while the lease is renewed (10).
-        time_limit: seconds that it may run until `stop` is called, and others may lead; None: as long as it can. If it
-            has not ended within `grace`, the lease is handed over all the same, and `process` ends with status 124.
-        options: `store`, `servers`, `lease_ttl`, `on_event`; see `Options`.
+        name: the lease name; printable, at most 80 bytes.
+        start: starts the service.
+        stop: stops the service, and returns once it has stopped.
+        grace: seconds that `stop` may take at shutdown. The lease is renewed meanwhile.
+        time_limit: seconds until `stop` is called and the lease handed over; None for no limit. If the service has not
+            stopped within `grace`, the lease is released anyway and `process` exits with status 124.
+        options: `store`, `servers`, `lease_ttl` and `on_event`; see `Options`.
 
     Raises:
-        BadPolicy: the name or the times cannot work, or calling one of the two would run nothing.
+        BadPolicy: the name or a duration is invalid, or a callback is async or a generator.
     """
 
     def __init__(
@@ -74,45 +77,42 @@ class WhileLeading:
 
     @property
     def leads(self) -> bool:
-        """Whether this process can prove now that it leads."""
+        """Whether this process holds a valid lease right now."""
         lead = self._standing.lead
         return lead is not None and lead.valid
 
     def process(self) -> None:
-        """Campaign and run until SIGTERM or SIGINT; call it on the main thread to have signals handled.
+        """Campaign in the foreground until SIGTERM or SIGINT. Signals are handled only on the main thread.
 
-        The first signal stops what runs and leaves it `grace` seconds, the second ends the wait at once.
+        The first signal stops the service gracefully, within `grace` seconds. A second one ends the wait immediately.
 
         Raises:
-            RuntimeError: it runs already, or this thread runs an event loop, which would stand still.
-            BadStoreURL, StoreUnusable: the store cannot be used, and waiting would not help.
-            SystemExit: `stop` failed (status 1), or has not returned within `grace` (status 124).
+            RuntimeError: it is already running, or this thread has a running event loop.
+            BadStoreURL, StoreUnusable: the store has a permanent error.
+            SystemExit: `stop` failed (status 1) or did not return within `grace` (status 124).
         """
-
         check_not_in_event_loop("process()")
         process([self._begin])
 
     def start(self) -> None:
-        """Campaign and run in the background, and return at once.
-
-        When the interpreter exits, it is ended as by `stop()`.
+        """Campaign in the background. It is stopped automatically at interpreter exit.
 
         Raises:
-            RuntimeError: it runs already.
+            RuntimeError: it is already running.
         """
         self._begin(None)
 
     @reject_concurrent_start
     def _begin(self, ended: Callable[[], None] | None) -> Standing:
         if self._standing.alive:
-            raise RuntimeError(f"{self._name!r} runs already")
+            raise RuntimeError(f"{self._name!r} is already running")
         self._standing = self._new(ended)
         self._standing.foreground = ended is not None
         self._standing.begin()
         return self._standing
 
     def stop(self) -> None:
-        """Stop what runs, hand over and return; wait `grace` seconds at most. It does nothing if nothing runs."""
+        """Stop the service and release the lease, waiting up to `grace` seconds. Does nothing if not running."""
         stop_runs([self._standing], "asked to stop")
 
     def __enter__(self) -> Self:
@@ -123,7 +123,7 @@ class WhileLeading:
         self.stop()
 
     def _govern(self, term: LeaseTerm) -> None:
-        """Start, and stop in time, in another thread because `start` may not have returned."""
+        """Start the service. A second thread stops it, because `start` may block."""
         margin, trouble, clock = self._standing.policy.ttl / 3, list[Exception](), SystemClock()
         returned, begun = threading.Event(), clock.now()
         first, failed, stopping = threading.Lock(), False, False
@@ -136,13 +136,12 @@ class WhileLeading:
                 stopping = not failed
             if not stopping:
                 return
-            try:
-                self._stop_within(term)
-            except Exception as exc:
-                log.exception("%s: stop failed, so it may still run", self._name)
-                trouble.append(exc)
-            finally:
-                close_stale_django_connections(last=True)
+            with user_code(last=True):
+                try:
+                    self._stop_within(term)
+                except Exception as exc:
+                    log.exception("%s: stop failed, so the service may still be running", self._name)
+                    trouble.append(exc)
 
         term.check()
         stopper = threading.Thread(target=stop_in_time, name=f"politics-{self._name}-stop", daemon=True)
@@ -152,7 +151,7 @@ class WhileLeading:
         except BaseException:
             with first:
                 failed = True
-            if stopping:  # which may be why it failed; the lease is held until that has ended too
+            if stopping:  # `stop` may have caused this error; keep the lease until it returns
                 stopper.join()
             if not trouble:
                 raise
@@ -160,19 +159,21 @@ class WhileLeading:
             returned.set()
         stopper.join()
         if trouble:
-            raise SystemExit(f"{self._name}: stop failed, so it may still run: {trouble[0]!r}") from trouble[0]
+            message = f"{self._name}: stop failed, so the service may still be running: {trouble[0]!r}"
+            raise SystemExit(message) from trouble[0]
         if not term.lost.is_set():
-            raise LeadershipLost(f"{self._name}: not renewed in time: stopped before the lease ends")
+            raise LeadershipLost(f"{self._name}: stopped before expiry because the lease was not renewed in time")
 
     def _stop_within(self, term: LeaseTerm) -> None:
-        """Call `stop`, and log it if the lease was over before that had returned."""
-        why = term.reason or f"not renewed, {term.remaining():.1f} s are left"
-        log.info("%s: is stopped: %s", self._name, why)
-        begun, clock = SystemClock().now(), SystemClock()
+        """Call `stop`, and log an error if the lease expired before it returned."""
+        reason = term.reason or f"lease not renewed, {term.remaining():.1f} s left"
+        log.info("%s: stopping: %s", self._name, reason)
+        clock = SystemClock()
+        begun = clock.now()
         self._stops()
         if not term.valid:
-            took = clock.now() - begun
-            log.error("%s: the lease was over before stop returned, after %.1f s: two may have run", self._name, took)
+            message = "%s: the lease expired before stop returned (after %.1f s); two instances may have overlapped"
+            log.error(message, self._name, clock.now() - begun)
 
 
 def run_while_leading(
@@ -184,8 +185,10 @@ def run_while_leading(
     time_limit: Duration | None = None,
     **options: Unpack[Options],
 ) -> None:
-    """Run anything that has a start and a stop on the leader and nowhere else, until SIGTERM or SIGINT.
+    """Run a service on the leader only, until SIGTERM or SIGINT.
 
-    `WhileLeading(...).process()` in one call; see `WhileLeading` for the arguments and for what is raised.
+        run_while_leading("scheduler", scheduler.start, scheduler.shutdown)
+
+    Shorthand for `WhileLeading(...).process()`. See `WhileLeading` for the arguments and exceptions.
     """
     WhileLeading(name, start, stop, grace=grace, time_limit=time_limit, **options).process()

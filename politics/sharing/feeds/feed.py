@@ -25,7 +25,7 @@ from election.runtime.forks import fork_detector
 from election.stores import address_of
 from election.term import Note
 from election.validation import check_number
-from politics.leading import Options, Standing
+from politics.leading.leader_loop import Options, Standing
 from politics.runtime.run import stop_runs
 from politics.runtime.validation import signature
 from politics.settings import find_store

@@ -16,7 +16,7 @@ from election.record import State, check_name
 from election.rules import View
 from election.runtime.forks import fork_detector
 from election.stores import address_of
-from politics.leading.leader_loop import OPTIONS, Options
+from politics.leading.leader_loop import Options, check_options
 from politics.leading.lease_server import address_in
 from politics.runtime.user_code import user_code_failed
 from politics.settings import find_store
@@ -224,6 +224,5 @@ def items(feed: str | Feed, **options: Unpack[Options]) -> Items:
     local_feed = feed if isinstance(feed, Feed) else None
     if isinstance(feed, Feed):
         options, feed = {**feed.options, **options}, feed.name
-    if unknown := options.keys() - set(OPTIONS):
-        raise TypeError(f"Unknown option {', '.join(sorted(unknown))}. Supported: {', '.join(OPTIONS)}")
+    check_options(options)
     return Items(check_name(feed), options, local_feed)

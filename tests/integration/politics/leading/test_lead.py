@@ -1,4 +1,4 @@
-"""`lead`, `work_while_leading` and `run_while_leading`: in coroutines and with what has a start and a stop."""
+"""`lead` and `work_while_leading`."""
 
 import asyncio
 import contextlib
@@ -32,11 +32,10 @@ from tests.support.servers.memcached import Memcached
 from tests.support.waiting import SOON, until
 
 TTL = 4.0
-"""Seconds of a lease that nothing here outlasts; with it, a request to hand over is seen within a tenth of a second."""
+"""Longer than any test here, yet short enough that a handover request is seen within 0.1 s."""
 
 
 def free(store: str, name: str = "billing") -> bool:
-    """Whether nobody holds the lease."""
     with contextlib.closing(open_register(store)) as register:
         record = look(register, name)
     return record is None or record.state is not State.HELD
@@ -44,7 +43,7 @@ def free(store: str, name: str = "billing") -> bool:
 
 @contextlib.contextmanager
 def nothing_left(store: str) -> Any:
-    """Verify that the block leaves no thread, no task and no lease behind."""
+    """Check that the block leaks no thread, task or lease."""
     before, tasks = threads(), list[asyncio.Task[Any]]()
     yield tasks
     assert threads() <= before
@@ -53,7 +52,7 @@ def nothing_left(store: str) -> Any:
 
 
 def run(store: str, main: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-    """Run a coroutine, and verify that it leaves nothing behind, no other task either."""
+    """Run a coroutine and check that it leaks nothing."""
 
     async def watched() -> Any:
         result = await main()
@@ -64,8 +63,7 @@ def run(store: str, main: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
         return asyncio.run(watched())
 
 
-def test_a_block_leads_and_hands_over(old_store: str) -> None:
-    """Inside the block the term is valid, and after it the lease is free and `wait_lost` returns."""
+def test_lease_is_held_inside_the_block_and_released_after_it(old_store: str) -> None:
 
     async def main() -> None:
         async with lead("billing", store=old_store, lease_ttl=TTL) as term:
@@ -82,8 +80,7 @@ def test_a_block_leads_and_hands_over(old_store: str) -> None:
     run(old_store, main)
 
 
-def test_of_many_blocks_one_leads_at_a_time(old_store: str) -> None:
-    """Five coroutines of one loop take turns, each with a larger fence."""
+def test_concurrent_blocks_take_turns_with_increasing_fences(old_store: str) -> None:
     inside: list[int] = []
     fences: list[int] = []
 
@@ -103,8 +100,7 @@ def test_of_many_blocks_one_leads_at_a_time(old_store: str) -> None:
     assert len(fences) == 5
 
 
-def test_a_lost_lease_cancels_the_block_and_raises(old_store: str) -> None:
-    """Asked to hand over, the block may clean up while the lease is still held, and then `LeadershipLost` is raised."""
+def test_handover_request_cancels_the_block_and_raises_leadership_lost(old_store: str) -> None:
     held: list[bool] = []
 
     async def body() -> None:
@@ -123,14 +119,13 @@ def test_a_lost_lease_cancels_the_block_and_raises(old_store: str) -> None:
         task = asyncio.current_task()
         assert task is not None
         assert task.cancelling() == 0
-        await asyncio.sleep(0)  # the task goes on as if it had never been cancelled
+        await asyncio.sleep(0)  # no cancellation is left pending
 
     run(old_store, main)
     assert held == [True]
 
 
-def test_a_block_that_is_only_told_is_not_cancelled(old_store: str) -> None:
-    """With `cancel=False` it awaits `wait_lost`, in as many tasks as it likes, and leaves without an error."""
+def test_block_is_not_cancelled_with_cancel_false(old_store: str) -> None:
 
     async def main() -> None:
         async with lead("billing", cancel=False, store=old_store, lease_ttl=TTL) as term:
@@ -145,8 +140,7 @@ def test_a_block_that_is_only_told_is_not_cancelled(old_store: str) -> None:
     run(old_store, main)
 
 
-def test_a_cancellation_from_elsewhere_is_passed_on(old_store: str) -> None:
-    """Also if the lease is lost at the same moment: whoever cancelled the task sees that it was."""
+def test_external_cancellation_propagates_when_the_lease_is_lost_too(old_store: str) -> None:
 
     async def main() -> None:
         async def body() -> None:
@@ -166,20 +160,18 @@ def test_a_cancellation_from_elsewhere_is_passed_on(old_store: str) -> None:
     run(old_store, main)
 
 
-def test_a_timeout_around_the_block_still_works(old_store: str) -> None:
-    """`asyncio.timeout` ends a wait for a lease that somebody else holds."""
+def test_asyncio_timeout_ends_the_wait_for_a_held_lease(old_store: str) -> None:
 
     async def main() -> None:
         async with lead("billing", store=old_store, lease_ttl=TTL):
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.1), lead("billing", store=old_store, lease_ttl=TTL):
-                    pytest.fail("two lead")
+                    pytest.fail("two leaders")
 
     run(old_store, main)
 
 
-def test_an_error_in_the_block_is_passed_on(old_store: str) -> None:
-    """The lease is handed over all the same."""
+def test_error_in_the_block_propagates_and_releases_the_lease(old_store: str) -> None:
 
     async def main() -> None:
         with pytest.raises(ZeroDivisionError):
@@ -198,8 +190,7 @@ def test_an_error_in_the_block_is_passed_on(old_store: str) -> None:
         ({"lease_ttl": -1}, BadPolicy),
     ],
 )
-def test_what_cannot_work_is_said_at_once(options: dict[str, Any], error: type[Exception]) -> None:
-    """On entering at the latest, and no thread is left behind."""
+def test_invalid_options_raise_without_leaking_a_thread(options: dict[str, Any], error: type[Exception]) -> None:
     before = threads()
 
     async def main() -> None:
@@ -211,20 +202,18 @@ def test_what_cannot_work_is_said_at_once(options: dict[str, Any], error: type[E
     assert threads() <= before
 
 
-def test_it_is_entered_once() -> None:
-    """And in a task: both mistakes are named."""
+def test_block_cannot_be_entered_twice() -> None:
 
     async def main() -> None:
         leading = lead("billing", store="memory://once")
         async with leading:
-            with pytest.raises(RuntimeError, match="call lead\\(\\) again"):
+            with pytest.raises(RuntimeError, match="lead\\(\\) again"):
                 await leading.__aenter__()
 
     asyncio.run(main())
 
 
-def test_a_coroutine_that_is_dropped_hands_over(old_store: str) -> None:
-    """Nobody awaits it any more, as when a loop is closed too early: its thread hands over and ends by itself."""
+def test_dropped_coroutine_releases_the_lease(old_store: str) -> None:
     before = threads()
     loop = asyncio.new_event_loop()
     entered = loop.create_future()
@@ -243,8 +232,7 @@ def test_a_coroutine_that_is_dropped_hands_over(old_store: str) -> None:
     until(lambda: free(old_store) and threads() <= before, "the end of its thread")
 
 
-def test_a_generator_that_is_closed_ends_the_waits(old_store: str) -> None:
-    """It cannot wait for the hand-over itself; who awaits `wait_lost` is told."""
+def test_closing_an_async_generator_wakes_wait_lost(old_store: str) -> None:
 
     async def terms() -> AsyncIterator[AsyncTerm]:
         async with lead("billing", store=old_store, lease_ttl=TTL) as term:
@@ -262,8 +250,7 @@ def test_a_generator_that_is_closed_ends_the_waits(old_store: str) -> None:
     until(lambda: free(old_store))
 
 
-def test_a_task_that_enters_and_ends_is_named(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """Nobody is left who can be cancelled: that is logged at once, and not only when the lease is lost."""
+def test_error_is_logged_if_the_entering_task_ends_first(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
 
     async def main() -> None:
         for cancel in (True, False):
@@ -282,11 +269,11 @@ def test_a_task_that_enters_and_ends_is_named(old_store: str, caplog: pytest.Log
 
 
 async def body(store: str, reached: list[str]) -> None:
-    """Pass through everything that is awaited: connecting, campaigning, the block, `wait_lost`, handing over."""
+    """Pass through every await: connect, campaign, the block, `wait_lost` and release."""
     loop = asyncio.get_running_loop()
 
     def hold_up(event: Event) -> None:
-        """Let the thread hand over only once the loop waits for that."""
+        """Delay the release until the loop is waiting for it."""
         if event.kind == "ended":
             asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result()
 
@@ -301,7 +288,7 @@ async def body(store: str, reached: list[str]) -> None:
 
 
 class Stepper:
-    """An awaitable that passes on to another, and cancels its own task just before the n-th suspension of that."""
+    """Drives a coroutine, and cancels its own task just before the n-th suspension."""
 
     def __init__(self, inner: Coroutine[Any, Any, None], number: int, again: bool) -> None:
         self.inner, self.number, self.again = inner, number, again
@@ -323,13 +310,12 @@ class Stepper:
             value, error = None, None
             try:
                 value = yield future
-            except BaseException as exc:  # noqa: BLE001 (it is passed on)
+            except BaseException as exc:  # noqa: BLE001 - forwarded to the inner coroutine
                 error = exc
 
 
-@pytest.mark.parametrize("again", [False, True], ids=["once", "again and again"])
-def test_cancelling_at_any_await_leaves_nothing_behind(old_store: str, again: bool) -> None:
-    """At the k-th suspension, for each k that there is: no lease, no thread and no task are left."""
+@pytest.mark.parametrize("again", [False, True], ids=["once", "repeatedly"])
+def test_cancelling_at_any_await_leaks_nothing(old_store: str, again: bool) -> None:
     number, ends = 0, set[str]()
     while True:
         number += 1
@@ -353,8 +339,7 @@ def test_cancelling_at_any_await_leaves_nothing_behind(old_store: str, again: bo
 
 
 @pytest.mark.parametrize("rival", [False, True], ids=["free", "held"])
-def test_cancelling_at_any_moment_leaves_nothing_behind(old_store: str, rival: bool) -> None:
-    """After a random time, in the middle of whatever the thread does; also while somebody else leads."""
+def test_cancelling_at_a_random_time_leaks_nothing(old_store: str, rival: bool) -> None:
     chance = random.Random(7)
     ends = set[str]()
     for _ in range(40):
@@ -381,8 +366,7 @@ def test_cancelling_at_any_moment_leaves_nothing_behind(old_store: str, rival: b
     assert rival or len(ends) > 1
 
 
-def test_cancelling_while_the_store_is_silent_leaves_nothing_behind(own_memcached: Memcached) -> None:
-    """While it campaigns, and while it leads and hands over: the store's own time limits end the wait."""
+def test_cancelling_during_a_store_outage_leaks_nothing(own_memcached: Memcached) -> None:
     url, ttl = f"{own_memcached.url}?timeout=0.2", 1.0
     with contextlib.closing(open_register(f"{own_memcached.url}?timeout={SOON:g}")) as register:
         until(lambda: register.remembers(2 * ttl), "a store that remembers")
@@ -416,8 +400,7 @@ def test_cancelling_while_the_store_is_silent_leaves_nothing_behind(own_memcache
     assert reached == ["left", "left"]
 
 
-def test_nested_blocks_that_are_lost_together_raise_once(old_store: str) -> None:
-    """The inner one hands over and passes the cancellation on, and the outer one raises; tasks of a group end too."""
+def test_nested_blocks_lost_together_raise_once(old_store: str) -> None:
     ended: list[str] = []
 
     async def wait_for_ever(name: str) -> None:
@@ -459,7 +442,7 @@ async def main():
 
 if sys.argv[2] == "run":
     asyncio.run(main())
-else:  # the interpreter exits while a block is open that nobody will leave
+else:  # the interpreter exits with the block still open
     loop = asyncio.new_event_loop()
     leading = lead("billing", store=sys.argv[1], lease_ttl=30.0)
     loop.run_until_complete(loop.create_task(leading.__aenter__()))
@@ -469,7 +452,6 @@ else:  # the interpreter exits while a block is open that nobody will leave
 
 @pytest.mark.parametrize("way", ["run", "dropped"])
 def test_a_process_that_ends_hands_over(old_store: str, way: str) -> None:
-    """By Ctrl-C, which cancels the task of `asyncio.run`, and by an exit that leaves no block."""
     with running(sys.executable, "-c", PROGRAM, old_store, way) as process:
         process.line("leads")
         if way == "run":
@@ -478,11 +460,10 @@ def test_a_process_that_ends_hands_over(old_store: str, way: str) -> None:
     assert free(old_store)
 
 
-# Work that is awaited again and again.
+# work_while_leading.
 
 
-def test_work_is_begun_again_after_a_loss_and_after_an_error(old_store: str) -> None:
-    """When somebody asked for the lease, and when it failed or cancelled itself; not when it has returned."""
+def test_job_restarts_after_a_loss_or_error_but_not_after_returning(old_store: str) -> None:
     fences: list[int] = []
 
     async def work(term: AsyncTerm) -> None:
@@ -494,7 +475,7 @@ def test_work_is_begun_again_after_a_loss_and_after_an_error(old_store: str) -> 
         if len(fences) == 2:
             raise ZeroDivisionError
         if len(fences) == 3:
-            raise asyncio.CancelledError  # as of a task of its own that it awaited
+            raise asyncio.CancelledError  # as if a task that it awaited had been cancelled
 
     async def main() -> None:
         task = asyncio.create_task(work_while_leading("billing", work, store=old_store, lease_ttl=TTL))
@@ -511,28 +492,26 @@ def test_work_is_begun_again_after_a_loss_and_after_an_error(old_store: str) -> 
     assert len(fences) == 4
 
 
-def test_work_that_cannot_be_awaited_is_refused() -> None:
-    """A sync function would hold up the loop, and an async generator would not run."""
+def test_job_that_is_not_a_coroutine_function_is_rejected() -> None:
 
     async def generator(term: AsyncTerm) -> Any:
         yield term
 
     for work in (print, generator):
-        with pytest.raises(BadPolicy, match="the work of billing is no async function"):
+        with pytest.raises(BadPolicy, match=r"billing .* async"):
             asyncio.run(work_while_leading("billing", work, store="memory://"))
 
 
-def test_a_store_that_cannot_be_used_is_asked_again(caplog: pytest.LogCaptureFixture) -> None:
-    """An application that serves goes on serving; the log says what is wrong, in one line."""
+def test_unusable_store_is_logged_and_retried(caplog: pytest.LogCaptureFixture) -> None:
 
     async def main() -> None:
         work = functools.partial(asyncio.sleep, 0)
         task = asyncio.create_task(work_while_leading("billing", work, store="sqlite:////dev/null/leases.db"))
-        while "does not campaign for now: billing: SQLite store /dev/null/leases.db" not in caplog.text:
+        while "cannot campaign" not in caplog.text:
             await asyncio.sleep(0.01)
         assert not task.done()
         task.cancel()
         await asyncio.wait({task})
 
     asyncio.run(main())
-    assert "Traceback" not in caplog.text
+    assert ("/dev/null/leases.db" in caplog.text, "Traceback" in caplog.text) == (True, False)

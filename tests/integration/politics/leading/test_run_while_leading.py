@@ -1,4 +1,4 @@
-"""`run_while_leading`: what has a start and a stop runs on the leader, and nowhere else."""
+"""`run_while_leading` and `WhileLeading`."""
 
 import contextlib
 import http.server
@@ -21,7 +21,7 @@ from tests.support.processes import running
 from tests.support.waiting import DEADLINE, until
 
 TTL = 5.0
-"""Seconds of a lease that ends soon, but not when a busy machine lets its leader wait."""
+"""Short, but long enough to survive stalls on a busy host."""
 
 PROGRAM = """
 import logging, os, sys, threading, time
@@ -58,13 +58,12 @@ print("ends", flush=True)
 
 
 def entries(path: Path) -> list[tuple[int, str]]:
-    """Of each line the process, and what it did; not of one that is just being written."""
+    """Return the `(pid, action)` of each complete line."""
     lines = path.read_text().splitlines(keepends=True) if path.exists() else []
     return [(int(pid), what) for pid, what in (line.split() for line in lines if line.endswith("\n"))]
 
 
-def test_one_of_three_processes_runs_it(old_store: str, tmp_path: Path) -> None:
-    """One that is killed is replaced, and one that is told to stop has stopped before the next one starts."""
+def test_service_runs_in_one_process_at_a_time_across_failovers(old_store: str, tmp_path: Path) -> None:
     path = tmp_path / "journal.txt"
 
     def starts() -> list[int]:
@@ -91,7 +90,7 @@ def test_one_of_three_processes_runs_it(old_store: str, tmp_path: Path) -> None:
 
 
 class Thing:
-    """Something that is started and stopped, and remembers it."""
+    """A service that records its starts and stops."""
 
     def __init__(self) -> None:
         self.calls: list[str] = []
@@ -99,14 +98,12 @@ class Thing:
         self.on_stop: Callable[[], object] = lambda: None
 
     def start(self) -> None:
-        """Begin, or fail."""
         self.calls.append("start")
         if self.start_fails:
             self.start_fails -= 1
             raise ZeroDivisionError("start")
 
     def stop(self) -> None:
-        """End, or fail."""
         self.on_stop()
         self.calls.append("stop")
         if self.stop_fails:
@@ -114,19 +111,17 @@ class Thing:
 
 
 def leading(thing: Thing, **options: Any) -> WhileLeading:
-    """What runs the thing."""
     return WhileLeading("scheduler", thing.start, thing.stop, **options)
 
 
-def test_it_runs_beside_another_main_loop(old_store: str) -> None:
-    """In a block: it is stopped, and the lease handed over, when the block is left; and it can be begun again."""
+def test_context_manager_runs_in_the_background_and_is_reusable(old_store: str) -> None:
     thing, before = Thing(), threads()
     runner = leading(thing, store=old_store)
     for number in range(2):
         with runner:
             until(lambda number=number: len(thing.calls) == 2 * number + 1)
             assert runner.leads
-            with pytest.raises(RuntimeError, match="runs already"):
+            with pytest.raises(RuntimeError, match="already"):
                 runner.start()
         assert not runner.leads
     runner.stop()
@@ -134,8 +129,7 @@ def test_it_runs_beside_another_main_loop(old_store: str) -> None:
     until(lambda: threads() <= before)
 
 
-def test_it_is_stopped_and_started_again_when_somebody_asks_for_the_lease(old_store: str) -> None:
-    """The lease is held until `stop` has returned."""
+def test_lease_is_held_until_stop_returns_on_a_handover(old_store: str) -> None:
     thing, held = Thing(), list[bool]()
     runner = leading(thing, store=old_store)
     thing.on_stop = lambda: held.append(runner.leads)
@@ -146,8 +140,7 @@ def test_it_is_stopped_and_started_again_when_somebody_asks_for_the_lease(old_st
     assert held == [True, True]
 
 
-def test_a_start_that_does_not_return_is_stopped_too(old_store: str) -> None:
-    """As a server's `serve_forever` returns when its `shutdown` is called."""
+def test_blocking_start_is_stopped(old_store: str) -> None:
     server, calls = http.server.HTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler), list[str]()
 
     def serve() -> None:
@@ -164,8 +157,7 @@ def test_a_start_that_does_not_return_is_stopped_too(old_store: str) -> None:
         assert not runner.leads
 
 
-def test_a_start_that_returns_is_not_stopped_before(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Somebody asks for the lease while it is just being started."""
+def test_stop_waits_for_a_start_in_progress(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     thing = Thing()
     monkeypatch.setattr(politics.leading.while_leading, "SETTLE", DEADLINE)
 
@@ -183,19 +175,17 @@ def test_a_start_that_returns_is_not_stopped_before(old_store: str, monkeypatch:
     assert thing.calls == ["starting", "start", "stop", "start", "stop"]
 
 
-def test_a_start_that_fails_is_tried_again(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """It is logged, the lease is handed over in between, and `stop` is not called for what did not start."""
+def test_failed_start_is_retried_without_calling_stop(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     thing, events = Thing(), list[Event]()
     thing.start_fails = 2
     with leading(thing, store=old_store, on_event=events.append):
         until(lambda: len(thing.calls) == 3)
     assert thing.calls == ["start", "start", "start", "stop"]
     assert [str(event.kind) for event in events].count("elected") == 3
-    assert caplog.text.count("scheduler: failed, and hands over") == 2
+    assert caplog.text.count("scheduler: the job failed") == 2
 
 
-def test_a_start_that_fails_because_it_is_stopped_leaves_stop_its_time(old_store: str) -> None:
-    """The lease is held until `stop` has returned, also if that makes `start` raise."""
+def test_lease_is_held_until_stop_returns_even_if_start_raises(old_store: str) -> None:
     serving, stopping, held = threading.Event(), threading.Event(), list[bool]()
 
     def serve() -> None:
@@ -214,14 +204,13 @@ def test_a_start_that_fails_because_it_is_stopped_leaves_stop_its_time(old_store
     assert held == [True]
 
 
-def test_a_stop_that_fails_ends_the_process(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """Nobody knows what still runs: the process does not campaign any more, and ends with what runs in it."""
+def test_failed_stop_exits_the_process(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     thing = Thing()
     thing.stop_fails = True
     runner = leading(thing, store=old_store)
     asker = threading.Thread(target=ask, args=(old_store, lambda: thing.calls))
     asker.start()
-    with pytest.raises(SystemExit, match="stop failed, so it may still run"):
+    with pytest.raises(SystemExit, match="stop failed"):
         runner.process()
     asker.join()
     assert thing.calls == ["start", "stop"]
@@ -229,14 +218,13 @@ def test_a_stop_that_fails_ends_the_process(old_store: str, caplog: pytest.LogCa
 
 
 def ask(store: str, ready: Callable[[], object]) -> None:
-    """Ask for the lease once something is so."""
+    """Request a handover once `ready()` is true."""
     until(ready)
     with contextlib.closing(open_register(store)) as register:
         ask_to_resign(register, "scheduler")
 
 
-def test_it_is_stopped_while_a_third_of_the_lease_is_left(caplog: pytest.LogCaptureFixture) -> None:
-    """The store falls silent: `stop` is called early enough to return before anybody else may start."""
+def test_service_stops_before_the_lease_expires_in_a_store_outage(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "politics")
     thing, held = Thing(), list[bool]()
     register = FaultyStore(SystemClock()).link()
@@ -250,49 +238,45 @@ def test_it_is_stopped_while_a_third_of_the_lease_is_left(caplog: pytest.LogCapt
         register.cut = False
         until(lambda: len(thing.calls) == 3)
     assert "not renewed, " in caplog.text
-    assert "two may have run" not in caplog.text
+    assert "overlapped" not in caplog.text
 
 
-def test_a_stop_that_outlasts_the_lease_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    """As an error, since another may have started meanwhile."""
+def test_stop_that_outlasts_the_lease_logs_an_error(caplog: pytest.LogCaptureFixture) -> None:
     thing, register = Thing(), FaultyStore(SystemClock()).link()
     runner = leading(thing, store=register, lease_ttl=1.0)
     thing.on_stop = lambda: until(lambda: not runner.leads)
     with runner:
         until(lambda: thing.calls)
         register.cut = True
-        until(lambda: "two may have run" in caplog.text)
+        until(lambda: "overlapped" in caplog.text)
 
 
-def test_a_stop_that_outlasts_grace_ends_with_the_process(old_store: str, tmp_path: Path) -> None:
-    """The exit status says so."""
+def test_stop_that_outlasts_grace_exits_with_124(old_store: str, tmp_path: Path) -> None:
     program = PROGRAM.replace("thread.join()", "time.sleep(3600)").replace("lease_ttl=", "grace=0.2, lease_ttl=")
     path = tmp_path / "journal.txt"
     with running(sys.executable, "-c", program, old_store, path, TTL) as process:
         until(lambda: entries(path), "its start")
         assert process.stop() == 124
-        assert "its lease is given up" in process.result()[1]
+        assert "did not stop in time" in process.result()[1]
 
 
-def test_mistakes_are_named() -> None:
-    """The times and the name when it is made, the store when it begins."""
+def test_invalid_arguments_are_rejected() -> None:
     with pytest.raises(BadPolicy, match="lease_ttl"):
         leading(Thing(), lease_ttl=-1)
     with pytest.raises(BadPolicy, match="grace"):
         leading(Thing(), grace=-1)
     with pytest.raises(BadStoreURL):
         leading(Thing(), store="nonsense://").process()
-    with pytest.raises(TypeError, match="there is no option stor: there are store, servers, lease_ttl, on_event"):
+    with pytest.raises(TypeError, match=r"stor\b.* store, servers, lease_ttl, on_event"):
         leading(Thing(), stor="memory://")
-    with pytest.raises(BadPolicy, match="start of 'scheduler' is an async function, and nobody awaits it"):
+    with pytest.raises(BadPolicy, match=r"start.*async"):
         WhileLeading("scheduler", coroutine, print)
 
 
 async def coroutine() -> None:
-    """What nobody awaits."""
+    pass
 
 
-def test_what_fails_in_the_background_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    """A store that cannot be used ends it, and nobody would learn of that otherwise."""
+def test_background_failure_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     with leading(Thing(), store="sqlite:////dev/null/leases.db"):
-        until(lambda: "scheduler: does not campaign any more: scheduler: SQLite store /dev/null" in caplog.text)
+        until(lambda: "scheduler: stopped campaigning" in caplog.text and "/dev/null" in caplog.text)

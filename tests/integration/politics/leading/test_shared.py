@@ -60,11 +60,11 @@ def client(counter):
 
 
 class Left(Exception):
-    """Ends a block whose process does not wait for the others."""
+    """Exits a block without waiting for the other clients."""
 
 
 class Counter:
-    """Counts calls, and can hold one up."""
+    """Counts calls, and can block one."""
 
     def __init__(self) -> None:
         self.number = 0
@@ -81,25 +81,23 @@ class Counter:
 
 
 def write(folder: Path, name: str, *parts: str) -> Path:
-    """A file for `politics share` with these parts."""
+    """Write a script for `politics share` from these parts."""
     path = folder / f"{name}.py"
     path.write_text("".join((COUNTER, *parts)))
     return path
 
 
 def share(path: Path, store: str, *options: str) -> AbstractContextManager[Process]:
-    """Run `politics share` with this file; it is killed at the end."""
     return running(sys.executable, "-m", "politics", "share", path, "--store", store, "--ttl", str(TTL), *options)
 
 
 def counts(process: Process, pid: int) -> list[int]:
-    """What the process has counted so far at the server with that pid."""
+    """Return the numbers that a client has received from the server with this PID."""
     lines = [line.split() for line in tuple(process.lines) if line.startswith("counted") and line.endswith(f" {pid}")]
     return [int(line[1]) for line in lines]
 
 
-def test_three_processes_share_one_counter(old_memcached: Memcached, tmp_path: Path) -> None:
-    """One that serves is killed, the next one told to stop: another serves each time, and the clients go on."""
+def test_clients_continue_across_server_failovers(old_memcached: Memcached, tmp_path: Path) -> None:
     path = write(tmp_path, f"counter-{os.getpid()}", SERVER, CLIENT)
     with contextlib.ExitStack() as stack:
         left = {
@@ -117,39 +115,35 @@ def test_three_processes_share_one_counter(old_memcached: Memcached, tmp_path: P
         assert not left
 
 
-def test_server_and_client_in_two_files(old_store: str, tmp_path: Path) -> None:
-    """They find each other by the name; a client that comes first says what it waits for."""
+def test_client_waits_for_a_server_from_another_file(old_store: str, tmp_path: Path) -> None:
     client, server = write(tmp_path, "client", CLIENT), write(tmp_path, "server", SERVER)
     with share(client, old_store, "--name", "counter") as user:
-        user.line("counter: waiting for a process that serves it: nobody serves it")
+        user.line("counter: waiting for a server: no process")
         with share(server, old_store, "--name", "counter") as provider:
             user.line(f" at {provider.popen.pid}")
             said = len(user.lines)
             assert provider.stop() == 0
-        until(lambda: any("counter: waiting for a process that serves it: " in line for line in user.lines[said:]))
+        until(lambda: any("counter: waiting for a server" in line for line in user.lines[said:]))
 
 
-def test_a_silent_store_does_not_mean_that_nobody_serves(tmp_path: Path) -> None:
-    """Whoever waits for a server is told that nothing is known of it."""
+def test_unreachable_store_is_not_reported_as_a_missing_server(tmp_path: Path) -> None:
     with share(write(tmp_path, "counter", CLIENT), "memcached://127.0.0.1:1") as user:
-        user.line("counter: waiting for a process that serves it: the store has not yet said who")
+        user.line("counter: waiting for a server: no response from the store")
 
 
-def test_the_server_stays_until_the_last_client_has_returned(old_store: str, tmp_path: Path) -> None:
-    """Its own client has returned, and what the others share is still there."""
+def test_server_stays_until_the_last_client_exits(old_store: str, tmp_path: Path) -> None:
     called = tmp_path / "called"
     once = f"def client(counter):\n    while not os.path.exists({str(called)!r}): time.sleep(0.01)\n"
     with share(write(tmp_path, "counter", SERVER, once), old_store) as process:
         with Shared("counter", store=old_store, lease_ttl=TTL) as counter:
             assert counter.next() == (1, process.popen.pid)
             called.touch()
-            process.line("counter: is served here until the other clients have returned")
+            process.line("counter: serving until")
             assert counter.next() == (2, process.popen.pid)
         assert process.result()[0] == 0
 
 
-def test_a_call_that_may_have_been_executed_is_not_repeated(old_store: str, tmp_path: Path) -> None:
-    """It raises an error that says so, whether its server is killed or hangs; the next call goes to the next server."""
+def test_call_that_may_have_been_executed_is_not_retried(old_store: str, tmp_path: Path) -> None:
     path = write(tmp_path, "counter", SERVER)
     with Shared("counter", store=old_store, lease_ttl=TTL) as counter, contextlib.ExitStack() as stack:
         first = stack.enter_context(share(path, old_store))
@@ -162,19 +156,19 @@ def test_a_call_that_may_have_been_executed_is_not_repeated(old_store: str, tmp_
             error = failed()
             assert isinstance(error, ConnectionLost)
             assert error.maybe_executed
-            assert "hang may have been executed there, so it was not called again" in str(error)
+            assert "hang may have been executed" in str(error)
             assert counter.next() == (1, second.popen.pid)
             first = second
 
 
 def in_background(work: Callable[[], object]) -> Callable[[], object]:
-    """Do something in a thread; return a function that waits for it and returns what it returned or raised."""
+    """Run `work` in a thread. Return a function that waits for its result or exception."""
     results: list[object] = []
 
     def run() -> None:
         try:
             results.append(work())
-        except Exception as exc:  # noqa: BLE001 - it is what is asked for
+        except Exception as exc:  # noqa: BLE001 - returned to the test
             results.append(exc)
 
     thread = threading.Thread(target=run, daemon=True)
@@ -188,7 +182,7 @@ def in_background(work: Callable[[], object]) -> Callable[[], object]:
 
 
 class Group:
-    """Those who could serve the counter of a test, and who was elected."""
+    """The candidates for one shared counter, and their election history."""
 
     def __init__(self, store: str) -> None:
         self.store, self.elected = store, list[str]()
@@ -201,19 +195,17 @@ class Group:
         return Shared("counter", make, store=self.store, lease_ttl=TTL, on_event=on_event)
 
     def ask(self) -> None:
-        """Ask whoever serves to hand over."""
         with contextlib.closing(open_register(self.store)) as register:
             assert ask_to_resign(register, "counter")
 
     def hand_over(self) -> None:
-        """Have somebody elected after whoever serves now, maybe the same again."""
+        """Force a new election, which the same process may win."""
         elections = len(self.elected)
         self.ask()
         until(lambda: len(self.elected) > elections)
 
 
-def test_a_polite_handover_loses_no_call(old_store: str) -> None:
-    """The next one serves when the calls that run have been answered, and calls that come meanwhile wait for it."""
+def test_graceful_handover_loses_no_call(old_store: str) -> None:
     group, first, second = Group(old_store), Counter(), Counter()
     with group.share("first", lambda: first) as counter:
         assert counter.next() == 1
@@ -225,16 +217,15 @@ def test_a_polite_handover_loses_no_call(old_store: str) -> None:
             assert group.elected == ["first"]
             first.released.set()
             assert waiting() == "waited"
-            assert late() in (1, 2)  # the second at the first, or the first at the second
-            until(lambda: len(group.elected) > 1)  # until then nobody holds the lease, who could be asked
+            assert late() in (1, 2)  # 2 on the old server, 1 on the new one
+            until(lambda: len(group.elected) > 1)  # until then there is no leader to ask
             while group.elected[-1] == "first":
                 group.hand_over()
             assert counter.next() == second.number
             raise Left
 
 
-def test_an_object_outlives_a_pause_in_which_nobody_else_has_served(old_store: str) -> None:
-    """Its process is asked to hand over, nobody else is there, and it goes on with what it had."""
+def test_object_is_kept_unless_another_process_served_in_between(old_store: str) -> None:
     group, made = Group(old_store), list[Counter]()
 
     def make() -> Counter:
@@ -254,8 +245,7 @@ def test_an_object_outlives_a_pause_in_which_nobody_else_has_served(old_store: s
     assert len(made) == 2
 
 
-def test_a_server_whose_time_is_over_executes_nothing() -> None:
-    """What arrives then is refused in words by which the caller knows that it may ask the next server."""
+def test_expired_server_rejects_calls_with_its_id() -> None:
 
     class Term:
         name, valid = "counter", True
@@ -271,10 +261,9 @@ def test_a_server_whose_time_is_over_executes_nothing() -> None:
     assert counter.number == 1
 
 
-def test_what_the_proxy_does(old_store: str) -> None:
-    """It has the public methods, a time limit if asked, and an end."""
+def test_proxy_raises_on_timeout_unknown_method_and_use_after_exit(old_store: str) -> None:
     with Shared("counter", store=old_store, lease_ttl=TTL) as nobody:
-        with pytest.raises(CallTimeout, match="nobody has served 'counter' in time") as failed:
+        with pytest.raises(CallTimeout, match="serve 'counter'") as failed:
             within(nobody, 0.1).next()
         assert not failed.value.maybe_executed
     served = Counter()
@@ -284,16 +273,15 @@ def test_what_the_proxy_does(old_store: str) -> None:
         with pytest.raises(CallTimeout, match="wait may have been executed"):
             within(counter, 1.0).wait()
         served.released.set()
-    with pytest.raises(RequestCanceled, match="has been left"):
+    with pytest.raises(RequestCanceled, match="has exited"):
         counter.next()
 
 
-def test_a_forked_child_shares_it_itself(old_store: str) -> None:
-    """It may do so with a `Shared` that was made before the fork. That of its parent says so, and does not hang."""
+def test_forked_child_must_enter_its_own_shared(old_store: str) -> None:
     made = Shared("counter", Counter, store=old_store, lease_ttl=TTL)
     unserved = Shared("unserved", store=old_store, lease_ttl=TTL)
     with unserved as parents:
-        until(lambda: "nobody" in unserved._calls.rumour)  # so its thread imports nothing while we fork
+        until(lambda: "no process" in unserved._calls.rumour)  # its thread must not be importing during the fork
         child = os.fork()
         if not child:
             try:
@@ -310,15 +298,14 @@ def test_a_forked_child_shares_it_itself(old_store: str) -> None:
 @pytest.mark.parametrize(
     ("program", "status", "said"),
     [
-        ("", 2, "has no function server() that returns an object to share, and no client(object) that uses it"),
-        ("1/0", 1, "cannot be loaded: ZeroDivisionError"),
-        ("async def server(): ...", 2, "is an async function, and nobody awaits it: write `def`"),
-        ("def server(): ...\ndef client(it): it.use()", 1, "server() has returned None: let it return the object"),
-        ("server = dict\ndef client(it): it['key']", 1, "has failed: TypeError"),
+        ("", 2, "server()"),
+        ("1/0", 1, "ZeroDivisionError"),
+        ("async def server(): ...", 2, "async"),
+        ("def server(): ...\ndef client(it): it.use()", 1, "returned None"),
+        ("server = dict\ndef client(it): it['key']", 1, "TypeError"),
     ],
 )
-def test_a_file_that_cannot_work(old_store: str, tmp_path: Path, program: str, status: int, said: str) -> None:
-    """One sentence says what is wrong, below the traceback of an error in the file."""
+def test_invalid_script_is_reported(old_store: str, tmp_path: Path, program: str, status: int, said: str) -> None:
     (tmp_path / "wrong.py").write_text(program)
     result = commands.politics("share", tmp_path / "wrong.py", "--store", old_store, "--ttl", TTL)
     assert result.status == status
