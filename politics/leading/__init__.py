@@ -9,14 +9,14 @@ from politics.leading.async_lead import AsyncTerm, lead, work_while_leading
 from politics.leading.leader_loop import LeaderLoop, Options
 from politics.leading.while_leading import WhileLeading, run_while_leading
 
-OLDNAME = LeaderLoop
+Standing = LeaderLoop
 """Alias of `LeaderLoop`."""
 
 __all__ = [
     "AsyncTerm",
     "LeaderLoop",
     "Options",
-    "OLDNAME",
+    "Standing",
     "WhileLeading",
     "lead",
     "run_while_leading",

@@ -23,7 +23,7 @@ from election import BadPolicy, ElectionError, LeadershipLost, LeasePolicy, Leas
 from election.clock import LostEvent
 from election.durations import Duration
 from election.retries import backoff
-from politics.leading.leader_loop import LONGEST_PAUSE, Options, Standing
+from politics.leading.leader_loop import MAX_BACKOFF_SECONDS, LeaderLoop, Options
 from politics.runtime.user_code import async_user_code
 from politics.runtime.validation import is_async
 
@@ -34,7 +34,7 @@ class AsyncTerm:
     """The leadership held inside `async with lead(...)`. Synchronous members are thread-safe."""
 
     def __init__(self, lead: LeaseTerm, lost: asyncio.Event) -> None:
-        self._lead, self._told = lead, lost
+        self._lease, self._lost_event = lead, lost
         self.name = lead.name
         self.fence = lead.fence
         """The fencing token, larger than that of every earlier term. Downstream systems should reject smaller ones."""
@@ -45,21 +45,21 @@ class AsyncTerm:
 
         Check it with `is_set()`. In a coroutine, await `wait_lost()` instead of the blocking `lost.wait()`.
         """
-        return self._lead.lost
+        return self._lease.lost
 
     @property
     def valid(self) -> bool:
         """Whether leadership is certain right now. Once false, it stays false."""
-        return self._lead.valid
+        return self._lease.valid
 
     @property
     def reason(self) -> str:
         """Why `lost` is set, or an empty string."""
-        return self._lead.reason
+        return self._lease.reason
 
     def remaining(self) -> float:
         """Return the seconds of leadership left if no further renewal succeeds."""
-        return self._lead.remaining()
+        return self._lease.remaining()
 
     def check(self) -> None:
         """Raise if `lost` is set.
@@ -67,14 +67,14 @@ class AsyncTerm:
         Raises:
             LeadershipLost: leadership is no longer certain, or a handover was requested.
         """
-        self._lead.check()
+        self._lease.check()
 
     async def wait_lost(self) -> None:
         """Wait until `lost` is set or the block exits. Any number of tasks may wait, and each may be cancelled."""
-        await self._told.wait()
+        await self._lost_event.wait()
 
     def __repr__(self) -> str:
-        return f"<AsyncTerm of {self._lead!r}>"
+        return f"<AsyncTerm of {self._lease!r}>"
 
 
 class Lead:
@@ -82,13 +82,13 @@ class Lead:
 
     def __init__(self, name: str, cancel: bool, time_limit: Duration | None, options: Options) -> None:
         # No grace period: at interpreter exit the event loop has stopped, so the block would never finish.
-        self._standing = Standing(
-            name, self._govern, grace=0.0, ended=self._report_end, time_limit=time_limit, **options
+        self._leader_loop = LeaderLoop(
+            name, self._hold_term, grace=0.0, ended=self._report_end, time_limit=time_limit, **options
         )
         self._cancel = cancel
         self._exited = threading.Event()
         self._task: asyncio.Task[Any] | None = None
-        self._lost_because = ""
+        self._lost_reason = ""
         self._user_code = contextlib.AsyncExitStack()
         self._cancelled = False
         """Whether this object cancelled the block's task."""
@@ -102,10 +102,10 @@ class Lead:
         self._task, self._cancelling = task, task.cancelling()
         self._loop = asyncio.get_running_loop()
         self._elected: asyncio.Future[LeaseTerm] = self._loop.create_future()
-        self._told, self._ended = asyncio.Event(), self._loop.create_future()
-        self._standing.begin()
+        self._lost_event, self._ended = asyncio.Event(), self._loop.create_future()
+        self._leader_loop.begin()
         try:
-            term = AsyncTerm(await self._elected, self._told)
+            term = AsyncTerm(await self._elected, self._lost_event)
             await self._user_code.enter_async_context(async_user_code())
         except BaseException as exc:
             await self.__aexit__(type(exc), exc, None)
@@ -115,33 +115,33 @@ class Lead:
         return term
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
     ) -> None:
         assert self._task is not None
         self._task.remove_done_callback(self._report_end_of_task)
         await self._user_code.aclose()  # never suspends
-        if kind is GeneratorExit:  # the coroutine is being closed, so it cannot wait for the release
-            self._let_go()
+        if exc_type is GeneratorExit:  # the coroutine is being closed, so it cannot wait for the release
+            self._request_release()
             return
         # As in asyncio.timeout(), a concurrent cancellation from elsewhere propagates.
-        ours = self._cancelled and self._task.uncancel() <= self._cancelling
-        await self._leave()
-        if ours and kind is not None and issubclass(kind, asyncio.CancelledError):
-            raise LeadershipLost(self._lost_because) from exc
+        is_own = self._cancelled and self._task.uncancel() <= self._cancelling
+        await self._release()
+        if is_own and exc_type is not None and issubclass(exc_type, asyncio.CancelledError):
+            raise LeadershipLost(self._lost_reason) from exc
 
-    def _let_go(self) -> None:
+    def _request_release(self) -> None:
         self._exited.set()
-        self._standing.ask_to_stop("the block was left")
+        self._leader_loop.ask_to_stop("the block was left")
 
-    async def _leave(self) -> None:
+    async def _release(self) -> None:
         """Release the lease and wait for the thread to exit, deferring any cancellation until then."""
         assert self._task is not None
-        self._let_go()
-        self._told.set()
+        self._request_release()
+        self._lost_event.set()
         cancelled: asyncio.CancelledError | None = None
         # The store's timeouts normally end this much sooner. After one lease there is nothing left to release.
-        until = self._loop.time() + max(5.0, self._standing.policy.ttl)
-        while self._standing.alive and (remaining := until - self._loop.time()) > 0:
+        deadline = self._loop.time() + max(5.0, self._leader_loop.policy.ttl)
+        while self._leader_loop.alive and (remaining := deadline - self._loop.time()) > 0:
             try:
                 if self._ended.done():
                     await asyncio.sleep(0.001)  # the thread is about to exit, and join() would block the loop
@@ -149,22 +149,22 @@ class Lead:
                     await asyncio.wait({self._ended}, timeout=remaining)
             except asyncio.CancelledError as exc:
                 cancelled = exc
-        if self._standing.alive:
-            log.warning("%s: timed out waiting for the store to release the lease", self._standing.group)
+        if self._leader_loop.alive:
+            log.warning("%s: timed out waiting for the store to release the lease", self._leader_loop.group)
         if cancelled and self._task.cancelling() > self._cancelling:
             raise cancelled
 
     # Event loop.
 
-    def _begin_body(self, term: LeaseTerm) -> None:
+    def _on_elected(self, term: LeaseTerm) -> None:
         if not self._elected.done():
             self._elected.set_result(term)
 
-    def _lose(self, why: str) -> None:
+    def _on_lost(self, reason: str) -> None:
         assert self._task is not None
-        self._told.set()
+        self._lost_event.set()
         if not self._exited.is_set():
-            self._lost_because = why
+            self._lost_reason = reason
             if self._cancel:
                 self._cancelled = True
                 self._task.cancel()
@@ -174,31 +174,31 @@ class Lead:
             "%s: the task that entered lead() has ended before the block, so nothing will be cancelled when leadership "
             "is lost; enter it in the task that does the work (asyncio.wait_for may create another task, "
             "asyncio.timeout does not), or pass cancel=False",
-            self._standing.group,
+            self._leader_loop.group,
         )
 
     def _finish(self) -> None:
         self._ended.set_result(None)
         if not self._elected.done():
-            self._elected.set_exception(self._standing.failure or LeadershipLost("The interpreter is exiting"))
+            self._elected.set_exception(self._leader_loop.failure or LeadershipLost("The interpreter is exiting"))
             self._elected.exception()  # marks it as retrieved, in case the task is cancelled before seeing it
 
     # Campaign thread.
 
-    def _govern(self, term: LeaseTerm) -> None:
-        self._call(self._begin_body, term)
+    def _hold_term(self, term: LeaseTerm) -> None:
+        self._call_on_loop(self._on_elected, term)
         term.lost.wait()
-        self._call(self._lose, f"{term.name}: leadership lost (fence {term.fence}): {term.reason}")
+        self._call_on_loop(self._on_lost, f"{term.name}: leadership lost (fence {term.fence}): {term.reason}")
         self._exited.wait()
 
     def _report_end(self) -> None:
-        self._call(self._finish)
+        self._call_on_loop(self._finish)
 
-    def _call(self, function: Callable[..., None], *args: object) -> None:
+    def _call_on_loop(self, function: Callable[..., None], *args: object) -> None:
         try:
             self._loop.call_soon_threadsafe(function, *args)
         except RuntimeError:  # the loop is closed, so the block is gone
-            self._let_go()
+            self._request_release()
 
 
 def lead(name: str, *, cancel: bool = True, time_limit: Duration | None = None, **options: Unpack[Options]) -> Lead:
@@ -257,13 +257,13 @@ async def work_while_leading(
     require_async(name, work)
     failures, poll = 0, LeasePolicy(ttl=options.get("lease_ttl", 10.0)).poll
     while True:
-        leading, ours = lead(name, **options), True
+        leading, is_own = lead(name, **options), True
         try:
             async with leading as term:
                 try:
                     await work(term)
                 except LeadershipLost:
-                    ours = term.lost.is_set()
+                    is_own = term.lost.is_set()
                     raise
                 failures = 0
                 await term.wait_lost()
@@ -274,7 +274,7 @@ async def work_while_leading(
             failures += 1
             log.exception("%s: the job cancelled itself; retrying after a backoff", name)
         except LeadershipLost as exc:
-            failures = 0 if ours else failures + 1  # back off if it was another lease, or this would spin
+            failures = 0 if is_own else failures + 1  # back off if it was another lease, or this would spin
             log.info("%s", exc)
         except ElectionError as exc:
             failures += 1
@@ -283,6 +283,6 @@ async def work_while_leading(
             failures += 1
             log.exception("%s: the job failed; retrying after a backoff", name)
         if failures:
-            await asyncio.sleep(backoff(failures, random.random(), first=2 * poll, longest=LONGEST_PAUSE))
+            await asyncio.sleep(backoff(failures, random.random(), first=2 * poll, longest=MAX_BACKOFF_SECONDS))
         else:
             await asyncio.sleep(1.2 * poll)  # after a requested handover, let the other candidates poll first

@@ -26,10 +26,10 @@ from politics.worker.campaign import LeaseRun
 
 log = logging.getLogger("politics")
 
-LONGEST_PAUSE = 60.0
+MAX_BACKOFF_SECONDS = 60.0
 """The longest backoff between a failure and the next campaign."""
 
-GRACE = 10.0
+DEFAULT_GRACE_SECONDS = 10.0
 
 Govern = Callable[[LeaseTerm], object]
 """Called with each term on the loop's thread. The lease is released when it returns."""
@@ -55,7 +55,7 @@ def check_options(options: Options) -> None:
         raise TypeError(f"Unknown option {', '.join(sorted(unknown))}. Supported: {supported}")
 
 
-class Standing(LeaseRun):
+class LeaderLoop(LeaseRun):
     """Campaigns for a lease until it is stopped, and calls `govern` with each term that it wins.
 
     If `govern` raises, the error is logged, the lease is released, and the next campaign starts after an exponential
@@ -66,7 +66,7 @@ class Standing(LeaseRun):
         govern: called with each term. It must return once `term.lost` is set.
         grace: seconds that `govern` has to return at shutdown.
         plan: called on every read of the lease; see `Plan`.
-        ended: called on the loop's thread as it exits, and expected to check `failure`. Without it, failures are logged.
+        ended: called on the loop's thread as it exits; it should check `failure`. Without it, failures are logged.
         time_limit: seconds until `term.lost` is set; None for no limit.
         options: see `Options`.
 
@@ -82,7 +82,7 @@ class Standing(LeaseRun):
         name: str,
         govern: Govern,
         *,
-        grace: Duration = GRACE,
+        grace: Duration = DEFAULT_GRACE_SECONDS,
         plan: Plan = lambda _view: {CONTINUOUS_KEY: True},
         ended: Callable[[], object] | None = None,
         time_limit: Duration | None = None,
@@ -93,7 +93,7 @@ class Standing(LeaseRun):
         check_number(grace, "grace", maximum=threading.TIMEOUT_MAX)
         super().__init__(check_name(name), grace, SystemClock())
         self.policy = LeasePolicy(ttl=options.pop("lease_ttl", 10.0))
-        self._govern, self._decide, self._ended, self._options = govern, plan, ended, options
+        self._govern, self._planner, self._ended, self._options = govern, plan, ended, options
         self._failures, self._limit = 0, check_time_limit(total_seconds(time_limit))
         self.store = ""
         """The store's URL without its password, set after `begin`. Empty for a `Register` that has no URL."""
@@ -112,7 +112,7 @@ class Standing(LeaseRun):
                 register.close()
 
     def _plan(self, view: View) -> Note | None:
-        return self._decide(view)
+        return self._planner(view)
 
     def _serve(self, lead: LeaseTerm) -> float:
         reason, failures, self._failures = "", self._failures, 0
@@ -136,7 +136,7 @@ class Standing(LeaseRun):
         finally:
             log.info("%s: leadership ended (fence %d): %s", self.group, lead.fence, reason or "released")
         if self._failures:
-            return backoff(self._failures, self._rng(), first=2 * self.policy.poll, longest=LONGEST_PAUSE)
+            return backoff(self._failures, self._rng(), first=2 * self.policy.poll, longest=MAX_BACKOFF_SECONDS)
         return 1.2 * self.policy.poll  # after a requested handover, let the other candidates poll first
 
     def _watch(self, lead: LeaseTerm) -> WorkDeadline:
@@ -146,7 +146,7 @@ class Standing(LeaseRun):
             )
             self._abandon(lead)
 
-        grace = self.grace or GRACE  # the zero grace of `lead` applies only at shutdown
+        grace = self.grace or DEFAULT_GRACE_SECONDS  # the zero grace of `lead` applies only at shutdown
         return WorkDeadline(self._watchdog, lead, limit=self._limit, grace=grace, give_up=give_up)
 
     def _log_failure(self, exc: BaseException) -> None:
@@ -159,7 +159,7 @@ class Standing(LeaseRun):
             self._ended()
 
 
-def wait_until_ending(term: LeaseTerm, margin: float) -> None:
+def wait_until_near_expiry(term: LeaseTerm, margin: float) -> None:
     """Wait until `term.lost` is set, or fewer than `margin` seconds of the lease remain."""
     while (seconds := term.remaining() - margin) > 0 and not term.lost.wait(seconds):
         pass

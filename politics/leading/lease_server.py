@@ -18,9 +18,9 @@ from discovery.remote.client import Client
 from discovery.remote.server import Server
 from election import BadPolicy, LeasePolicy
 
-OTHERS = "hosts"
+EXTRA_HOSTS_KEY = "hosts"
 """The metadata key for the host's addresses after the first. They are separate because 0.2.0 expects only one."""
-ROOM = 64
+MAX_EXTRA_HOSTS_CHARS = 64
 
 
 class LeaseServer:
@@ -53,7 +53,7 @@ class LeaseServer:
         self._server.toward = self.toward
         first, *others = self._server.hosts
         sizes = accumulate(len(host) + 1 for host in others)
-        hosts = [first, *(host for host, size in zip(others, sizes, strict=True) if size <= ROOM)]
+        hosts = [first, *(host for host, size in zip(others, sizes, strict=True) if size <= MAX_EXTRA_HOSTS_CHARS)]
         return str(Address(self.id, ",".join(hosts), self._server.port))
 
     def close(self) -> None:
@@ -61,18 +61,18 @@ class LeaseServer:
         self._server.close()
 
 
-def written(key: str, address: str) -> dict[str, str]:
-    """Encode an address as record metadata; `address_in` is the inverse."""
+def encode_address(key: str, address: str) -> dict[str, str]:
+    """Encode an address as record metadata; `decode_address` is the inverse."""
     with contextlib.suppress(BadAddress):
         found = Address.parse(address)
         first, _, others = found.host.partition(",")
-        return {key: str(found._replace(host=first))} | ({OTHERS: others} if others else {})
+        return {key: str(found._replace(host=first))} | ({EXTRA_HOSTS_KEY: others} if others else {})
     return {key: address}
 
 
-def address_in(note: Mapping[str, Any], key: str) -> str:
+def decode_address(note: Mapping[str, Any], key: str) -> str:
     """Return the address in a record's metadata, or an empty string."""
-    address, others = note.get(key), note.get(OTHERS)
+    address, others = note.get(key), note.get(EXTRA_HOSTS_KEY)
     if not isinstance(address, str):
         return ""
     if isinstance(others, str) and others:

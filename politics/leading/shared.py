@@ -24,10 +24,10 @@ from election.durations import Duration
 from election.record import State
 from election.retries import LogThrottle
 from election.rules import View
-from politics.leading.leader_loop import Options, Standing
-from politics.leading.lease_server import LeaseServer, address_in, written
-from politics.leading.shared_client import Place, SharedCalls
-from politics.leading.shared_server import Serving, SharedEndpoint
+from politics.leading.leader_loop import LeaderLoop, Options
+from politics.leading.lease_server import LeaseServer, decode_address, encode_address
+from politics.leading.shared_client import ServerLocation, SharedClient
+from politics.leading.shared_server import ServingTerm, SharedEndpoint
 from politics.runtime.daemon import process
 from politics.runtime.run import stop_runs
 from politics.runtime.validation import check_plain_callables
@@ -36,9 +36,9 @@ log = logging.getLogger("politics")
 
 T = TypeVar("T")
 
-SERVED_AT = "shared"
+ADDRESS_KEY = "shared"
 """The metadata key for the object's address."""
-SETTLE = 3
+CONNECT_WINDOW_POLLS = 3
 """How long the other processes have to connect after a term starts."""
 
 
@@ -78,14 +78,14 @@ class Shared(Generic[T]):
         **options: Unpack[Options],
     ) -> None:
         check_plain_callables(repr(name), [("server", server)])
-        self._make, self._name = server, name
-        self._standing = Standing(name, self._govern, grace=grace, plan=self._plan, ended=self._end, **options)
+        self._factory, self._name = server, name
+        self._leader_loop = LeaderLoop(name, self._serve_term, grace=grace, plan=self._plan, ended=self._end, **options)
         self._finished: Callable[[], None] = lambda: None
-        self._server = LeaseServer(self._standing.policy)
+        self._server = LeaseServer(self._leader_loop.policy)
         self._endpoint = SharedEndpoint(self._server.id)
-        self._calls = SharedCalls(name, self._server.client, self._standing.policy)
-        self._trouble = LogThrottle(log, SystemClock())
-        self._made: tuple[int, Any] = 0, None  # the fencing token and object of this process's last term
+        self._calls = SharedClient(name, self._server.client, self._leader_loop.policy)
+        self._log_throttle = LogThrottle(log, SystemClock())
+        self._last_served: tuple[int, Any] = 0, None  # the fencing token and object of this process's last term
         self._fences: list[int] = []  # the last two leaders' tokens, cleared when the record is lost
 
     def process(self) -> None:
@@ -95,10 +95,10 @@ class Shared(Generic[T]):
             BadStoreURL, StoreUnusable: the store has a permanent error.
         """
 
-        def begin(finished: Callable[[], None]) -> Standing:
+        def begin(finished: Callable[[], None]) -> LeaderLoop:
             self._finished = finished
             self._begin()
-            return self._standing
+            return self._leader_loop
 
         try:
             process([begin])
@@ -111,28 +111,28 @@ class Shared(Generic[T]):
         return cast(T, Proxy(self._calls, Address(self._name, "shared", 0)))
 
     def __exit__(
-        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
     ) -> None:
         reason = "its client has ended"
         try:
             try:
                 self._calls.close(RequestCanceled(f"The `with` block of the shared object {self._name!r} has exited"))
-                if kind is None and (serving := self._endpoint.serving):
-                    serving.wait_until_alone(SETTLE * self._standing.policy.poll)
+                if exc_type is None and (serving := self._endpoint.serving):
+                    serving.wait_until_alone(CONNECT_WINDOW_POLLS * self._leader_loop.policy.poll)
             finally:
-                stop_runs([self._standing], reason)
+                stop_runs([self._leader_loop], reason)
         except BaseException:  # interrupted by a signal: skip the grace period
-            stop_runs([self._standing], reason, grace=0.0)
+            stop_runs([self._leader_loop], reason, grace=0.0)
             raise
         finally:
             self._server.close()
-        if kind is None and self._standing.failure:
-            raise self._standing.failure
+        if exc_type is None and self._leader_loop.failure:
+            raise self._leader_loop.failure
 
     def _begin(self) -> None:
-        if self._make:
+        if self._factory:
             self._server.serve(self._endpoint)
-        self._standing.begin()
+        self._leader_loop.begin()
 
     # Campaign thread.
 
@@ -141,56 +141,62 @@ class Shared(Generic[T]):
         record = view.record
         if record is None or record.state is State.VACANT:
             self._fences.clear()
-            hope = f"this process may be elected within {self._standing.policy.ttl:g} s" if self._make else "start one"
-            self._calls.rumour = f"no process is serving it; {hope}"
+            advice = (
+                f"this process may be elected within {self._leader_loop.policy.ttl:g} s"
+                if self._factory
+                else "start one"
+            )
+            self._calls.server_status = f"no process is serving it; {advice}"
         else:
             if record.fence not in self._fences:
                 self._fences = [*self._fences[-1:], record.fence]
-            address, who = address_in(record.note, SERVED_AT), f"{record.host}:{record.pid}"
-            self._calls.rumour = f"{who} served it last" if address else f"{who} is the leader but is not serving it"
+            address, leader = decode_address(record.note, ADDRESS_KEY), f"{record.host}:{record.pid}"
+            self._calls.server_status = (
+                f"{leader} served it last" if address else f"{leader} is the leader but is not serving it"
+            )
             if record.state is State.HELD and address:
-                self._hear(address, record.fence)
-        return {} if self._make else None
+                self._follow(address, record.fence)
+        return {} if self._factory else None
 
-    def _hear(self, address: str, fence: int) -> None:
+    def _follow(self, address: str, fence: int) -> None:
         try:
-            self._calls.hear(Place(Address.parse(address), fence))
+            self._calls.follow(ServerLocation(Address.parse(address), fence))
         except BadAddress as exc:
-            if self._trouble.due(address):
+            if self._log_throttle.due(address):
                 log.warning("%s: the lease record has an invalid server address: %s", self._name, exc)
 
-    def _govern(self, term: LeaseTerm) -> None:
+    def _serve_term(self, term: LeaseTerm) -> None:
         """Serve the object until the lease is lost or must be handed over."""
-        target = self._object(term)
+        target = self._object_for(term)
         term.check()
-        self._server.toward = store_hosts(self._standing.store)  # all clients reach the store
-        serving = self._endpoint.serving = Serving(term, target, self._endpoint.object_id)
+        self._server.toward = store_hosts(self._leader_loop.store)  # all clients reach the store
+        serving = self._endpoint.serving = ServingTerm(term, target, self._endpoint.object_id)
         try:
             try:
-                term.proclaim(lambda _now: written(SERVED_AT, self._server.address))
+                term.proclaim(lambda _now: encode_address(ADDRESS_KEY, self._server.address))
             except StoreUnavailable as exc:
                 log.info("%s: could not publish the address; the next renewal will: %s", self._name, exc)
-            self._hear(self._server.address, term.fence)
+            self._follow(self._server.address, term.fence)
             log.info("%s: served here", self._name)
             while not term.lost.wait(term.policy.renew_every):
-                self._hear(
+                self._follow(
                     self._server.address, term.fence
                 )  # this host's address may change, and local calls use it too
         finally:
-            serving.close(self._standing.grace)
+            serving.close(self._leader_loop.grace)
             self._endpoint.serving = None
 
-    def _object(self, term: LeaseTerm) -> Any:
+    def _object_for(self, term: LeaseTerm) -> Any:
         """Return the previous term's object if there was no other leader in between, or else a new one."""
-        assert self._make
-        fence, target = self._made
+        assert self._factory
+        fence, target = self._last_served
         if [fence] != [seen for seen in self._fences if seen != term.fence][-1:]:
-            target = self._make()
+            target = self._factory()
             if target is None:
                 raise SystemExit(f"{self._name}: server() returned None. It must return the object to share")
-        self._made = term.fence, target
+        self._last_served = term.fence, target
         return target
 
     def _end(self) -> None:
-        self._calls.close(self._standing.failure or RequestCanceled(f"{self._name}: this process is stopping"))
+        self._calls.close(self._leader_loop.failure or RequestCanceled(f"{self._name}: this process is stopping"))
         self._finished()

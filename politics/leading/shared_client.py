@@ -21,124 +21,124 @@ from politics.leading.shared_server import is_not_served
 
 log = logging.getLogger("politics")
 
-QUIET = 1.0
+WARN_AFTER_SECONDS = 1.0
 """How long a call waits for a server before it logs a warning."""
 
 
-class Place(NamedTuple):
+class ServerLocation(NamedTuple):
     """The object's address in the lease record, and the fencing token of the leader that serves it."""
 
     address: Address
     fence: int
 
 
-class Attendance:
+class LivenessConnection:
     """An idle connection to a server, which the kernel closes when either process dies.
 
     It tells the server when its last client has left, and lets a client notice a failover between calls.
     """
 
-    def __init__(self, place: Place, stream: RemoteStream) -> None:
-        self.place, self.stream = place, stream
+    def __init__(self, location: ServerLocation, stream: RemoteStream) -> None:
+        self.location, self.stream = location, stream
         self.failed = False
         """Whether a call failed while this connection was open."""
 
 
-class SharedCalls:
+class SharedClient:
     """Calls a shared object wherever it is served. Thread-safe."""
 
     def __init__(self, name: str, client: Client, policy: LeasePolicy) -> None:
         self._name, self._client, self._policy = name, client, policy
         self._now = SystemClock().now
-        self._news = threading.Condition()
-        self._place: Place | None = None
-        self._attendance: Attendance | None = None
-        self._calls: dict[Call, Place] = {}  # in flight; no lock, as dict operations are atomic
+        self._changed = threading.Condition()
+        self._location: ServerLocation | None = None
+        self._connection: LivenessConnection | None = None
+        self._calls: dict[Call, ServerLocation] = {}  # in flight; no lock, as dict operations are atomic
         self._failure: BaseException | None = None
         self._forked: Callable[[], bool] = lambda: False
-        self._trouble = LogThrottle(log, SystemClock())
-        self.rumour = "no response from the store yet"
+        self._log_throttle = LogThrottle(log, SystemClock())
+        self.server_status = "no response from the store yet"
         """What the record says about the server, for logging."""
-        self._silence = ""
+        self._connect_error = ""
         """Why the server is unreachable, if it is known to be."""
 
-    def hear(self, place: Place) -> None:
+    def follow(self, location: ServerLocation) -> None:
         """Switch to the current server.
 
         Calls still waiting on the previous server are aborted. It must be hung, because a server that hands over
         gracefully responds to them first.
         """
-        with self._news:
-            if place == self._place:
+        with self._changed:
+            if location == self._location:
                 return
-            self._place, attendance, self._attendance = place, self._attendance, None
-            self._news.notify_all()
-        if attendance:
-            attendance.stream.close()
-        for call, where in list(self._calls.items()):
-            if where != place:
-                self._end(call)
+            self._location, connection, self._connection = location, self._connection, None
+            self._changed.notify_all()
+        if connection:
+            connection.stream.close()
+        for call, target in list(self._calls.items()):
+            if target != location:
+                self._abort(call)
 
-    def _end(self, call: Call) -> None:
+    def _abort(self, call: Call) -> None:
         if self._calls.pop(call, None):
             call.cancel()
 
     def close(self, failure: BaseException) -> None:
         """Disconnect, and make waiting and future calls raise `failure`."""
-        with self._news:
+        with self._changed:
             self._failure = self._failure or failure
-            attendance, self._attendance = self._attendance, None
-            self._news.notify_all()
-        if attendance:
-            attendance.stream.close()
+            connection, self._connection = self._connection, None
+            self._changed.notify_all()
+        if connection:
+            connection.stream.close()
 
     def begin(self) -> None:
         """Start a thread that stays connected to the current server until `close`."""
         self._forked = fork_detector()
-        threading.Thread(target=self._keep, name=f"politics-{self._name}-calls", daemon=True).start()
+        threading.Thread(target=self._stay_connected, name=f"politics-{self._name}-calls", daemon=True).start()
 
-    def _keep(self) -> None:
+    def _stay_connected(self) -> None:
         tried, failures = None, 0
-        while place := self._next(tried, failures):
-            self._silence = self._silence if place == tried else ""
-            tried, failures = place, failures + 1 if place == tried else 1
+        while location := self._next_location(tried, failures):
+            self._connect_error = self._connect_error if location == tried else ""
+            tried, failures = location, failures + 1 if location == tried else 1
             try:
-                stream = self._client.stream(place.address, "attend", within=self._policy.renew_every)
+                stream = self._client.stream(location.address, "attend", within=self._policy.renew_every)
             except Exception as exc:  # noqa: BLE001 - whatever listens there may send any error
-                self._silence = f", but is unreachable: {exc}" if isinstance(exc, ConnectionLost) else ""
-                log.debug("%s: not served at %s: %s", self._name, place.address, exc)
+                self._connect_error = f", but is unreachable: {exc}" if isinstance(exc, ConnectionLost) else ""
+                log.debug("%s: not served at %s: %s", self._name, location.address, exc)
                 continue
-            attendance = Attendance(place, stream)
-            if self._arrive(attendance):
+            connection = LivenessConnection(location, stream)
+            if self._activate(connection):
                 with contextlib.suppress(Exception):
                     stream.next_batch()  # returns when either side disconnects
-                self._lose(attendance)
+                self._deactivate(connection)
             stream.drop()
-            failures = failures if attendance.failed else 0
+            failures = failures if connection.failed else 0
 
-    def _next(self, tried: Place | None, failures: int) -> Place | None:
+    def _next_location(self, tried: ServerLocation | None, failures: int) -> ServerLocation | None:
         """Return the server to connect to, backing off if it has failed before. Return None after `close`."""
-        with self._news:
+        with self._changed:
             if failures:
                 pause = backoff(failures, random.random(), first=self._policy.poll, longest=self._policy.renew_every)
-                self._news.wait_for(lambda: self._failure or self._place != tried, pause)
-            self._news.wait_for(lambda: self._failure or self._place)
-            return None if self._failure else self._place
+                self._changed.wait_for(lambda: self._failure or self._location != tried, pause)
+            self._changed.wait_for(lambda: self._failure or self._location)
+            return None if self._failure else self._location
 
-    def _arrive(self, attendance: Attendance) -> bool:
+    def _activate(self, connection: LivenessConnection) -> bool:
         """Make a connection available to calls. Return False if the server has changed in the meantime."""
-        with self._news:
-            if self._failure or self._place != attendance.place:
+        with self._changed:
+            if self._failure or self._location != connection.location:
                 return False
-            self._attendance = attendance
-            self._trouble.clear()
-            self._news.notify_all()
+            self._connection = connection
+            self._log_throttle.clear()
+            self._changed.notify_all()
             return True
 
-    def _lose(self, attendance: Attendance) -> None:
-        with self._news:
-            if self._attendance is attendance:
-                self._attendance = None
+    def _deactivate(self, connection: LivenessConnection) -> None:
+        with self._changed:
+            if self._connection is connection:
+                self._connection = None
 
     def call(
         self,
@@ -157,58 +157,61 @@ class SharedCalls:
             ConnectionLost: the server is gone and may have executed the call.
             CallTimeout: there was no response within the timeout.
         """
-        end = math.inf if within is None else self._now() + within
+        deadline = math.inf if within is None else self._now() + within
         while True:
-            attendance = self._reach(end)
+            connection = self._wait_for_server(deadline)
             try:
-                return self._answer(attendance, [method, list(args), dict(kwargs or {})], end)
+                return self._call_server(connection, [method, list(args), dict(kwargs or {})], deadline)
             except ConnectionLost as exc:
                 if exc.maybe_executed:
-                    text = f"{exc}. {method} may have been executed, so it was not retried"
-                    raise type(exc)(text, maybe_executed=True, value=exc.value) from exc
+                    message = f"{exc}. {method} may have been executed, so it was not retried"
+                    raise type(exc)(message, maybe_executed=True, value=exc.value) from exc
             except NoSuchObject as exc:
-                if not is_not_served(exc, attendance.place.address.object_id):
+                if not is_not_served(exc, connection.location.address.object_id):
                     raise  # raised by the object itself
-            attendance.failed = True
-            self._lose(attendance)
-            attendance.stream.close()
+            connection.failed = True
+            self._deactivate(connection)
+            connection.stream.close()
 
-    def _reach(self, end: float) -> Attendance:
+    def _wait_for_server(self, deadline: float) -> LivenessConnection:
         """Wait for a server until the deadline, logging why there is none."""
-        begun = self._now()
+        started_at = self._now()
         while True:
-            if self._forked() and not self._attendance:  # the connecting thread exists only in the parent
+            if self._forked() and not self._connection:  # the connecting thread exists only in the parent
                 raise RequestCanceled(
                     f"{self._name!r} was shared before this process was forked. Enter a new Shared here"
                 )
-            with self._news:
-                found: Callable[[], object] = lambda: self._attendance or self._failure  # noqa: E731
-                self._news.wait_for(found, max(0.0, min(end - self._now(), QUIET)))
+            with self._changed:
+                found: Callable[[], object] = lambda: self._connection or self._failure  # noqa: E731
+                self._changed.wait_for(found, max(0.0, min(deadline - self._now(), WARN_AFTER_SECONDS)))
                 if self._failure:
                     raise self._failure.with_traceback(None)  # it may be raised many times
-                if self._attendance:
-                    return self._attendance
-            if self._now() >= end:
+                if self._connection:
+                    return self._connection
+            if self._now() >= deadline:
                 raise CallTimeout(f"Timed out waiting for a process to serve {self._name!r}")
-            rumour = self.rumour + self._silence
-            if self._now() >= begun + QUIET and self._trouble.due(rumour):
-                log.warning("%s: waiting for a server: %s", self._name, rumour)
+            server_status = self.server_status + self._connect_error
+            if self._now() >= started_at + WARN_AFTER_SECONDS and self._log_throttle.due(server_status):
+                log.warning("%s: waiting for a server: %s", self._name, server_status)
 
-    def _answer(self, attendance: Attendance, arguments: list[Any], end: float) -> Any:
-        address, within = attendance.place.address, None if end == math.inf else max(0.001, end - self._now())
+    def _call_server(self, connection: LivenessConnection, arguments: list[Any], deadline: float) -> Any:
+        address, within = (
+            connection.location.address,
+            None if deadline == math.inf else max(0.001, deadline - self._now()),
+        )
         call = Call(self._client, address, "call", arguments, within=within)
-        self._calls[call] = attendance.place
+        self._calls[call] = connection.location
         try:
-            if self._place != attendance.place:  # `hear` may have missed this call
-                self._end(call)
-            answer = call.result()
+            if self._location != connection.location:  # `follow` may have missed this call
+                self._abort(call)
+            result = call.result()
             if call.held:
                 call.confirm()
-            return answer
+            return result
         except RequestCanceled:
             if call in self._calls:
                 raise  # raised by the object itself
-            text = f"{address.host}:{address.port} did not respond, and another process has taken over"
-            raise ConnectionLost(text, maybe_executed=True) from None
+            message = f"{address.host}:{address.port} did not respond, and another process has taken over"
+            raise ConnectionLost(message, maybe_executed=True) from None
         finally:
             self._calls.pop(call, None)

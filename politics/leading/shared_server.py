@@ -16,7 +16,7 @@ from election.clock import SystemClock
 log = logging.getLogger("politics")
 
 
-class Serving:
+class ServingTerm:
     """Serves the object for one term. Thread-safe.
 
     Args:
@@ -27,12 +27,12 @@ class Serving:
 
     def __init__(self, term: LeaseTerm, target: Any, object_id: str) -> None:
         self._term, self._target, self._id = term, target, object_id
-        self._news = threading.Condition()
+        self._changed = threading.Condition()
         self._running = 0
-        self._there: set[Presence] = set()
+        self._clients: set[ClientStream] = set()
         self._closed = False
         self._now = SystemClock().now
-        self._begun = self._now()
+        self._started_at = self._now()
 
     def call(self, method: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call a public method of the object.
@@ -40,33 +40,33 @@ class Serving:
         Raises:
             NoSuchObject: the term has ended; see `not_served`.
         """
-        with self._news:
+        with self._changed:
             if self._closed or not self._term.valid:
                 raise not_served(self._id)
             self._running += 1
         try:
             return objects.method(self._target, method)(*args, **kwargs)
         finally:
-            with self._news:
+            with self._changed:
                 self._running -= 1
-                self._news.notify_all()
+                self._changed.notify_all()
 
-    def attend(self) -> Presence:
+    def attend(self) -> ClientStream:
         """Register a client, and return a stream that lasts until it leaves or the term ends. Raises like `call`."""
-        presence = Presence(self)
-        with self._news:
+        client = ClientStream(self)
+        with self._changed:
             if self._closed or not self._term.valid:
                 raise not_served(self._id)
-            self._there.add(presence)
-        return presence
+            self._clients.add(client)
+        return client
 
-    def leave(self, presence: Presence) -> None:
+    def leave(self, client: ClientStream) -> None:
         """Unregister a client."""
-        with self._news:
-            self._there.discard(presence)
-            self._news.notify_all()
+        with self._changed:
+            self._clients.discard(client)
+            self._changed.notify_all()
 
-    def wait_until_alone(self, settle: float) -> None:
+    def wait_until_alone(self, connect_window: float) -> None:
         """Block until all clients have disconnected or the term ends.
 
         Otherwise a shared task queue would disappear as soon as its server found it empty, and the next leader would
@@ -75,43 +75,43 @@ class Serving:
         Args:
             connect_window: seconds from the start of the term during which clients may still arrive.
         """
-        with self._news:
-            remaining = self._begun + settle - self._now()
+        with self._changed:
+            remaining = self._started_at + connect_window - self._now()
             # The local client also needs a moment to disconnect.
-            self._news.wait_for(lambda: self._closed, max(remaining, 0.1))
-            if self._there and not self._closed:
+            self._changed.wait_for(lambda: self._closed, max(remaining, 0.1))
+            if self._clients and not self._closed:
                 log.info("%s: serving until the other clients have finished", self._term.name)
-            self._news.wait_for(lambda: self._closed or not self._there)
+            self._changed.wait_for(lambda: self._closed or not self._clients)
 
     def close(self, grace: float) -> None:
         """Reject new calls, and wait for running ones until `grace` seconds pass or the term expires."""
-        with self._news:
-            self._closed, there, until = True, tuple(self._there), self._now() + grace
-            self._news.notify_all()
-        for presence in there:
-            presence.cancel()
-        with self._news:
-            while self._running and (remaining := min(until - self._now(), self._term.remaining())) > 0:
-                self._news.wait(remaining)
+        with self._changed:
+            self._closed, clients, deadline = True, tuple(self._clients), self._now() + grace
+            self._changed.notify_all()
+        for client in clients:
+            client.cancel()
+        with self._changed:
+            while self._running and (remaining := min(deadline - self._now(), self._term.remaining())) > 0:
+                self._changed.wait(remaining)
             running = self._running
         if running:
-            text = "%s: %d calls are still running, and the next leader may already be serving"
-            log.warning(text, self._term.name, running)
+            message = "%s: %d calls are still running, and the next leader may already be serving"
+            log.warning(message, self._term.name, running)
 
 
-class Presence(Stream):
+class ClientStream(Stream):
     """A connected client. The kernel closes its connection if it dies."""
 
-    def __init__(self, serving: Serving) -> None:
-        self._serving, self._over = serving, threading.Event()
+    def __init__(self, serving: ServingTerm) -> None:
+        self._serving, self._closed = serving, threading.Event()
 
     def next_batch(self) -> None:
         """Block until the client leaves or the term ends."""
-        self._over.wait()
+        self._closed.wait()
 
     def cancel(self) -> None:
         """End the stream."""
-        self._over.set()
+        self._closed.set()
         self._serving.leave(self)
 
 
@@ -124,18 +124,18 @@ class SharedEndpoint:
 
     def __init__(self, object_id: str) -> None:
         self.object_id = object_id
-        self.serving: Serving | None = None
+        self.serving: ServingTerm | None = None
         """The current term, or None while this process is not serving."""
 
     def attend(self) -> Stream:
-        """See `Serving.attend`."""
+        """See `ServingTerm.attend`."""
         return self._current().attend()
 
     def call(self, method: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
-        """See `Serving.call`."""
+        """See `ServingTerm.call`."""
         return self._current().call(method, args, kwargs)
 
-    def _current(self) -> Serving:
+    def _current(self) -> ServingTerm:
         if (serving := self.serving) is None:
             raise not_served(self.object_id)
         return serving

@@ -13,7 +13,7 @@ from typing import Self, Unpack
 from election import LeadershipLost, LeaseTerm
 from election.clock import SystemClock
 from election.durations import Duration, total_seconds
-from politics.leading.leader_loop import Options, Standing, wait_until_ending
+from politics.leading.leader_loop import LeaderLoop, Options, wait_until_near_expiry
 from politics.runtime.daemon import process, reject_concurrent_start
 from politics.runtime.run import stop_runs
 from politics.runtime.user_code import user_code
@@ -21,7 +21,7 @@ from politics.runtime.validation import check_not_in_event_loop, check_plain_cal
 
 log = logging.getLogger("politics")
 
-SETTLE = 1.0
+START_WAIT_SECONDS = 1.0
 """How long `stop` is delayed to let `start` return. A `start` that takes longer is assumed to block until `stop`."""
 
 
@@ -67,18 +67,18 @@ class WhileLeading:
         **options: Unpack[Options],
     ) -> None:
         check_plain_callables(repr(name), [("start", start), ("stop", stop)])
-        self._name, self._starts, self._stops, self._options = name, start, stop, options
+        self._name, self._start_service, self._stop_service, self._options = name, start, stop, options
         self._grace, self._limit = total_seconds(grace), total_seconds(time_limit)
-        self._standing = self._new()
+        self._leader_loop = self._new_leader_loop()
 
-    def _new(self, ended: Callable[[], None] | None = None) -> Standing:
+    def _new_leader_loop(self, ended: Callable[[], None] | None = None) -> LeaderLoop:
         limit, options = self._limit, self._options
-        return Standing(self._name, self._govern, grace=self._grace, ended=ended, time_limit=limit, **options)
+        return LeaderLoop(self._name, self._run_service, grace=self._grace, ended=ended, time_limit=limit, **options)
 
     @property
     def leads(self) -> bool:
         """Whether this process holds a valid lease right now."""
-        lead = self._standing.lead
+        lead = self._leader_loop.lead
         return lead is not None and lead.valid
 
     def process(self) -> None:
@@ -103,17 +103,17 @@ class WhileLeading:
         self._begin(None)
 
     @reject_concurrent_start
-    def _begin(self, ended: Callable[[], None] | None) -> Standing:
-        if self._standing.alive:
+    def _begin(self, ended: Callable[[], None] | None) -> LeaderLoop:
+        if self._leader_loop.alive:
             raise RuntimeError(f"{self._name!r} is already running")
-        self._standing = self._new(ended)
-        self._standing.foreground = ended is not None
-        self._standing.begin()
-        return self._standing
+        self._leader_loop = self._new_leader_loop(ended)
+        self._leader_loop.foreground = ended is not None
+        self._leader_loop.begin()
+        return self._leader_loop
 
     def stop(self) -> None:
         """Stop the service and release the lease, waiting up to `grace` seconds. Does nothing if not running."""
-        stop_runs([self._standing], "asked to stop")
+        stop_runs([self._leader_loop], "asked to stop")
 
     def __enter__(self) -> Self:
         self.start()
@@ -122,58 +122,58 @@ class WhileLeading:
     def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def _govern(self, term: LeaseTerm) -> None:
+    def _run_service(self, term: LeaseTerm) -> None:
         """Start the service. A second thread stops it, because `start` may block."""
-        margin, trouble, clock = self._standing.policy.ttl / 3, list[Exception](), SystemClock()
-        returned, begun = threading.Event(), clock.now()
-        first, failed, stopping = threading.Lock(), False, False
+        margin, errors, clock = self._leader_loop.policy.ttl / 3, list[Exception](), SystemClock()
+        returned, started_at = threading.Event(), clock.now()
+        state_lock, failed, stopping = threading.Lock(), False, False
 
         def stop_in_time() -> None:
             nonlocal stopping
-            wait_until_ending(term, margin)
-            clock.wait(returned, min(begun + SETTLE - clock.now(), term.remaining()))
-            with first:
+            wait_until_near_expiry(term, margin)
+            clock.wait(returned, min(started_at + START_WAIT_SECONDS - clock.now(), term.remaining()))
+            with state_lock:
                 stopping = not failed
             if not stopping:
                 return
             with user_code(last=True):
                 try:
-                    self._stop_within(term)
+                    self._call_stop(term)
                 except Exception as exc:
                     log.exception("%s: stop failed, so the service may still be running", self._name)
-                    trouble.append(exc)
+                    errors.append(exc)
 
         term.check()
         stopper = threading.Thread(target=stop_in_time, name=f"politics-{self._name}-stop", daemon=True)
         stopper.start()
         try:
-            self._starts()
+            self._start_service()
         except BaseException:
-            with first:
+            with state_lock:
                 failed = True
             if stopping:  # `stop` may have caused this error; keep the lease until it returns
                 stopper.join()
-            if not trouble:
+            if not errors:
                 raise
         finally:
             returned.set()
         stopper.join()
-        if trouble:
-            message = f"{self._name}: stop failed, so the service may still be running: {trouble[0]!r}"
-            raise SystemExit(message) from trouble[0]
+        if errors:
+            message = f"{self._name}: stop failed, so the service may still be running: {errors[0]!r}"
+            raise SystemExit(message) from errors[0]
         if not term.lost.is_set():
             raise LeadershipLost(f"{self._name}: stopped before expiry because the lease was not renewed in time")
 
-    def _stop_within(self, term: LeaseTerm) -> None:
+    def _call_stop(self, term: LeaseTerm) -> None:
         """Call `stop`, and log an error if the lease expired before it returned."""
         reason = term.reason or f"lease not renewed, {term.remaining():.1f} s left"
         log.info("%s: stopping: %s", self._name, reason)
         clock = SystemClock()
-        begun = clock.now()
-        self._stops()
+        started_at = clock.now()
+        self._stop_service()
         if not term.valid:
             message = "%s: the lease expired before stop returned (after %.1f s); two instances may have overlapped"
-            log.error(message, self._name, clock.now() - begun)
+            log.error(message, self._name, clock.now() - started_at)
 
 
 def run_while_leading(

@@ -28,7 +28,7 @@ from election.rules import View, is_own_takeover
 from election.term import RESIGN_REQUESTED, Note
 from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
 from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, WorkDeadline
-from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, close_stale_django_connections, run_work
+from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, run_work, user_code
 from politics.sharding.balance import (
     RESERVED,
     AskFor,
@@ -138,7 +138,7 @@ class ShardWatch(LeaseWatch):
         self.stop_deadline = math.inf
 
 
-class ShardPool(MultiLeaseRun[ShardWatch]):
+class ShardRun(MultiLeaseRun[ShardWatch]):
     """Owns a fair share of a group's shards.
 
     Args:
@@ -386,9 +386,9 @@ class ShardPool(MultiLeaseRun[ShardWatch]):
 
     def _call_hook(self, hook: Callable[..., object], *arguments: object) -> str:
         """Call a subclass hook. Log any error and return its description, or return an empty string."""
-        close_stale_django_connections()
         try:
-            hook(*arguments)
+            with user_code():
+                hook(*arguments)
         except Exception as exc:
             name = getattr(hook, "__name__", hook)
             log.exception("%s: %s failed for shard %s", self.group, name, arguments[0])

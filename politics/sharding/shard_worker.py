@@ -22,7 +22,7 @@ from politics.runtime.validation import (
 )
 from politics.settings import choose_store, open_store
 from politics.sharding.balance import shard_lease_name
-from politics.sharding.run import ShardPool, ShardWork
+from politics.sharding.run import ShardRun, ShardWork
 from politics.worker.term import Term
 
 METHODS = ("perform", "on_assigned", "on_revoked", "on_event")
@@ -83,7 +83,7 @@ class ShardWorker(Member, Daemon):
     shards: int = 0
     weight: float = 1.0
     time_limit: Duration | None = None
-    _run: ShardPool | None = None
+    _run: ShardRun | None = None
     _read_by_constructor = ("servers", "store", "lease_ttl", "time_limit")
     _read_at_start = ("group", "shards", "weight", "grace", "announce")
 
@@ -137,14 +137,14 @@ class ShardWorker(Member, Daemon):
         `event.group` is the name of the shard's lease.
         """
 
-    def _make_run(self, work: None) -> ShardPool:
+    def _make_run(self, work: None) -> ShardRun:
         job = _blocking(check_job(self, ShardWorker, methods=METHODS))
         for setting in sorted(set(TOKEN_WORKER_ONLY).intersection(dir(self))):
             warn_ignored(self, setting, "a ShardWorker has no such setting")
         # This candidate never campaigns. Its id identifies the worker in lease records and on the network.
         identity = Candidate(self._register, self.group, self.policy)
         announcer = self._make_announcer(identity) if self.announce else None
-        run = ShardPool(
+        run = ShardRun(
             self,
             job,
             identity.id,

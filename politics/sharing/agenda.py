@@ -9,7 +9,7 @@ from typing import Any
 from election.record import Record, State
 from election.rules import View, is_own_takeover
 from election.term import Note, metadata_at
-from politics.leading.lease_server import OTHERS, address_in, written
+from politics.leading.lease_server import EXTRA_HOSTS_KEY, decode_address, encode_address
 from politics.sharing.consumer import CoordinatorInfo
 from politics.sharing.progress import Progress, decode_progress
 from politics.worker.agenda import Agenda, Assignment
@@ -45,14 +45,14 @@ class ItemMetadata:
 
     def __call__(self, now: float) -> Mapping[str, Any]:
         progress = self.progress()
-        address_fields = written(COORDINATOR_KEY, self._address())
+        address_fields = encode_address(COORDINATOR_KEY, self._address())
         note = {**metadata_at(self._inner, now), **address_fields, PROGRESS_KEY: progress, ITEM_COUNT_KEY: self._size}
         if len(str(note)) > MAX_METADATA_CHARS:
             for key in ("skipped", "due", FAILURES, ERROR, SUCCEEDED):
                 note.pop(key, None)
             note[PROGRESS_KEY] = progress[:3]
         if len(str(note)) > MAX_METADATA_CHARS:
-            note.pop(OTHERS, None)
+            note.pop(EXTRA_HOSTS_KEY, None)
         if len(str(note)) > MAX_METADATA_CHARS:
             note.pop(CRASHES, None)
         return note
@@ -114,7 +114,9 @@ class ItemAgenda:
             self._known = _round_number(record), progress
         if record.state is State.HELD:
             self._on_leader(
-                CoordinatorInfo(address_in(record.note, COORDINATOR_KEY), record.fence, _round_number(record), items)
+                CoordinatorInfo(
+                    decode_address(record.note, COORDINATOR_KEY), record.fence, _round_number(record), items
+                )
             )
 
     def take(self, view: View) -> Assignment:

@@ -12,7 +12,7 @@ from discovery.remote.address import Address
 from discovery.remote.client import Call, Client, RemoteStream
 from election import LeasePolicy
 from election.clock import Clock
-from politics.leading.lease_server import LeaseServer, address_in
+from politics.leading.lease_server import LeaseServer, decode_address
 from politics.sharing.agenda import COORDINATOR_KEY, PROGRESS_KEY
 from politics.sharing.assignment_table import ItemAssignment, Session
 from politics.sharing.consumer import FINAL_REPORT_SECONDS, CoordinatorLost
@@ -45,7 +45,7 @@ def query_coordinator(note: Mapping[str, Any], within: float) -> dict[str, Any] 
         note: the metadata of the leader's record.
         within: the timeout in seconds; 0 skips the query.
     """
-    progress, address = decode_progress(note.get(PROGRESS_KEY)), address_in(note, COORDINATOR_KEY)
+    progress, address = decode_progress(note.get(PROGRESS_KEY)), decode_address(note, COORDINATOR_KEY)
     if progress is None or not address:
         return None
     if within:

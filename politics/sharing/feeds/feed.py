@@ -25,7 +25,7 @@ from election.runtime.forks import fork_detector
 from election.stores import address_of
 from election.term import Note
 from election.validation import check_number
-from politics.leading.leader_loop import Options, Standing
+from politics.leading.leader_loop import LeaderLoop, Options
 from politics.runtime.run import stop_runs
 from politics.runtime.validation import signature
 from politics.settings import find_store
@@ -67,7 +67,7 @@ class Feed:
         self._store = options.get("store")
         self._register = find_store(self._store, options.pop("servers", None))
         options["store"] = self._register
-        self._leader_loop = Standing(name, self._feed, plan=self._plan, **options)
+        self._leader_loop = LeaderLoop(name, self._feed, plan=self._plan, **options)
         self._forked: Callable[[], bool] = lambda: True  # there is no local coordinator before the block starts
         self._metadata: _FeedMetadata | None = None
         self._known, self._failing = FeedState(), dict[str, float]()

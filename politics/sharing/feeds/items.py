@@ -17,7 +17,7 @@ from election.rules import View
 from election.runtime.forks import fork_detector
 from election.stores import address_of
 from politics.leading.leader_loop import Options, check_options
-from politics.leading.lease_server import address_in
+from politics.leading.lease_server import decode_address
 from politics.runtime.user_code import user_code_failed
 from politics.settings import find_store
 from politics.sharing.agenda import COORDINATOR_KEY
@@ -190,7 +190,7 @@ class ItemWorker:
         elif state.complete and (fence != self._first_fence or waited > FIXED_FEEDER_WAIT_POLLS * self._policy.poll):
             self.error = CannotTravel(f"{self._name}: {state.complete}")
             self.consumer.close()
-        elif record and record.state is State.HELD and (address := address_in(record.note, COORDINATOR_KEY)):
+        elif record and record.state is State.HELD and (address := decode_address(record.note, COORDINATOR_KEY)):
             self.consumer.follow(CoordinatorInfo(address, fence, 0))
             self._warned = True
         elif waited > 1.5 * self._policy.ttl and not self._warned and not self._feed:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from election.record import Record, State
-from politics.leading.lease_server import OTHERS, written
+from politics.leading.lease_server import EXTRA_HOSTS_KEY, encode_address
 from politics.sharing.agenda import COORDINATOR_KEY, MAX_METADATA_CHARS, PROGRESS_KEY
 from politics.sharing.feeds.position import CheckedPosition
 from politics.sharing.progress import WINDOW_ITEMS, Progress, decode_progress
@@ -92,7 +92,7 @@ class FeedState:
     def encode(self, address: str) -> dict[str, Any]:
         """Encode the state with the coordinator's `address`, dropping optional parts until it fits a record."""
         progress = self.progress.encode()
-        address_fields = written(COORDINATOR_KEY, address)
+        address_fields = encode_address(COORDINATOR_KEY, address)
         note = {
             **address_fields,
             PROGRESS_KEY: progress,
@@ -105,7 +105,13 @@ class FeedState:
         newest = {} if self.newest is None else {NEWEST_POSITION_KEY: CheckedPosition.encode(self.newest)}
         local_items = {LOCAL_ITEMS_KEY: _encode_ranges(self.local_items)} if self.local_items else {}
         short = {**note, PROGRESS_KEY: progress[:3]}
-        candidates = ({**note, **newest, **local_items}, {**note, **newest}, note, short, {**short, OTHERS: ""})
+        candidates = (
+            {**note, **newest, **local_items},
+            {**note, **newest},
+            note,
+            short,
+            {**short, EXTRA_HOSTS_KEY: ""},
+        )
         return next(
             (candidate for candidate in candidates if len(str(candidate)) <= MAX_METADATA_CHARS), candidates[-1]
         )

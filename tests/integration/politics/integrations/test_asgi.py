@@ -110,7 +110,7 @@ def test_mistakes_are_named_when_the_application_is_made() -> None:
         leading("billing", work, lease_ttl=0)
     with pytest.raises(BadStoreURL, match="nonsense"):
         leading("billing", work, store="nonsense://")
-    with pytest.raises(BadPolicy, match="the work of billing is no async function"):
+    with pytest.raises(BadPolicy, match=r"billing .* async"):
         leading("billing", print)  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match="there is no option stor"):
+    with pytest.raises(TypeError, match="option stor"):
         leading("billing", work, stor="memory://")  # type: ignore[call-arg]

@@ -42,7 +42,7 @@ def free(store: str, name: str = "billing") -> bool:
 
 
 @contextlib.contextmanager
-def nothing_left(store: str) -> Any:
+def no_leaks(store: str) -> Any:
     """Check that the block leaks no thread, task or lease."""
     before, tasks = threads(), list[asyncio.Task[Any]]()
     yield tasks
@@ -59,7 +59,7 @@ def run(store: str, main: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
         assert asyncio.all_tasks() == {asyncio.current_task()}
         return result
 
-    with nothing_left(store):
+    with no_leaks(store):
         return asyncio.run(watched())
 
 
@@ -340,7 +340,7 @@ def test_cancelling_at_any_await_leaks_nothing(old_store: str, again: bool) -> N
 
 @pytest.mark.parametrize("rival", [False, True], ids=["free", "held"])
 def test_cancelling_at_a_random_time_leaks_nothing(old_store: str, rival: bool) -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     ends = set[str]()
     for _ in range(40):
         reached: list[str] = []
@@ -351,7 +351,7 @@ def test_cancelling_at_a_random_time_leaks_nothing(old_store: str, rival: bool) 
 
             async def main(reached: list[str] = reached) -> None:
                 task = asyncio.create_task(body(old_store, reached))
-                await asyncio.wait({task}, timeout=chance.random() * (0.02 if chance.random() < 0.7 else 0.2))
+                await asyncio.wait({task}, timeout=rng.random() * (0.02 if rng.random() < 0.7 else 0.2))
                 task.cancel()
                 await asyncio.wait({task})
                 assert task.done()
@@ -403,7 +403,7 @@ def test_cancelling_during_a_store_outage_leaks_nothing(own_memcached: Memcached
 def test_nested_blocks_lost_together_raise_once(old_store: str) -> None:
     ended: list[str] = []
 
-    async def wait_for_ever(name: str) -> None:
+    async def wait_forever(name: str) -> None:
         try:
             await asyncio.Event().wait()
         finally:
@@ -412,8 +412,8 @@ def test_nested_blocks_lost_together_raise_once(old_store: str) -> None:
     async def body() -> None:
         options: Any = {"store": old_store, "lease_ttl": TTL}
         async with lead("billing", **options), lead("mailing", **options), asyncio.TaskGroup() as group:
-            group.create_task(wait_for_ever("one"))
-            group.create_task(wait_for_ever("two"))
+            group.create_task(wait_forever("one"))
+            group.create_task(wait_forever("two"))
             with contextlib.closing(open_register(old_store)) as register:
                 ask_to_resign(register, "billing")
                 ask_to_resign(register, "mailing")
@@ -451,7 +451,7 @@ else:  # the interpreter exits with the block still open
 
 
 @pytest.mark.parametrize("way", ["run", "dropped"])
-def test_a_process_that_ends_hands_over(old_store: str, way: str) -> None:
+def test_lease_is_released_on_ctrl_c_and_interpreter_exit(old_store: str, way: str) -> None:
     with running(sys.executable, "-c", PROGRAM, old_store, way) as process:
         process.line("leads")
         if way == "run":

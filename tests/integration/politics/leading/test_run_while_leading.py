@@ -89,7 +89,7 @@ def test_service_runs_in_one_process_at_a_time_across_failovers(old_store: str, 
         assert (before, "works") not in done[begun:]
 
 
-class Thing:
+class Service:
     """A service that records its starts and stops."""
 
     def __init__(self) -> None:
@@ -110,33 +110,33 @@ class Thing:
             raise ZeroDivisionError("stop")
 
 
-def leading(thing: Thing, **options: Any) -> WhileLeading:
-    return WhileLeading("scheduler", thing.start, thing.stop, **options)
+def leading(service: Service, **options: Any) -> WhileLeading:
+    return WhileLeading("scheduler", service.start, service.stop, **options)
 
 
 def test_context_manager_runs_in_the_background_and_is_reusable(old_store: str) -> None:
-    thing, before = Thing(), threads()
-    runner = leading(thing, store=old_store)
+    service, before = Service(), threads()
+    runner = leading(service, store=old_store)
     for number in range(2):
         with runner:
-            until(lambda number=number: len(thing.calls) == 2 * number + 1)
+            until(lambda number=number: len(service.calls) == 2 * number + 1)
             assert runner.leads
             with pytest.raises(RuntimeError, match="already"):
                 runner.start()
         assert not runner.leads
     runner.stop()
-    assert thing.calls == ["start", "stop"] * 2
+    assert service.calls == ["start", "stop"] * 2
     until(lambda: threads() <= before)
 
 
 def test_lease_is_held_until_stop_returns_on_a_handover(old_store: str) -> None:
-    thing, held = Thing(), list[bool]()
-    runner = leading(thing, store=old_store)
-    thing.on_stop = lambda: held.append(runner.leads)
+    service, held = Service(), list[bool]()
+    runner = leading(service, store=old_store)
+    service.on_stop = lambda: held.append(runner.leads)
     with contextlib.closing(open_register(old_store)) as register, runner:
-        until(lambda: thing.calls)
+        until(lambda: service.calls)
         ask_to_resign(register, "scheduler")
-        until(lambda: thing.calls == ["start", "stop", "start"])
+        until(lambda: service.calls == ["start", "stop", "start"])
     assert held == [True, True]
 
 
@@ -158,29 +158,29 @@ def test_blocking_start_is_stopped(old_store: str) -> None:
 
 
 def test_stop_waits_for_a_start_in_progress(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    thing = Thing()
-    monkeypatch.setattr(politics.leading.while_leading, "SETTLE", DEADLINE)
+    service = Service()
+    monkeypatch.setattr(politics.leading.while_leading, "START_WAIT_SECONDS", DEADLINE)
 
     def start() -> None:
-        if not thing.calls:
-            thing.calls.append("starting")
+        if not service.calls:
+            service.calls.append("starting")
             with contextlib.closing(open_register(old_store)) as register:
                 ask_to_resign(register, "scheduler")
-            until(lambda: (lead := runner._standing.lead) and lead.lost.is_set())
-        thing.start()
+            until(lambda: (lead := runner._leader_loop.lead) and lead.lost.is_set())
+        service.start()
 
-    runner = WhileLeading("scheduler", start, thing.stop, store=old_store)
+    runner = WhileLeading("scheduler", start, service.stop, store=old_store)
     with runner:
-        until(lambda: len(thing.calls) == 4)
-    assert thing.calls == ["starting", "start", "stop", "start", "stop"]
+        until(lambda: len(service.calls) == 4)
+    assert service.calls == ["starting", "start", "stop", "start", "stop"]
 
 
 def test_failed_start_is_retried_without_calling_stop(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    thing, events = Thing(), list[Event]()
-    thing.start_fails = 2
-    with leading(thing, store=old_store, on_event=events.append):
-        until(lambda: len(thing.calls) == 3)
-    assert thing.calls == ["start", "start", "start", "stop"]
+    service, events = Service(), list[Event]()
+    service.start_fails = 2
+    with leading(service, store=old_store, on_event=events.append):
+        until(lambda: len(service.calls) == 3)
+    assert service.calls == ["start", "start", "start", "stop"]
     assert [str(event.kind) for event in events].count("elected") == 3
     assert caplog.text.count("scheduler: the job failed") == 2
 
@@ -205,15 +205,15 @@ def test_lease_is_held_until_stop_returns_even_if_start_raises(old_store: str) -
 
 
 def test_failed_stop_exits_the_process(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    thing = Thing()
-    thing.stop_fails = True
-    runner = leading(thing, store=old_store)
-    asker = threading.Thread(target=ask, args=(old_store, lambda: thing.calls))
+    service = Service()
+    service.stop_fails = True
+    runner = leading(service, store=old_store)
+    asker = threading.Thread(target=ask, args=(old_store, lambda: service.calls))
     asker.start()
     with pytest.raises(SystemExit, match="stop failed"):
         runner.process()
     asker.join()
-    assert thing.calls == ["start", "stop"]
+    assert service.calls == ["start", "stop"]
     assert "ZeroDivisionError: stop" in caplog.text
 
 
@@ -226,27 +226,27 @@ def ask(store: str, ready: Callable[[], object]) -> None:
 
 def test_service_stops_before_the_lease_expires_in_a_store_outage(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "politics")
-    thing, held = Thing(), list[bool]()
+    service, held = Service(), list[bool]()
     register = FaultyStore(SystemClock()).link()
-    runner = leading(thing, store=register, lease_ttl=TTL)
-    thing.on_stop = lambda: held.append(runner.leads)
+    runner = leading(service, store=register, lease_ttl=TTL)
+    service.on_stop = lambda: held.append(runner.leads)
     with runner:
-        until(lambda: thing.calls)
+        until(lambda: service.calls)
         register.cut = True
-        until(lambda: thing.calls == ["start", "stop"])
+        until(lambda: service.calls == ["start", "stop"])
         assert held == [True]
         register.cut = False
-        until(lambda: len(thing.calls) == 3)
+        until(lambda: len(service.calls) == 3)
     assert "not renewed, " in caplog.text
     assert "overlapped" not in caplog.text
 
 
 def test_stop_that_outlasts_the_lease_logs_an_error(caplog: pytest.LogCaptureFixture) -> None:
-    thing, register = Thing(), FaultyStore(SystemClock()).link()
-    runner = leading(thing, store=register, lease_ttl=1.0)
-    thing.on_stop = lambda: until(lambda: not runner.leads)
+    service, register = Service(), FaultyStore(SystemClock()).link()
+    runner = leading(service, store=register, lease_ttl=1.0)
+    service.on_stop = lambda: until(lambda: not runner.leads)
     with runner:
-        until(lambda: thing.calls)
+        until(lambda: service.calls)
         register.cut = True
         until(lambda: "overlapped" in caplog.text)
 
@@ -262,13 +262,13 @@ def test_stop_that_outlasts_grace_exits_with_124(old_store: str, tmp_path: Path)
 
 def test_invalid_arguments_are_rejected() -> None:
     with pytest.raises(BadPolicy, match="lease_ttl"):
-        leading(Thing(), lease_ttl=-1)
+        leading(Service(), lease_ttl=-1)
     with pytest.raises(BadPolicy, match="grace"):
-        leading(Thing(), grace=-1)
+        leading(Service(), grace=-1)
     with pytest.raises(BadStoreURL):
-        leading(Thing(), store="nonsense://").process()
+        leading(Service(), store="nonsense://").process()
     with pytest.raises(TypeError, match=r"stor\b.* store, servers, lease_ttl, on_event"):
-        leading(Thing(), stor="memory://")
+        leading(Service(), stor="memory://")
     with pytest.raises(BadPolicy, match=r"start.*async"):
         WhileLeading("scheduler", coroutine, print)
 
@@ -278,5 +278,5 @@ async def coroutine() -> None:
 
 
 def test_background_failure_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    with leading(Thing(), store="sqlite:////dev/null/leases.db"):
+    with leading(Service(), store="sqlite:////dev/null/leases.db"):
         until(lambda: "scheduler: stopped campaigning" in caplog.text and "/dev/null" in caplog.text)

@@ -16,7 +16,7 @@ from discovery.errors import CallTimeout, ConnectionLost, NoSuchMethod, NoSuchOb
 from discovery.remote import within
 from election import Event, ask_to_resign, open_register
 from politics import Shared
-from politics.leading.shared_server import Serving
+from politics.leading.shared_server import ServingTerm
 from tests.support import commands
 from tests.support.processes import Process, running
 from tests.support.servers.memcached import Memcached
@@ -80,9 +80,9 @@ class Counter:
         return "waited"
 
 
-def write(folder: Path, name: str, *parts: str) -> Path:
+def write(directory: Path, name: str, *parts: str) -> Path:
     """Write a script for `politics share` from these parts."""
-    path = folder / f"{name}.py"
+    path = directory / f"{name}.py"
     path.write_text("".join((COUNTER, *parts)))
     return path
 
@@ -251,7 +251,7 @@ def test_expired_server_rejects_calls_with_its_id() -> None:
         name, valid = "counter", True
 
     term, counter = Term(), Counter()
-    serving = Serving(term, counter, "id")  # type: ignore[arg-type]
+    serving = ServingTerm(term, counter, "id")  # type: ignore[arg-type]
     assert serving.call("next", [], {}) == 1
     term.valid = False
     with pytest.raises(NoSuchObject, match="'id'"):
@@ -281,7 +281,7 @@ def test_forked_child_must_enter_its_own_shared(old_store: str) -> None:
     made = Shared("counter", Counter, store=old_store, lease_ttl=TTL)
     unserved = Shared("unserved", store=old_store, lease_ttl=TTL)
     with unserved as parents:
-        until(lambda: "no process" in unserved._calls.rumour)  # its thread must not be importing during the fork
+        until(lambda: "no process" in unserved._calls.server_status)  # its thread must not be importing during the fork
         child = os.fork()
         if not child:
             try:

@@ -290,7 +290,7 @@ def test_lead_block_is_cancelled_at_its_limit() -> None:
 
 
 def test_lead_block_that_blocks_the_loop_loses_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_loop, "GRACE", 0.1)
+    monkeypatch.setattr(leader_loop, "DEFAULT_GRACE_SECONDS", 0.1)
     elected = threading.Event()
 
     async def work() -> None:
@@ -319,7 +319,7 @@ def test_while_leading_stops_at_its_limit(caplog: pytest.LogCaptureFixture) -> N
     over, calls = threading.Event(), list[str]()
     options: dict[str, Any] = {"store": "memory://overtime", "time_limit": 0.1, "grace": 0.1}
     with WhileLeading("server", lambda: over.wait(60), lambda: calls.append("stop"), **options):
-        until(lambda: "something still runs" in caplog.text)
+        until(lambda: "still running" in caplog.text)
         with WhileLeading("server", lambda: calls.append("start"), lambda: None, **options):
             until(lambda: "start" in calls)
         over.set()

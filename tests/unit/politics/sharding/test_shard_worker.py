@@ -140,7 +140,7 @@ def test_surplus_members_stand_by(make: Make) -> None:
 
 def test_uncertain_shard_is_taken_as_soon_as_it_is_released() -> None:
     store = open_register(f"memory://{uuid.uuid4().hex}")
-    with patch.object(pool.ShardPool, "begin", lambda run, _finished: run):  # the test polls instead of a thread
+    with patch.object(pool.ShardRun, "begin", lambda run, _finished: run):  # the test polls instead of a thread
         member = Indexer(store=store, shards=1, lease_ttl=600.0)._start_run(None, lambda: None)
     (kept,) = member._stores
 

@@ -14,7 +14,7 @@ from election import Event, LeadershipLost, LeasePolicy
 from election.events import EventKind
 from politics import Scheduler, StaticQueueWorker, Term, TokenWorker
 from politics.leading.async_lead import AsyncTerm, work_while_leading
-from politics.leading.leader_loop import Standing
+from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.run import stop_runs
 from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.slots import failure_backoff, should_yield
@@ -91,7 +91,7 @@ def test_leader_loop_backs_off_when_it_loses_another_lease() -> None:
         with pytest.raises(asyncio.CancelledError):
             await working
 
-    standing = Standing("failing", fail, **options).begin()
+    standing = LeaderLoop("failing", fail, **options).begin()
     until(lambda: len(terms) >= 5)
     stop_runs([standing], "the test is over")
     assert terms[4] - terms[0] >= least
