@@ -94,22 +94,15 @@ def _snapshot(chosen: Sequence[str] | None, toward: Sequence[str]) -> _Snapshot:
     default = [] if chosen else [source_address_for(host) for host in _DEFAULT_ROUTE_PROBES]
     routed, found = [*(source_address_for(_cached_address(host)) for host in toward), *default], last.found
     with contextlib.suppress(OSError, ImportError):  # keep the previous list
-        found = (
-            [interface for text in chosen for interface in system.interfaces([text])] if chosen else system.interfaces()
-        )
+        found = [match for text in chosen for match in system.interfaces([text])] if chosen else system.interfaces()
     if (found, routed) != (last.found, last.routed):
         local = list(dict.fromkeys(address for interface in found for address in interface.addresses))
         external = externally_usable(local if chosen else _without_local_bridges(found, default) or local)
-        hosts = (
-            one_per_network(external, routed)
-            or last.hosts
-            or [*filter(is_ip_address, chosen or default)]
-            or ["127.0.0.1"]
-        )
+        fallback = last.hosts or [*filter(is_ip_address, chosen or default)] or ["127.0.0.1"]
+        hosts = one_per_network(external, routed) or fallback
         last = _Snapshot(0.0, found, routed, local, frozenset(str(address.ip) for address in external), hosts)
-    loopback_only = all(
-        address.is_loopback for address in last.local
-    )  # don't cache: the network may come up at any moment
+    # With only loopback, don't cache: the network may come up at any moment.
+    loopback_only = all(address.is_loopback for address in last.local)
     _snapshots[key] = last = last._replace(expires=uptime() + (0.0 if loopback_only else CACHE_SECONDS))
     return last
 

@@ -58,11 +58,11 @@ def interfaces(chosen: Sequence[str] | None = None) -> list[Interface]:
     return [Interface(interface.name, interface.number, addresses) for interface, addresses in used if addresses]
 
 
-def format_interfaces(found: Sequence[Interface], most: int = 4) -> str:
-    """Format up to `most` interfaces, each with its first address, for an error message."""
-    texts = [f"{interface.name} ({interface.addresses[0].ip})" for interface in found]
-    more = f" and {len(texts) - most} more" if len(texts) > most else ""
-    return ", ".join(texts[:most]) + more or "none"
+def format_interfaces(found: Sequence[Interface], limit: int = 4) -> str:
+    """Format up to `limit` interfaces, each with its first address, for an error message."""
+    entries = [f"{interface.name} ({interface.addresses[0].ip})" for interface in found]
+    more = f" and {len(entries) - limit} more" if len(entries) > limit else ""
+    return ", ".join(entries[:limit]) + more or "none"
 
 
 def _is_selected(chosen: Sequence[str], interface: Interface, address: IPv4Interface | IPv6Interface) -> bool:
@@ -135,8 +135,8 @@ def _list_interfaces() -> list[Interface]:
         if number is None or not adapter.ips:  # it was just removed, or has no address
             continue
         before = found[number].addresses if number in found else ()
-        texts = [f"{ip.ip if isinstance(ip.ip, str) else ip.ip[0]}/{ip.network_prefix}" for ip in adapter.ips]
-        found[number] = Interface(name, number, before + tuple(map(ip_interface, texts)))
+        entries = [f"{ip.ip if isinstance(ip.ip, str) else ip.ip[0]}/{ip.network_prefix}" for ip in adapter.ips]
+        found[number] = Interface(name, number, before + tuple(map(ip_interface, entries)))
     return list(found.values())
 
 

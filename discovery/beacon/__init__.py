@@ -17,6 +17,7 @@ import re
 import secrets
 import warnings
 from collections.abc import Callable, Mapping, Sequence
+from typing import cast
 
 from discovery.addresses import configured_interfaces, is_ip_address
 from discovery.beacon.dnssd import service_type
@@ -34,6 +35,7 @@ from discovery.beacon.timing import (
 from discovery.errors import BadAnnouncement, BadTime, MulticastUnavailable
 from election.durations import Duration, total_seconds
 from election.runtime.forks import fork_detector
+from election.validation import check_number
 
 __all__ = [
     "ANSWERED",
@@ -191,8 +193,7 @@ class Beacon:
         """
         if (qualified := service_type(type_)) == SERVICE_TYPE:
             raise BadAnnouncement(f"{type_!r} is reserved. Use announce(), or another service type")
-        if not isinstance(port, int) or not 0 <= port <= 65535:
-            raise BadAnnouncement(f"port must be an integer from 0 to 65535, not {port!r}")
+        check_number(port, "port", maximum=65535, integer=True, error=BadAnnouncement)
         if not all(map(is_ip_address, addresses)):
             raise BadAnnouncement(f"addresses must be a list of IP addresses, not {addresses!r}")
         unscoped = tuple(address.partition("%")[0] for address in addresses)
@@ -270,15 +271,10 @@ def new_name(kind: str) -> str:
 
 def checked_period(period: object) -> float:
     """Return `period`, or raise `BadTime` unless it is a number of seconds from 0.1 to 60."""
-    if (
-        isinstance(period, bool)
-        or not isinstance(period, int | float)
-        or not MIN_HEARTBEAT_SECONDS <= period <= MAX_HEARTBEAT_SECONDS
-    ):
-        raise BadTime(
-            f"Heartbeat seconds must be from {MIN_HEARTBEAT_SECONDS:g} to {MAX_HEARTBEAT_SECONDS:g}, not {period!r}"
-        )
-    return period
+    check_number(
+        period, "heartbeat period", minimum=MIN_HEARTBEAT_SECONDS, maximum=MAX_HEARTBEAT_SECONDS, error=BadTime
+    )
+    return cast(float, period)
 
 
 def understand(name: str, text: bytes) -> Sighting | None:

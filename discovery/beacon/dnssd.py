@@ -9,7 +9,6 @@ Anyone on the network can announce anything, so treat the results as untrusted i
 from __future__ import annotations
 
 import asyncio
-import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -18,7 +17,7 @@ from discovery.addresses import configured_interfaces
 from discovery.beacon.loop import available_loop
 from discovery.beacon.network import MdnsNetwork, multicast_errors
 from discovery.errors import BadAnnouncement, BadTime
-from election.durations import Duration, total_seconds
+from election.durations import Duration, to_seconds
 
 BROWSE_SECONDS = 1.5
 """Default browsing time. A responder may delay its reply by a little over a second."""
@@ -75,8 +74,7 @@ def browse(
         MulticastUnavailable: no interface is usable.
     """
     qualified, chosen = service_type(type_), configured_interfaces(interfaces)
-    if not 0 <= (seconds := total_seconds(timeout)) < math.inf:
-        raise BadTime(f"timeout must be a finite, non-negative number of seconds, not {timeout!r}")
+    seconds = to_seconds(timeout, "timeout", error=BadTime)
     with multicast_errors(chosen), available_loop() as loop:
         return asyncio.run_coroutine_threadsafe(_browse(chosen, qualified, seconds), loop).result()
 

@@ -59,16 +59,10 @@ def select_links(found: Iterable[Interface], *, chosen: bool = False) -> list[Li
         Link(version, interface.name, interface.number, addresses)
         for interface in found
         for version in (4, 6)
-        if (
-            addresses := _without_extra_host_addresses(
-                [address for address in interface.addresses if address.version == version]
-            )
-        )
+        if (addresses := _without_extra_host_addresses([ip for ip in interface.addresses if ip.version == version]))
     ]
-    external, loopback = (
-        [link for link in candidates if not link.is_loopback],
-        [link for link in candidates if link.is_loopback],
-    )
+    external = [link for link in candidates if not link.is_loopback]
+    loopback = [link for link in candidates if link.is_loopback]
     if chosen:
         return external + loopback
     preferred = [

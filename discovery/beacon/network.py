@@ -102,10 +102,10 @@ class MdnsNetwork:
         for responder in self.responders.values():
             responder.withdraw(key, goodbye=goodbye)
 
-    def signal(self, texts: Sequence[tuple[str, bytes]], ttl: int) -> None:
+    def signal(self, txt_records: Sequence[tuple[str, bytes]], ttl: int) -> None:
         """Send (name, data) pairs to other beacons."""
         for responder in self.responders.values():
-            responder.signal(texts, ttl)
+            responder.signal(txt_records, ttl)
 
     async def _open(self, link: Link) -> OSError | None:
         from discovery.beacon.responder import Responder  # raises the ImportError that was suppressed above

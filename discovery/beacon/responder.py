@@ -63,7 +63,7 @@ class Responder(RecordUpdateListener):
         self._services: dict[str, tuple[ServiceRecords, ServiceInfo]] = {}
         self._broadcasts: dict[str, asyncio.Task[None]] = {}
         self._parsed: dict[bytes, list[tuple[str, bytes, bool]]] = {}  # key, data and "TTL is 0" of each TXT record
-        self._texts: list[tuple[str, bytes, bool]] = []  # of the packet that zeroconf is parsing
+        self._txt_records: list[tuple[str, bytes, bool]] = []  # of the packet that zeroconf is parsing
 
     async def open(self) -> None:
         """Open the sockets.
@@ -115,9 +115,9 @@ class Responder(RecordUpdateListener):
         if key in self._services:
             self._broadcast(key, self._unregister if goodbye else self._abandon, self._services.pop(key)[1])
 
-    def signal(self, texts: Iterable[tuple[str, bytes]], ttl: int) -> None:
+    def signal(self, txt_records: Iterable[tuple[str, bytes]], ttl: int) -> None:
         """Send (name, data) pairs as TXT records that only beacons read."""
-        infos = (ServiceInfo(SIGNAL_TYPE, f"{name}.{SIGNAL_TYPE}", properties=text) for name, text in texts)
+        infos = (ServiceInfo(SIGNAL_TYPE, f"{name}.{SIGNAL_TYPE}", properties=text) for name, text in txt_records)
         self._send([info.dns_text(ttl) for info in infos])
 
     async def browse(self, service_type: str, seconds: float) -> list[ServiceInfo]:
@@ -150,7 +150,7 @@ class Responder(RecordUpdateListener):
             if record is update.old:  # expired from zeroconf's cache, not received
                 continue
             if isinstance(record, DNSText) and record.key.endswith(SERVICE_TYPE):
-                self._texts.append((record.key, record.text, record.ttl == 0))
+                self._txt_records.append((record.key, record.text, record.ttl == 0))
             elif isinstance(record, DNSService) and record.ttl and record.key in self._services:
                 ours, _ = self._services[record.key]
                 if record.server.lower() < ours.host.lower():  # a tie-break, so that only one side renames
@@ -167,22 +167,22 @@ class Responder(RecordUpdateListener):
         Most packets are repeated heartbeats. Parsing them all would double the CPU cost, and zeroconf drops duplicates
         for 0.8 s, which is longer than the shortest heartbeat period.
         """
-        texts = self._parsed.get(data)
-        if texts is None:
-            texts = self._parse(protocol, data, sender)
-            if texts and not any(expired for _, _, expired in texts):
+        txt_records = self._parsed.get(data)
+        if txt_records is None:
+            txt_records = self._parse(protocol, data, sender)
+            if txt_records and not any(expired for _, _, expired in txt_records):
                 if len(self._parsed) >= MAX_PARSED_PACKETS:
                     del self._parsed[next(iter(self._parsed))]
-                self._parsed[data] = texts
-        elif texts[0][0] in self._services:  # zeroconf rate-limits replies by when it last saw its own records
+                self._parsed[data] = txt_records
+        elif txt_records[0][0] in self._services:  # zeroconf rate-limits replies by when it last saw its own records
             self._parse(protocol, data, sender)
-        for _, text, expired in texts:
+        for _, text, expired in txt_records:
             self._on_text(self.link, sender[0], text, expired)
 
     def _parse(self, protocol: asyncio.DatagramProtocol, data: bytes, sender: Any) -> list[tuple[str, bytes, bool]]:
-        self._texts = []
+        self._txt_records = []
         protocol.datagram_received(data, sender)
-        return self._texts
+        return self._txt_records
 
     def _send(self, records: Iterable[DNSRecord]) -> None:
         """Multicast records in packets of at most `PACKET_BYTES`. A larger record gets its own packet."""

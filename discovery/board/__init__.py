@@ -69,7 +69,7 @@ class BoardParticipant:
 
     Args:
         kind: the kind of announcement.
-        store: a connection to the store. The board uses that of any one participant.
+        store: a connection to the store. The board borrows one participant's connection.
         says: returns the current announcements, keyed by globally unique names. Called on every poll.
         heard: called with each announcement's name and properties (None once it is gone), including this process's.
             Participants that share a callback get each change once.

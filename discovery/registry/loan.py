@@ -25,6 +25,7 @@ from discovery.remote.server import Server
 from discovery.tuples.entry import seconds_or_forever
 from election.clock import uptime
 from election.runtime.forks import fork_detector
+from election.validation import check_number
 
 DEFAULT_TTL_SECONDS = 10.0
 MAX_TTL_SECONDS = 3600.0
@@ -75,8 +76,7 @@ class LoanQueue:
             BadTime: `ttl` is not from 0.1 to 3600 seconds, or `timeout` is invalid.
             ServiceNotFound: this process does not provide the service.
         """
-        if not 0.1 <= seconds_or_forever(ttl) <= MAX_TTL_SECONDS:
-            raise BadTime(f"ttl must be from 0.1 to {MAX_TTL_SECONDS:g} seconds, not {ttl!r}")
+        check_number(ttl, "ttl", minimum=0.1, maximum=MAX_TTL_SECONDS, error=BadTime)
         seconds = seconds_or_forever(timeout)
         with self._lock:
             if name not in self._services:

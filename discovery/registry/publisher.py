@@ -321,7 +321,7 @@ class Publisher:
     def _maintain(self) -> None:
         """Re-announce offers when this host's addresses change or their signatures age, and warn of rivals.
 
-        A rival is only reported if it outlasts a heartbeat, since the loser of a tie withdraws by itself.
+        A rival is only reported if it outlasts a heartbeat, since the loser of a tie withdraws automatically.
         """
         hosts, signed = self._server.hosts, uptime()
         before, reported = set[tuple[ServiceURL, str]](), set[tuple[ServiceURL, str]]()

@@ -167,9 +167,8 @@ class Membership:
     def is_identity_due(self) -> bool:
         """Return whether to fetch the store's identity. Rate-limited, since forged announcements can trigger it."""
         suspected = any(since > self.checked_at for since in self.splits.suspects.values())
-        return not self.checked_at or now() - self.checked_at >= (
-            IDENTITY_RETRY_SECONDS if suspected or not self.identity else IDENTITY_RECHECK_SECONDS
-        )
+        interval = IDENTITY_RETRY_SECONDS if suspected or not self.identity else IDENTITY_RECHECK_SECONDS
+        return not self.checked_at or now() - self.checked_at >= interval
 
     def fetch_identity(self) -> str:
         """Return the store's identity, or an empty string if the store is unreachable.

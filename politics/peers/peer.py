@@ -61,9 +61,9 @@ class Peer:
 
     def properties(self) -> dict[str, str]:
         """Return the properties of the worker's announcement, which `parse` reads."""
-        texts = {"group": self.group, "id": self.id, "host": self.host, "pid": str(self.pid), "store": self.store}
-        texts |= {"url": self.store_url} if self.store_url else {}
-        return texts | ({} if self.fence is None else {"fence": str(self.fence)})
+        fields = {"group": self.group, "id": self.id, "host": self.host, "pid": str(self.pid), "store": self.store}
+        fields |= {"url": self.store_url} if self.store_url else {}
+        return fields | ({} if self.fence is None else {"fence": str(self.fence)})
 
 
 _PROPERTY_PATTERNS = {"id": r"[\w-]{1,64}", "host": r"[\w.:-]{1,64}", "pid": "[0-9]{1,10}", "fence": "([0-9]{1,19})?"}

@@ -241,8 +241,8 @@ def test_failing_callback_does_not_hide_other_announcements(join: Join) -> None:
 def test_five_hundred_services_fit_and_an_oversized_sheet_is_rejected() -> None:
     transport, port = StoreTransport(MemoryRegister(), lambda *_: None, 3.0), 41234
 
-    def publish(*texts: str) -> None:
-        for number, text in enumerate(texts):
+    def publish(*descriptions: str) -> None:
+        for number, text in enumerate(descriptions):
             url, lender = (f"remote://198.51.100.200:{port}/{secrets.token_hex(8)}" for _ in range(2))
             offer = Offer(new_name("service"), Service("shop", f"Service{number}", url, text), lender)
             transport.publish(offer.name, offer.properties(b"secret", time.time()))

@@ -484,7 +484,7 @@ def test_unsigned_and_malformed_announcements_are_ignored_and_counted(app: str) 
             beacon.announce("service", {"app": app, "name": f"bad{number}", "url": "remote://127.0.0.1:1/x", "n": "x"})
         beacon.announce("service", {"app": app, "name": "Liar", "url": "remote://127.0.0.1:1/x", "n": "0"})
         url = one.register("Greeter", Greeter())
-        outsider.register("Stranger", Greeter())
+        outsider.register("Outsider", Greeter())
         assert two.lookup(url, timeout=DEADLINE).greet() == "hi"
         until(lambda: two.refused >= 102)
         until(lambda: len(unsigned.services((app, None, None, None))) == 3)

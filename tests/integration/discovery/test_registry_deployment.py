@@ -122,3 +122,4 @@ def test_durations_may_be_timedeltas():
             with pytest.raises(RequestExpired):
                 space.read(("a",), short)
             events.cancel()
+        events.drop()  # cancelling a remote stream leaves its socket to the reading thread

@@ -64,8 +64,8 @@ class Network:
     def withdraw(self, key, goodbye=True):
         self.services.pop(key, None)
 
-    def signal(self, texts, ttl):
-        self.sent += [(self.loop.time, name, text) for name, text in texts]
+    def signal(self, txt_records, ttl):
+        self.sent += [(self.loop.time, name, text) for name, text in txt_records]
 
     def receive(self, text: bytes, ttl: int = 12, source: str = NEIGHBOUR) -> None:
         """Deliver a TXT record to the engine."""
@@ -99,9 +99,9 @@ def test_retransmission_never_reverts_an_update() -> None:
     network.engine.withdraw(NAME)
     network.engine.update(NAME, b"")
     network.loop.run(until=2.0)
-    texts = [sent for _, _, sent in network.sent]
-    assert texts == [text(1), text(2), *[GOODBYE] * (len(texts) - 2)]
-    assert len(texts) >= 5
+    txt_records = [sent for _, _, sent in network.sent]
+    assert txt_records == [text(1), text(2), *[GOODBYE] * (len(txt_records) - 2)]
+    assert len(txt_records) >= 5
 
 
 def test_changes_overtake_queued_heartbeats() -> None:
