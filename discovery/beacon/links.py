@@ -14,7 +14,7 @@ GROUPS = {4: "224.0.0.251", 6: "ff02::fb"}
 """The mDNS multicast group of each IP version."""
 
 
-class Link(NamedTuple):
+class MdnsLink(NamedTuple):
     """One interface with its addresses of one IP version. `number` is the interface index."""
 
     version: int
@@ -36,7 +36,7 @@ class Link(NamedTuple):
         networks = {address.network: str(address.ip) for address in self.addresses if address.network.num_addresses > 1}
         return list(networks.values()) or [str(self.addresses[0].ip)]
 
-    def by_network(self) -> list[Link]:
+    def by_network(self) -> list[MdnsLink]:
         """Return one link per IPv4 network, because zeroconf sends from only one address per interface."""
         if self.version == 6 or len(self.source_addresses) == 1:
             return [self]
@@ -49,14 +49,14 @@ class Link(NamedTuple):
         return any(ip in address.network for address in self.addresses) or (ip.version == 6 and ip.is_link_local)
 
 
-def select_links(found: Iterable[Interface], *, chosen: bool = False) -> list[Link]:
+def select_links(found: Iterable[Interface], *, chosen: bool = False) -> list[MdnsLink]:
     """Return the links to use: all of them if the user `chosen` the interfaces, otherwise only the useful ones.
 
     IPv6 links with only link-local addresses are a fallback, because a container host has hundreds of them. On
     loopback, IPv4 is enough. Loopback comes last, since receivers keep the first source address they see.
     """
     candidates = [
-        Link(version, interface.name, interface.number, addresses)
+        MdnsLink(version, interface.name, interface.number, addresses)
         for interface in found
         for version in (4, 6)
         if (addresses := _without_extra_host_addresses([ip for ip in interface.addresses if ip.version == version]))
@@ -82,7 +82,7 @@ def _without_extra_host_addresses(
     return tuple(address for address in addresses if address not in host_addresses[1:])
 
 
-def advertised_addresses(used: Sequence[Link]) -> list[str]:
+def advertised_addresses(used: Sequence[MdnsLink]) -> list[str]:
     """Return the addresses to advertise: one per network, IPv4 first, and loopback only as a last resort.
 
     Link-local IPv6 addresses are omitted because they need a zone. Receivers get them from the packet's source.

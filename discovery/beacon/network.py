@@ -14,7 +14,7 @@ from typing import Protocol
 
 from discovery.beacon.error_hints import ERRNO_HINTS, explain
 from discovery.beacon.format import ServiceRecords
-from discovery.beacon.links import Link, advertised_addresses, select_links
+from discovery.beacon.links import MdnsLink, advertised_addresses, select_links
 from discovery.errors import MulticastUnavailable
 from discovery.interfaces import Interface, format_interfaces, interfaces
 
@@ -51,9 +51,9 @@ class MdnsNetwork:
     ) -> None:
         self._chosen = chosen
         self._on_text, self._on_conflict = on_text, on_conflict
-        self.responders: dict[Link, Responder] = {}
+        self.responders: dict[MdnsLink, Responder] = {}
         self.addresses: list[str] = []  # of all interfaces, for the TXT record
-        self._link_addresses: dict[Link, tuple[str, ...]] = {}  # of each interface, for the A and AAAA records
+        self._link_addresses: dict[MdnsLink, tuple[str, ...]] = {}  # of each interface, for the A and AAAA records
         self._opened_for: list[Interface] | None = None
         self._logged: set[int | None] = set()
 
@@ -107,7 +107,7 @@ class MdnsNetwork:
         for responder in self.responders.values():
             responder.signal(txt_records, ttl)
 
-    async def _open(self, link: Link) -> OSError | None:
+    async def _open(self, link: MdnsLink) -> OSError | None:
         from discovery.beacon.responder import Responder  # raises the ImportError that was suppressed above
 
         responder = Responder(link, self._receive, self._on_conflict, self._log_error)
@@ -118,14 +118,14 @@ class MdnsNetwork:
         self.responders[link] = responder
         return None
 
-    def _receive(self, link: Link, sender: str, text: bytes, ended: bool) -> None:
+    def _receive(self, link: MdnsLink, sender: str, text: bytes, ended: bool) -> None:
         if sender.startswith("fe80:"):
             sender = f"{sender.partition('%')[0]}%{link.name}"
         elif sender in ("127.0.0.1", "::1") and len(self._link_addresses) > 1:
             sender = ""  # other hosts could not use this address
         self._on_text(text, sender, ended=ended)
 
-    def _log_error(self, link: Link, exc: OSError) -> None:
+    def _log_error(self, link: MdnsLink, exc: OSError) -> None:
         """Log each kind of error once. Some tunnels never carry multicast, so that alone is not a warning."""
         if exc.errno not in self._logged and exc.errno not in _TRANSIENT_ERRORS:
             self._logged.add(exc.errno)
@@ -148,7 +148,7 @@ def multicast_errors(chosen: Sequence[str] | None) -> Iterator[None]:
         raise MulticastUnavailable(f"Cannot use multicast on {where}: {explain(exc)}") from exc
 
 
-def _link_addresses(link: Link, used: Sequence[Link]) -> tuple[str, ...]:
+def _link_addresses(link: MdnsLink, used: Sequence[MdnsLink]) -> tuple[str, ...]:
     """Return the addresses to advertise on a link. Over loopback, every address of the host is reachable."""
     reachable = [other for other in used if other.number == link.number or link.is_loopback]
     return tuple(advertised_addresses(reachable)) or (str(link.addresses[0].ip),)

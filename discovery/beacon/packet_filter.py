@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 from discovery.beacon.error_hints import PORT
-from discovery.beacon.links import GROUPS, Link
+from discovery.beacon.links import GROUPS, MdnsLink
 
 MAX_PACKET_BYTES = 9000  # RFC 6762, section 17
 RECEIVE_BUFFER_BYTES = 1 << 20  # the kernel may grant less
@@ -42,7 +42,7 @@ class FilteredTransport(asyncio.DatagramTransport):
         self,
         sock: socket.socket,
         protocol: asyncio.DatagramProtocol,
-        link: Link,
+        link: MdnsLink,
         on_packet: Callable[[asyncio.DatagramProtocol, bytes, Any], object],
         on_error: Callable[[OSError], object],
     ) -> None:
@@ -121,7 +121,7 @@ class FilteredTransport(asyncio.DatagramTransport):
         return is_multicast or self._link.is_on_link(sender[0])
 
 
-def _pin_to_interface(sock: socket.socket, link: Link) -> None:
+def _pin_to_interface(sock: socket.socket, link: MdnsLink) -> None:
     """Make Linux report each packet's destination, and deliver only the packets of this interface."""
     if link.version == 6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)

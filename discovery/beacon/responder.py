@@ -27,7 +27,7 @@ from zeroconf import (  # type: ignore[attr-defined]  # the DNS* classes are pub
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from discovery.beacon.format import SERVICE_TYPE, SIGNAL_TYPE, ServiceRecords
-from discovery.beacon.links import Link
+from discovery.beacon.links import MdnsLink
 from discovery.beacon.loop import THREAD_NAME, transport_factory
 from discovery.beacon.packet_filter import FilteredTransport
 from discovery.beacon.timing import MAX_REPLY_DELAY_SECONDS
@@ -52,10 +52,10 @@ class Responder(RecordUpdateListener):
 
     def __init__(
         self,
-        link: Link,
-        on_text: Callable[[Link, str, bytes, bool], object],
+        link: MdnsLink,
+        on_text: Callable[[MdnsLink, str, bytes, bool], object],
         on_conflict: Callable[[str], object],
-        on_error: Callable[[Link, OSError], object],
+        on_error: Callable[[MdnsLink, OSError], object],
     ) -> None:
         self.link = link
         self._on_text, self._on_conflict, self._on_error = on_text, on_conflict, on_error

@@ -11,7 +11,7 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 from discovery.addresses import advertised_hosts, configured_interfaces, store_hosts
-from discovery.beacon.links import Link, select_links
+from discovery.beacon.links import MdnsLink, select_links
 from discovery.interfaces import Interface, format_interfaces, interfaces
 from discovery.remote.server import Server
 from election.clock import SystemClock
@@ -73,7 +73,7 @@ def _is_behind_bridge(host: str, all_interfaces: Iterable[Interface]) -> bool:
     return False
 
 
-def _probe_multicast(used: Iterable[Link]) -> dict[str, bool]:
+def _probe_multicast(used: Iterable[MdnsLink]) -> dict[str, bool]:
     """Return, for each interface, whether a multicast datagram sent on it loops back to us."""
     results = dict[str, bool]()
     with contextlib.ExitStack() as stack:
@@ -84,7 +84,7 @@ def _probe_multicast(used: Iterable[Link]) -> dict[str, bool]:
     return results
 
 
-def _send(wire: Link, stack: contextlib.ExitStack) -> tuple[socket.socket, bytes] | None:
+def _send(wire: MdnsLink, stack: contextlib.ExitStack) -> tuple[socket.socket, bytes] | None:
     """Join a multicast group on the interface and send it a datagram. Return None on failure."""
     message, group, is_ipv4 = secrets.token_bytes(8), PROBE_GROUPS[wire.version], wire.version == 4
     try:

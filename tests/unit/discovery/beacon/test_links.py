@@ -4,7 +4,7 @@ from ipaddress import ip_interface
 
 import pytest
 
-from discovery.beacon.links import Link, advertised_addresses, select_links
+from discovery.beacon.links import MdnsLink, advertised_addresses, select_links
 from discovery.interfaces import Interface
 
 LO = "127.0.0.1/8 ::1/128"
@@ -20,7 +20,7 @@ def machine(*interfaces: str) -> list[Interface]:
     ]
 
 
-def shown(used: list[Link]) -> list[str]:
+def shown(used: list[MdnsLink]) -> list[str]:
     return [f"{link.name}/{link.version}" for link in used]
 
 
