@@ -367,5 +367,5 @@ def test_forget_command_fails_without_a_record_or_a_store(tmp_path: Path) -> Non
     assert "record of 'nobody'" in done.err
     done = politics("forget", "nobody", "--servers", "127.0.0.1:1", "--yes")
     assert done.status == 1
-    assert "did not answer" in done.err
+    assert "127.0.0.1:1" in done.err
     assert politics("forget", " ", "--store", f"sqlite:///{tmp_path}/a.db").status == 2
