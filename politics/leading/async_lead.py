@@ -37,7 +37,7 @@ class AsyncTerm:
         self._lease, self._lost_event = lead, lost
         self.name = lead.name
         self.fence = lead.fence
-        """The fencing token, larger than that of every earlier term. Downstream systems should reject smaller ones."""
+        """The fencing token, which increases with every term. Downstream systems should reject smaller ones."""
 
     @property
     def lost(self) -> LostEvent:

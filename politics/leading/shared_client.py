@@ -195,10 +195,8 @@ class SharedClient:
                 log.warning("%s: waiting for a server: %s", self._name, server_status)
 
     def _call_server(self, connection: LivenessConnection, arguments: list[Any], deadline: float) -> Any:
-        address, within = (
-            connection.location.address,
-            None if deadline == math.inf else max(0.001, deadline - self._now()),
-        )
+        address = connection.location.address
+        within = None if deadline == math.inf else max(0.001, deadline - self._now())
         call = Call(self._client, address, "call", arguments, within=within)
         self._calls[call] = connection.location
         try:

@@ -149,7 +149,6 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         clock: the candidates' clock.
         announcer: advertises this member over mDNS, if given.
         rng: returns a random number in [0, 1).
-        foreground: print the first set of shards to stderr if logging is not configured.
         limit: the time limit of one call of `work` in seconds, or None.
     """
 

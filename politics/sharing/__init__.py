@@ -30,7 +30,7 @@ When a consumer claims an item, either this leader assigned it to that consumer,
 has not assigned it at all. In the second case the consumer still trusted its previous session when it sent the claim,
 after the election. So the previous leader had not reassigned the item (1), and no other consumer can claim it.
 
-This relies on one assumption beyond those of leases: a clean connection close comes from the process at the other end.
+This needs one assumption more than leases do: a clean connection close comes from the process at the other end.
 TCP guarantees that, but a proxy that closes connections by itself does not. Behind such a proxy, only the fencing token
 protects the job's writes.
 """

@@ -85,13 +85,11 @@ class ItemAgenda:
         on_leader: Callable[[CoordinatorInfo], object],
     ) -> None:
         self.keeps_lease, self.unit = inner.keeps_lease, inner.unit
-        self._inner, self._size, self._address, self._remembers, self._on_leader = (
-            inner,
-            size,
-            address,
-            remembers,
-            on_leader,
-        )
+        self._inner = inner
+        self._size = size
+        self._address = address
+        self._remembers = remembers
+        self._on_leader = on_leader
         self._known: tuple[int, Progress] | None = None
         self._record_is_current = False
         self.note: ItemMetadata | None = None

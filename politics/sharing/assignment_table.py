@@ -31,7 +31,7 @@ def next_batch_size(done: int, seconds: float, max_batch: int) -> int:
 
 
 def first_fence(leader: int) -> int:
-    """Return a number below all fencing tokens of this leader's items and above those of its predecessors.
+    """Return a lower bound for this leader's item fencing tokens that exceeds every previous leader's tokens.
 
     `leader` is the fencing token of the leader's lease. With current tokens the result has 61 bits and fits a `BIGINT`.
     """

@@ -218,7 +218,7 @@ class Coordinator:
                     return None if complete else assignments
                 if closed or cancelled():
                     raise LookupError("The coordinator has stopped")
-                self._clock.wait(wakeup, math.inf)  # `run` wakes us when it ends
+                self._clock.wait(wakeup, math.inf)  # `run` wakes all waiters when it ends
             finally:
                 self._waiting.pop(wakeup, None)
 

@@ -74,12 +74,12 @@ class ItemAttempts:
 def decode_attempts(note: Mapping[str, Any]) -> ItemAttempts | None:
     """Decode the result of `ItemAttempts.encode`. Return None if it is malformed."""
     number, attempts, skip = note.get("item"), note.get("attempts"), note.get("skip", 0)
-    texts = [note.get(key) for key in ("error", "who", "by", "state", "order")]
+    strings = [note.get(key) for key in ("error", "who", "by", "state", "order")]
     if type(number) is not int or type(attempts) is not int or type(skip) is not int:
         return None
-    if not all(isinstance(text, str) for text in texts):
+    if not all(isinstance(text, str) for text in strings):
         return None
-    error, who, consumer, state, retry_request = map(str, texts)
+    error, who, consumer, state, retry_request = map(str, strings)
     if state not in [*map(str, AttemptState)]:
         return None
     return ItemAttempts(

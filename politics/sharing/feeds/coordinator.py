@@ -101,12 +101,10 @@ class FeedCoordinator(Coordinator):
         self._table: StreamingTable = table
         self.error: BaseException | None = None
         """The error that stopped the source, if any."""
-        self._source, self._reduce, self._failure_store, self._retry_request = (
-            source,
-            reduce,
-            failure_store,
-            state.retry_request,
-        )
+        self._source = source
+        self._reduce = reduce
+        self._failure_store = failure_store
+        self._retry_request = state.retry_request
         self._failing = {} if failing is None else failing
         is_new = state.position is None and not state.progress.assigned
         # The source position before each item, starting at the first unfinished one.
@@ -444,10 +442,8 @@ class FeedCoordinator(Coordinator):
                     self._positions[number + 1] = position
                     if not self._table.is_done(number) and number not in self._table.data:
                         self._table.data[number] = data, size
-                        self._buffered_bytes, self._largest_item = (
-                            self._buffered_bytes + size,
-                            max(self._largest_item, size),
-                        )
+                        self._buffered_bytes = self._buffered_bytes + size
+                        self._largest_item = max(self._largest_item, size)
                     break
                 self._room_available.clear()  # under the lock, so that no wake-up is missed
             if not self._closed:

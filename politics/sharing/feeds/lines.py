@@ -147,8 +147,8 @@ class LineSource(Source):
         while True:
             if 6 * len(raw) + 5 <= MAX_ITEM_BYTES:  # JSON needs at most six characters per byte
                 return _decode_lines(file, raw, first=offset == 0), len(raw) + 1
-            if len(raw) <= MAX_ITEM_BYTES and _fits_item(texts := _decode_lines(file, raw, first=offset == 0)):
-                return texts, len(raw) + 1
+            if len(raw) <= MAX_ITEM_BYTES and _fits_item(decoded := _decode_lines(file, raw, first=offset == 0)):
+                return decoded, len(raw) + 1
             lines = raw.split(file.newline)
             if len(lines) == 1:
                 raise self._too_long(offset)
@@ -178,9 +178,9 @@ def _decode_lines(file: TextFile, raw: bytes, *, first: bool) -> JoinedLines | l
     return [lines[0].removeprefix("\ufeff"), *lines[1:]] if first else lines
 
 
-def _fits_item(texts: JoinedLines | list[str]) -> bool:
+def _fits_item(decoded: JoinedLines | list[str]) -> bool:
     try:
-        pack(texts.split("\n") if isinstance(texts, JoinedLines) else texts)
+        pack(decoded.split("\n") if isinstance(decoded, JoinedLines) else decoded)
     except CannotTravel:
         return False
     return True

@@ -150,7 +150,7 @@ class RowSource(Source):
         found = self._fetch(connection, 0)
         if not found or (isinstance(_key(found[0]), str | bytes) and _key(found[0])):
             with contextlib.suppress(Exception):  # other databases refuse to compare numbers with text
-                if (texts := self._fetch(connection, "")) and isinstance(_key(texts[0]), str | bytes):
+                if (text_rows := self._fetch(connection, "")) and isinstance(_key(text_rows[0]), str | bytes):
                     return ""
             connection.rollback()
         return 0

@@ -61,10 +61,8 @@ class FeedState:
         progress, complete = decode_progress(note.get(PROGRESS_KEY)), note.get(COMPLETE_KEY, False)
         if progress is None or not isinstance(complete, bool | str):
             return cls()
-        dead_letters, retry_request = (
-            note.get(DEAD_LETTERS_KEY, 0),
-            record.orders.get(RETRY_REQUEST_KEY) if record else None,
-        )
+        dead_letters = note.get(DEAD_LETTERS_KEY, 0)
+        retry_request = record.orders.get(RETRY_REQUEST_KEY) if record else None
         retry_request = retry_request if isinstance(retry_request, str) else ""
         source_ended = note.get(SOURCE_ENDED_KEY) is True
         if complete is True and retry_request and retry_request != note.get(RETRY_REQUEST_KEY):

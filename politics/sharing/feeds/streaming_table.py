@@ -3,7 +3,7 @@
 A failure may be caused by the item or by its process. So an item is retried with backoff, and then dead-lettered, which
 counts as done. In a plain loop every failure ends a process, and one poison item must not end them all. So after an
 item has ended one loop, only one more of the existing loops tries it, and never the last one. Loops that start later,
-such as those of restarted processes, use up the remaining attempts.
+for example in restarted processes, use up the remaining attempts.
 """
 
 import math

@@ -20,7 +20,6 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from types import TracebackType
 from typing import IO, Any, Self
 
 from discovery.errors import CannotTravel
@@ -110,8 +109,8 @@ class TextFile:
         """Whether the file is compressed, in which case its end is unambiguous."""
         with self._decompression_errors():
             sample = self._text.read(SAMPLE_BYTES)
-        if kind := _match_magic(_BINARY_FORMATS, sample):
-            raise ValueError(f"{self.file.name} is {kind}")
+        if description := _match_magic(_BINARY_FORMATS, sample):
+            raise ValueError(f"{self.file.name} is {description}")
         marked = next((_BOM_ENCODINGS[mark] for mark in _BOM_ENCODINGS if sample.startswith(mark)), "")
         self.encoding = marked or named
         if self.encoding == "utf-8" and not marked and not errors:
@@ -205,9 +204,7 @@ class TextFile:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.file.close()
 
 

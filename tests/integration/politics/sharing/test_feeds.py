@@ -145,7 +145,7 @@ def test_sys_exit_in_the_source_ends_all_loops(options: Options) -> None:
 
 
 @pytest.mark.parametrize(
-    ("connect", "complaint"),
+    ("connect", "pattern"),
     [(lambda: sqlite3.connect(":memory:"), "no such table: clicks"), (object, "engine.raw_connection")],
 )
 def test_bug_in_the_source_ends_all_loops(options: Options, connect: Callable[[], object], pattern: str) -> None:

@@ -208,7 +208,7 @@ def without_asking(*arguments: Any) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("name", "instead"),
+    ("name", "replacement"),
     [
         ("shares", shares_by_name),
         ("shares", shares_rounded),

@@ -286,9 +286,9 @@ def test_source_may_omit_finished_items_and_add_new_ones() -> None:
 
 @pytest.mark.parametrize("number", [0.0, False, Decimal(0)])
 def test_non_integer_item_number_is_rejected_and_the_item_is_kept(number: Any) -> None:
-    with Candidate(open_register("memory://strangers"), "numbers").campaign() as lease_term:
+    with Candidate(open_register("memory://malformed"), "numbers").campaign() as lease_term:
         source, clock = as_source(range(1)), SystemClock()
-        failure_store = FailureStore(open_register("memory://strangers"), "numbers")
+        failure_store = FailureStore(open_register("memory://malformed"), "numbers")
         feeder = FeedCoordinator(
             lease_term,
             FeedState(),
@@ -304,16 +304,16 @@ def test_non_integer_item_number_is_rejected_and_the_item_is_kept(number: Any) -
         thread.start()
         endpoint = Endpoint()
         endpoint.coordinator = feeder
-        endpoint.join("stranger", "host:1", 0, []).next_batch()
-        first = endpoint.exchange("stranger", [], 1)
+        endpoint.join("client", "host:1", 0, []).next_batch()
+        first = endpoint.exchange("client", [], 1)
         assert first
         with pytest.raises(ValueError, match="integers"):
-            endpoint.exchange("stranger", [[number, first[0][1], "done", None]], 0)
-        endpoint.join("stranger", "host:1", 0, []).next_batch()
-        again = endpoint.exchange("stranger", [], 1)
+            endpoint.exchange("client", [[number, first[0][1], "done", None]], 0)
+        endpoint.join("client", "host:1", 0, []).next_batch()
+        again = endpoint.exchange("client", [], 1)
         assert again
         assert again[0][0] == 0
-        assert endpoint.exchange("stranger", [[*again[0][:2], "done", None]], 1) is None
+        assert endpoint.exchange("client", [[*again[0][:2], "done", None]], 1) is None
         thread.join()
 
 

@@ -161,7 +161,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("quick")
 def test_partial_line_is_held_back_while_the_file_is_open_for_writing(path: Path) -> None:
-    resume = path.with_name("go on")
+    resume = path.with_name("resume")
     writing = f"""
 import os, time
 with open({str(path)!r}, "w") as log:
