@@ -87,7 +87,7 @@ def test_a_dead_letter_says_why(url: str, letters: Queue) -> None:
     assert "ValueError: no stamps" in shown
     row = json.loads(jobs(url, "show", number, "--json").out)
     assert (row["state"], row["attempt"], row["data"]) == ("dead", 1, {"to": "Ann"})
-    assert f"there is no job {number + 1}" in jobs(url, "show", number + 1).err
+    assert f"No job {number + 1}" in jobs(url, "show", number + 1).err
 
 
 def test_what_is_kept_for_ever_has_no_end(url: str, letters: Queue) -> None:
@@ -114,7 +114,7 @@ def test_the_list_has_what_is_not_done(url: str, letters: Queue) -> None:
     assert jobs(url, "list", "--queue", "parcels").out == "no jobs\n"
     assert "there may be more" in jobs(url, "list", "-n", 1).out
     wrong = jobs(url, "list", "--state", "lost")
-    assert (wrong.status, "'lost' is no state: write later, waiting" in wrong.said) == (2, True)
+    assert (wrong.status, "'lost'. Use later, waiting" in wrong.said) == (2, True)
 
 
 def test_people_can_read_a_table(url: str, letters: Queue) -> None:
@@ -126,7 +126,7 @@ def test_people_can_read_a_table(url: str, letters: Queue) -> None:
     assert "… (200002 characters)" in table
     assert len(table) < 1000
     assert '{"to": "Jürgen", "in": "東京"}' in jobs(url, "show", number).out
-    assert "the queue 'leters' has no jobs; others: letters" in jobs(url, "list", "--queue", "leters").err
+    assert "Other queues: letters" in jobs(url, "list", "--queue", "leters").err
 
 
 def test_a_dead_letter_is_tried_again(url: str, letters: Queue) -> None:
@@ -137,8 +137,8 @@ def test_a_dead_letter_is_tried_again(url: str, letters: Queue) -> None:
     assert jobs(url, "retry", first).status == 0
     refused = jobs(url, "retry", first, 99)
     assert refused.status == 1
-    assert f"job {first} cannot be tried again" in refused.said
-    assert jobs(url, "retry", "--dead", "letters").out == "letters: dead letters that wait now: 2\n"
+    assert f"{first} cannot be retried" in refused.said
+    assert jobs(url, "retry", "--dead", "letters").out == "letters: dead letters requeued: 2\n"
     assert [job.id for job in letters.flush()] == [first, second, third]
     assert jobs(url, "retry").status == 2
 

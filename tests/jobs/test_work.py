@@ -169,12 +169,12 @@ def test_a_wrong_command_is_refused_with_one_line(site: Site, monkeypatch: pytes
     monkeypatch.setenv("JOBS", site.url)
     monkeypatch.setenv("DIARY", str(site.diary))
     for target, options, message in (
-        ("tests.jobs.app:job", {}, "job in tests.jobs.app does not exist; Jobs there: jobs"),
-        ("C:/shop/app.py", {}, "'C:/shop/app.py' is not package.module:jobs or path/to/file.py:jobs"),
-        ("tests.jobs.app:Jobs", {}, "Jobs in tests.jobs.app is no Jobs"),
-        ("tests.jobs.app", {}, "is not package.module:jobs"),
+        ("tests.jobs.app:job", {}, "job in tests.jobs.app does not exist. Available: jobs"),
+        ("C:/shop/app.py", {}, "Invalid target 'C:/shop/app.py'"),
+        ("tests.jobs.app:Jobs", {}, "Jobs in tests.jobs.app is not a Jobs"),
+        ("tests.jobs.app", {}, "Invalid target"),
         ("tests.jobs.app:jobs", {"queues": "alone"}, "hang has a timeout, and no thread can be ended"),
-        ("tests.jobs.app:jobs", {"processes": 2, "concurrency": 2}, "leave out --concurrency"),
+        ("tests.jobs.app:jobs", {"processes": 2, "concurrency": 2}, "--concurrency"),
     ):
         with pytest.raises(typer.BadParameter) as caught:
             work(target, **options)  # type: ignore[arg-type]

@@ -251,5 +251,5 @@ def test_cli_tolerates_a_stale_settings_variable(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(f"{REMINDERS}        print('reminding', flush=True)\n")
     env = {"DJANGO_SETTINGS_MODULE": "no_such_settings"}
     with running(sys.executable, "-m", "politics", "run", f"{tmp_path}/shop.py:Reminders", env=env) as process:
-        process.line("Django is not set up: ModuleNotFoundError: No module named 'no_such_settings'")
+        process.line("set up Django: ModuleNotFoundError: No module named 'no_such_settings'")
         process.line("reminding")

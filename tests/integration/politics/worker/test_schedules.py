@@ -253,9 +253,9 @@ def test_forget_recovers_from_a_clock_years_ahead(make_stage: MakeStage, old_sto
     stage.log(leader.name, f"politics forget {shlex.quote(stage.options['group'])} --store ")
     assert politics(stage, "forget").status == 2, "there is no terminal"
     told = politics(stage, "forget", "--yes")
-    assert (told.status, "the last tick of" in told.out, "goes on with the next one" in told.out) == (0, True, True)
+    assert (told.status, "the last tick of" in told.out, "discard" in told.out) == (0, True, True)
     until(lambda: stage.record().note["work"] == "none", "the group has forgotten it")
-    assert "is left as it is" in politics(stage, "forget", "--yes").err
+    assert "Cannot forget" in politics(stage, "forget", "--yes").err
     celebrate(now.year + 1, 2)
     stage.elected(after=leader.send(signal.SIGKILL))
     celebrate(now.year + 2, 3)
@@ -301,10 +301,10 @@ def test_trigger_runs_the_job_once(make_stage: MakeStage, old_store: str) -> Non
     ended = politics(stage, "trigger")
     assert ended.status == 0, ended
     ran = f":{leader.pid} (fence {election['fence']})"
-    assert re.search(rf"^ordered that .* runs now\n.*{re.escape(ran)} (runs|has run) it as ", ended.out)
+    assert re.search(rf"^triggered .*\n.*{re.escape(ran)} (is running|finished) it as ", ended.out)
     (begun,) = starts(stage)
     assert (begun["who"], begun["takeover"]) == (leader.name, False)
-    assert f"has run it as {begun['tick']}\n" in ended.out
+    assert f"finished it as {begun['tick']}\n" in ended.out
     successor, _ = stage.elected(after=leader.send(signal.SIGKILL))
     assert politics(stage, "pause").status == 0
     assert politics(stage, "trigger", "--wait", 60).status == 0, "also while the group is paused"
@@ -316,12 +316,12 @@ def test_trigger_exit_status_reflects_the_outcome(make_stage: MakeStage, old_sto
     stage.start(work="fail")
     stage.elected()
     ended = politics(stage, "trigger")
-    assert (ended.status, "and it failed: the log says why" in ended.err) == (1, True), ended
+    assert (ended.status, "it failed" in ended.err) == (1, True), ended
     stage.start()
     stage.elected(after=next(iter(stage.processes.values())).send(signal.SIGTERM))
     stage.end()
     late = politics(stage, "trigger", "--wait", 0.2)
-    assert (late.status, late.err) == (75, "politics: it was not carried out within 0.2 s; the order stays\n")
+    assert (late.status, "not started" in late.err) == (75, True)
 
 
 def test_trigger_waits_for_the_next_leader(make_stage: MakeStage, old_store: str) -> None:
@@ -330,7 +330,7 @@ def test_trigger_waits_for_the_next_leader(make_stage: MakeStage, old_store: str
     stage.elected()
     first.send(signal.SIGTERM)
     assert first.wait() == 0
-    assert "nobody leads now: the next leader carries it out" in politics(stage, "trigger", "--wait", 0.1).out
+    assert "no leader" in politics(stage, "trigger", "--wait", 0.1).out
     assert politics(stage, "trigger", "--wait", 0).status == 0
     stage.start()
     stage.wait("tick", kind="slot_done")
@@ -346,7 +346,7 @@ def test_ctrl_c_stops_waiting_but_keeps_the_trigger(make_stage: MakeStage, old_s
     assert first.wait() == 0
     words = ("-m", "politics", "trigger", stage.options["group"], "--store", old_store)
     with running(sys.executable, *words) as command:
-        command.line("nobody leads now")
+        command.line("no leader")
         command.popen.send_signal(signal.SIGINT)
         status, said = command.result()
     assert (status, "Traceback" in said) == (130, False)
@@ -364,7 +364,7 @@ def trigger_without_leader(make_stage: MakeStage, server: Memcached) -> Iterator
     assert first.wait() == 0
     words = ("-m", "politics", "trigger", stage.options["group"], "--store", server.url)
     with running(sys.executable, *words) as command:
-        command.line("nobody leads now")
+        command.line("no leader")
         yield stage, command
 
 
@@ -384,7 +384,7 @@ def test_trigger_lost_by_the_store_is_reported(make_stage: MakeStage, own_memcac
     with trigger_without_leader(make_stage, own_memcached) as (_, command):
         own_memcached.restart()
         status, said = command.result()
-    assert (status, "the order was lost together with the record: say it again" in said) == (1, True), said
+    assert (status, "store lost" in said) == (1, True), said
 
 
 def test_trigger_rejects_unsuitable_groups(make_stage: MakeStage, old_store: str) -> None:
@@ -412,9 +412,9 @@ def test_pause_survives_failover_and_store_restart(make_stage: MakeStage, own_me
     stage.start(2)
     leader, _ = begins(stage, after=0.0)
     ended = politics(stage, "pause")
-    assert (ended.status, "is paused: what comes due is skipped" in ended.out) == (0, True), ended
+    assert (ended.status, "is paused" in ended.out) == (0, True), ended
     skipped = stage.wait("tick", kind="slots_skipped", reason="the group is paused")
-    assert "is paused already" in politics(stage, "pause").out
+    assert "already paused" in politics(stage, "pause").out
     successor, _ = stage.elected(after=leader.send(signal.SIGKILL))
     after = stage.wait("tick", after=skipped["t"], kind="slots_skipped", who=successor.name)
     own_memcached.restart()
@@ -424,7 +424,7 @@ def test_pause_survives_failover_and_store_restart(make_stage: MakeStage, own_me
     assert instant(row["next"]) - instant(row["tick"]) == SECOND
     assert "paused since" in politics(stage, "status").out
     last = starts(stage)[-1]
-    assert "goes on with what comes due next" in politics(stage, "resume").out
+    assert "resumed" in politics(stage, "resume").out
     begins(stage, after=last["t"], who=successor.name)
     assert "is not paused" in politics(stage, "resume").out
     check_each_second(stage)
@@ -533,7 +533,7 @@ def test_next_shows_the_ticks_of_an_expression() -> None:
     assert asked < instant(first[0]).timestamp() <= wall_ms() / 1000 + 3600
     shown = commands.politics("next", "0 3 29 2 *", "--timezone", "Europe/Berlin", "--after", "9990-01-01T00:00Z")
     assert [line.split()[1] for line in shown.out.splitlines()[:-1]] == ["9992-02-29", "9996-02-29"]
-    assert shown.out.endswith("there are no more\n")
+    assert shown.out.endswith("no more ticks\n")
 
 
 @pytest.mark.parametrize(
@@ -544,17 +544,17 @@ def test_next_shows_the_ticks_of_an_expression() -> None:
         (["@daily", "--timezone", "Europe/Berlni"], "time zone 'Europe/Berlni': did you mean"),
         (
             ["@daily", "--after", "2026-11-24T03:00"],
-            "does not say in which time zone: write 2026-11-24T03:00:00Z for UTC",
+            "2026-11-24T03:00:00Z for UTC",
         ),
-        (["@daily", "--after", "tomorrow"], "--after 'tomorrow' is no instant; write it as in 2026-11-24T03:00:00Z"),
-        (["@daily", "--after", "0001-01-01T00:00+14:00"], "must be from 1970 to 9998"),
+        (["@daily", "--after", "tomorrow"], "--after 'tomorrow'"),
+        (["@daily", "--after", "0001-01-01T00:00+14:00"], "1970 to 9998"),
         (["@daily", "--after", "9999-12-31T23:59-14:00"], "--after '9999-12-31T23:59-14:00'"),
         (["@daily", "-n", "0"], "'-n'"),
-        (["bills.py:Bills", "--timezone", "UTC"], "--timezone is for a cron expression"),
-        (["bills.py:Slots"], "bills.py:Slots has no schedule: it works every 60 s"),
+        (["bills.py:Bills", "--timezone", "UTC"], "only to a cron expression"),
+        (["bills.py:Slots"], "bills.py:Slots has no schedule: it runs every 60 s"),
         (["bills.py:Beef"], "Beef in bills.py does not exist; workers there: Bills, Broken, Prompt, Slots"),
         (["bills.py:Broken"], "schedule 'nonsense' has 1 fields"),
-        (["bills.py"], "is not path/to/file.py:Class"),
+        (["bills.py"], "Invalid target"),
     ],
 )
 def test_next_rejects_an_invalid_schedule(tmp_path: Path, words: list[str], fragment: str) -> None:

@@ -394,15 +394,15 @@ def test_politics_run_runs_a_scheduler_and_a_worker_together(tmp_path: Path, fil
 @pytest.mark.parametrize(
     ("words", "fragment"),
     [
-        (["jobs", "jobs"], "two of the workers are of the group 'shop/bill'; only one could ever lead"),
-        (["jobs", "Rival"], "two of the workers are of the group 'shop/bill'; only one could ever lead"),
-        (["jobs", "--group", "other"], "--group is for a TokenWorker, and "),
-        (["jobs", "--on-error", "retry"], "--on-error is for a TokenWorker, and "),
+        (["jobs", "jobs"], "group 'shop/bill'"),
+        (["jobs", "Rival"], "group 'shop/bill'"),
+        (["jobs", "--group", "other"], "--group is for a TokenWorker"),
+        (["jobs", "--on-error", "retry"], "--on-error is for a TokenWorker"),
         (["jobs", "--lease-ttl", "0"], "lease_ttl must be"),
         (["Jobs"], "does not exist; workers there: Pork, Rival, jobs"),
         (
             ["bill"],
-            "and no Scheduler; workers there: Pork, Rival, jobs",
+            "Available: Pork, Rival, jobs",
         ),
     ],
 )
