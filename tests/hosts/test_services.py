@@ -10,5 +10,5 @@ def test_a_service_is_found_on_another_host_and_again_after_the_network_was_cut(
     told = json.loads(inside("tests.hosts.services"))
     assert told["seconds"].keys() == {"warm", "cold", "removed", "added"}
     near, far = told["doctors"]
-    assert near.startswith("works within this machine on eth0; nothing on another machine is heard")
-    assert far == "works on eth0: services on other machines are heard"
+    assert near.startswith("works within this host on eth0; no other host")
+    assert far == "works on eth0: discovered services on other hosts"
