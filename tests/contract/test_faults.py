@@ -97,7 +97,7 @@ def always_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idle_connection, "IDLE_CHECK_SECONDS", -1.0)
 
 
-@pytest.mark.usefixtures("seldom")
+@pytest.mark.usefixtures("always_idle")
 @with_a_server
 def test_connection_closed_while_idle_fails_no_call(stores: Stores, name: str) -> None:
     assert stores.server
@@ -117,7 +117,7 @@ def test_connection_closed_while_idle_fails_no_call(stores: Stores, name: str) -
         assert proxy.sent(b"<second>") == 1
 
 
-@pytest.mark.usefixtures("seldom")
+@pytest.mark.usefixtures("always_idle")
 @with_a_server
 def test_free_lock_is_acquired_first_try_after_an_idle_disconnect(stores: Stores, name: str) -> None:
     assert stores.server
@@ -135,7 +135,7 @@ def test_free_lock_is_acquired_first_try_after_an_idle_disconnect(stores: Stores
             hang_up(proxy, register)
 
 
-@pytest.mark.usefixtures("seldom")
+@pytest.mark.usefixtures("always_idle")
 @each_store(lambda kind: kind.server and not kind.quorum and kind != KINDS["zookeeper"])  # kazoo sends pings
 def test_connection_dropped_silently_by_a_firewall_is_replaced(stores: Stores, name: str, monkeypatch) -> None:
     assert stores.server

@@ -215,7 +215,7 @@ def test_proxy_without_stats_is_rejected(own_memcached):
 
 @pytest.mark.parametrize("kind", ["plain", "password", "tls"])
 def test_connection_limit_is_a_temporary_error(kind, request, directory):
-    options = () if kind == "plain" else request.getfixturevalue("tls" if kind == "tls" else "guard")
+    options = () if kind == "plain" else request.getfixturevalue("tls" if kind == "tls" else "auth_options")
     with RestrictedMemcached("-t", "1", "-c", "40", *options) as server, contextlib.ExitStack() as stack:
         url = {
             "plain": f"memcached://{server.address}?",

@@ -344,7 +344,7 @@ def test_status_and_doctor_redact_the_password(mysql: MySQLServer, opened: Opene
     seen = politics("status", name, "--store", url)
     assert f"{user}:***@127.0.0.1" in seen.out
     healthy = politics("doctor", "--store", url)
-    for text in ("read", "swap", "mysql:", "generation"):
+    for text in ("a read", "no-op write", "store mysql:", "generation"):
         assert text in healthy.said
     failing = politics("doctor", "--store", url.replace("/politics?", "/nowhere?"))
     assert failing.status == 1

@@ -413,9 +413,9 @@ def test_status_and_doctor_redact_the_password(postgresql: PostgreSQLServer, ope
     assert "postgres:***@127.0.0.1" in seen.out
     alone = {"POLITICS_INTERFACES": "203.0.113.1"}
     healthy = politics("doctor", "--store", url, **alone)
-    for text in ("read", "swap", "postgresql:", "generation"):
+    for text in ("a read", "no-op write", "store postgresql:", "generation"):
         assert text in healthy.said
-    assert re.search("sends (hints|change notifications)", healthy.said)
+    assert "sends change notifications" in healthy.said
     assert opened(url).names() == opened(postgresql.url).names()
     failing = politics("doctor", "--store", url.replace("/postgres?", "/nowhere?"), **alone)
     assert failing.status == 1

@@ -557,9 +557,9 @@ assert register.swap("a", b"0", None) is not None
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.parametrize(("answered", "end"), [(0.001, 0.006), (0.1, 0.2), (0.4, 0.5), (0.6, 0.5)])
-def test_wait_for_stragglers_is_bounded(answered: float, end: float) -> None:
-    assert end_of_round(begun=0.0, answered=answered, latest=0.5) == pytest.approx(end)
+@pytest.mark.parametrize(("responded", "end"), [(0.001, 0.006), (0.1, 0.2), (0.4, 0.5), (0.6, 0.5)])
+def test_wait_for_stragglers_is_bounded(responded: float, end: float) -> None:
+    assert end_of_round(started=0.0, responded=responded, latest=0.5) == pytest.approx(end)
 
 
 def test_ctrl_c_leaves_no_stale_response(cluster: Cluster) -> None:

@@ -92,7 +92,8 @@ def test_old_server_is_rejected(scheme, server, opened, monkeypatch):
         ("postgresql://u:hunter2%zz@h/d", "%25"),
         ("postgresql://u:hun:ter2/x@h/d", "%2F"),
         ("postgresql://u:12/hunter2@h/d", "%2F"),
-        ("postgresql://h/d?password=hunter2&colour=blue", "unknown option colour"),
+        ("postgresql://h/d?password=hunter2&colour=blue", "percent-encode"),  # the rest may be part of the password
+        ("postgresql://u:hunter2@h/d?colour=blue", "unknown option colour"),
         ("postgresql://h/d?timeout=0", "timeout=0"),
         ("postgresql://h/d?timeout=soon", "soon"),
         ("postgresql://h/d?durable=no", "durable=yes"),
