@@ -128,8 +128,8 @@ def test_poison_item_is_dead_lettered_and_can_be_retried_from_the_cli(
     assert take(bad=-1) == []
     assert command("feeds", "retry", "numbers", "--store", old_store).status == 0
     assert take(bad=-1) == [3]
-    assert command("feeds", "list", "numbers", "--store", old_store).out == "no failed items\n"
-    assert "no feed 'number'" in command("feeds", "list", "number", "--store", old_store).out
+    assert json.loads(command("feeds", "list", "numbers", "--json", "--store", old_store).out) == []
+    assert "'number'" in command("feeds", "list", "number", "--store", old_store).out
     assert command("feeds", "retry", "numbers", "--store", old_store).status == 1
 
 

@@ -210,14 +210,14 @@ def without_asking(*arguments: Any) -> Any:
 @pytest.mark.parametrize(
     ("name", "replacement"),
     [
-        ("shares", shares_by_name),
-        ("shares", shares_rounded),
-        ("shares", shares_with_random_ties),
+        ("fair_shares", shares_by_name),
+        ("fair_shares", shares_rounded),
+        ("fair_shares", shares_with_random_ties),
         ("next_move", without_asking),
     ],
 )
 def test_broken_rules_are_detected(name: str, replacement: Callable[..., Any]) -> None:
-    place = patch.object(balance, name, replacement) if name == "shares" else nullcontext()
+    place = patch.object(balance, name, replacement) if name == "fair_shares" else nullcontext()
     with place, patch.dict(globals(), {name: replacement}), pytest.raises(AssertionError):
         deque(map(simulate, range(30)), maxlen=0)
 
