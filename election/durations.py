@@ -1,6 +1,7 @@
 """Durations: seconds or a `timedelta` in Python; `90`, `90s`, `5m`, `12h` or `1d` in options and the environment."""
 
 import math
+import sys
 from datetime import timedelta
 from numbers import Real
 from typing import TypeAlias, overload
@@ -64,6 +65,8 @@ def to_seconds(
     if value is None:
         return None
     number = value.total_seconds() if isinstance(value, timedelta) else value
+    if isinstance(number, int) and abs(number) > sys.float_info.max:  # `float` would overflow
+        number = math.inf if number > 0 else -math.inf
     if isinstance(number, bool) or not isinstance(number, Real) or math.isnan(seconds := float(number)):
         raise error(f"{setting} must be a number of seconds or a timedelta, not {value!r}")
     if not minimum <= seconds <= maximum or (positive and seconds == 0):
