@@ -73,7 +73,7 @@ TODAY = {
         # There are more commands.
         "in cli.COMMANDS}": 'in cli.COMMANDS if f"politics {name}" in (ROOT / "docs/cli.md").read_text()}',
     },
-    "5d01fb4": {},
+    "5d01fb4": {"closed: no ring at": "closed: Found no ring at"},
 }
 """What is written in a version's tests, and what they have to expect today."""
 
