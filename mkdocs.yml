@@ -76,6 +76,7 @@ nav:
   - Internals:
       - Design: docs/design.md
       - Proof: docs/proof.md
+      - Quorum proof: docs/proof-quorum.md
       - Safety testing: docs/safety.md
       - Security testing: tests/security/README.md
       - Contributing: CONTRIBUTING.md
