@@ -121,7 +121,7 @@ for finding in check_host(probe.measure_host()):
     print(finding.text, finding.remedy)
 for path in ("/Users/ada/politics.db", "/Volumes/my data/politics.db", "/Volumes/nas/politics.db"):
     print(probe._filesystem(Path(path)))
-network_probe.MULTICAST[4] = "127.0.0.1"  # of which no socket can become a member, as if the Mac forbade it
+network_probe.PROBE_GROUPS[4] = "127.0.0.1"  # of which no socket can become a member, as if the Mac forbade it
 print(*(finding.remedy for finding in check_network(network_probe.measure_network())))
 """
 MOUNT = """#!/bin/sh
