@@ -371,7 +371,7 @@ def trigger_without_leader(make_stage: MakeStage, server: Memcached) -> Iterator
 def test_trigger_waits_out_a_store_outage(make_stage: MakeStage, own_memcached: Memcached) -> None:
     with trigger_without_leader(make_stage, own_memcached) as (stage, command):
         own_memcached.freeze()
-        command.line("politics: waiting for the store")
+        command.line("Waiting for the store")
         own_memcached.thaw()
         stage.start()
         status, said = command.result()
@@ -389,7 +389,7 @@ def test_trigger_lost_by_the_store_is_reported(make_stage: MakeStage, own_memcac
 
 def test_trigger_rejects_unsuitable_groups(make_stage: MakeStage, old_store: str) -> None:
     slots = make_stage(old_store, iteration_length=3600.0)
-    assert politics(slots, "trigger").said.startswith("politics: there is no record of 'group")
+    assert politics(slots, "trigger").said.startswith("politics: There is no record of 'group")
     assert politics(slots, "pause").status == politics(slots, "resume").status == 1
     slots.start()
     slots.wait("claim")
@@ -481,7 +481,7 @@ def test_next_shows_a_workers_ticks(tmp_path: Path) -> None:
     assert re.fullmatch(
         r"Sat 2026-03-28 02:30:00 CET   2026-03-28T01:30:00Z  (in \S+ .*|.* ago)\n"
         r"Sun 2026-03-29 03:00:00 CEST  2026-03-29T01:00:00Z  (in \S+ .*|.* ago)\n"
-        r"each begins up to 60 s later: that is the jitter\n",
+        r"jitter .* 60 s\n",
         ended.out,
     ), ended
     shown = commands.politics("next", "bills:Bills", "-n", 3, *begin, "--json", cwd=tmp_path)
@@ -552,7 +552,7 @@ def test_next_shows_the_ticks_of_an_expression() -> None:
         (["@daily", "-n", "0"], "'-n'"),
         (["bills.py:Bills", "--timezone", "UTC"], "only to a cron expression"),
         (["bills.py:Slots"], "bills.py:Slots has no schedule: it runs every 60 s"),
-        (["bills.py:Beef"], "Beef in bills.py does not exist; workers there: Bills, Broken, Prompt, Slots"),
+        (["bills.py:Beef"], "Beef in bills.py does not exist. Available: Bills, Broken, Prompt, Slots"),
         (["bills.py:Broken"], "schedule 'nonsense' has 1 fields"),
         (["bills.py"], "Invalid target"),
     ],
