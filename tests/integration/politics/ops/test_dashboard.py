@@ -258,7 +258,7 @@ def test_ctrl_c_stops_the_server_and_browsers_reconnect(memcached: Memcached, vi
 @pytest.mark.parametrize(
     ("arguments", "keyword"),
     [
-        (["--token", "short"], "16 characters"),
+        (["--token", "short"], "at least 16"),
         (["--host", "203.0.113.1"], "203.0.113.1"),
         (["--host", ""], "--host"),
         (["--jobs", "pork"], "'pork'"),
