@@ -66,7 +66,7 @@ def to_seconds(
         return None
     number = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(number, int) and abs(number) > sys.float_info.max:  # `float` would overflow
-        number = math.inf if number > 0 else -math.inf
+        raise error(f"{setting} must be a realistic number of seconds, not {value!r}")
     if isinstance(number, bool) or not isinstance(number, Real) or math.isnan(seconds := float(number)):
         raise error(f"{setting} must be a number of seconds or a timedelta, not {value!r}")
     if not minimum <= seconds <= maximum or (positive and seconds == 0):

@@ -28,7 +28,6 @@ from typing import Any, TypeVar
 from election.clock import SystemClock
 from election.runtime.greenlets import join_thread
 from election.runtime.overrides import FakeMachine, current_fake_machine
-from politics.runtime import django
 from politics.runtime.protocols import TermT, WorkTerm
 from politics.runtime.run import Run, current_run
 from politics.runtime.stack import frame_of, package_of
@@ -289,9 +288,6 @@ async def _in_parent(work: Coroutine[Any, Any, T], label: str) -> T:
     """Await the job, and exit any child process that it forks when the child returns from it."""
     with exit_forked_children("async job", label):
         return await work
-
-
-close_stale_django_connections_async = django.schedule_cleanup
 
 
 async def _cancel_when_lost(works: Sequence[Coroutine[Any, Any, object]], term: WorkTerm) -> object:

@@ -22,8 +22,6 @@ SIGNAL_SPREAD_SECONDS = 1.0
 
 T = TypeVar("T")
 
-close_stale_django_connections = django.close_stale_connections
-
 
 class WorkNeverRan(BadPolicy):
     """Raised when a job returns something that would have to be awaited or iterated. It stops the worker."""

@@ -52,7 +52,7 @@ def test_overwritten_or_missing_package_is_named(tmp_path: Path, name: str) -> N
     shutil.rmtree(tmp_path / name)
     (tmp_path / name).mkdir()
     (tmp_path / name / "__init__.py").touch()
-    assert f"{name!r}, but another distribution has been installed over it in {tmp_path}" in failure(tmp_path)
+    assert f"{name!r}, but another distribution has overwritten it in {tmp_path}" in failure(tmp_path)
 
 
 ABANDONED = """

@@ -297,4 +297,4 @@ def test_mixing_slots_and_a_schedule_in_one_group_is_logged(
         TokenWorker(group="report", **settings).start(lambda _term: None)  # type: ignore[arg-type]
     fake_clock.advance(600)
     (warning,) = (record.getMessage() for record in caplog.records if record.levelname == "WARNING")
-    assert "works in slots, and this worker by a schedule. During an upgrade this is normal" in warning
+    assert "uses iteration_length, but this worker uses a schedule" in warning
