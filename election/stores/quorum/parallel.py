@@ -388,9 +388,7 @@ class Links:
                 link.start(started, urgent)
             if link.send(operations, started + self.timeout) or (urgent and link.connecting):
                 waiting.append(link)
-        missing = {
-            each for each in operations if REFUSED not in each.responses or not each.round.enough(each.responses)
-        }
+        missing = {op for op in operations if REFUSED not in op.responses or not op.round.enough(op.responses)}
         # Nothing can succeed without a majority of connections, so wait for them even if nothing was sent.
         connects = urgent and not missing
         end = latest if missing or connects else started
@@ -400,10 +398,10 @@ class Links:
                     link.flush()
                 if event & ~select.POLLOUT:
                     completed = missing.intersection(link.receive())
-                    missing.difference_update([each for each in completed if each.round.enough(each.responses)])
+                    missing.difference_update([op for op in completed if op.round.enough(op.responses)])
                     if completed and not missing:
                         now = time.monotonic()
-                        wait_for_stragglers = any(each.round.wait_for_stragglers for each in operations)
+                        wait_for_stragglers = any(op.round.wait_for_stragglers for op in operations)
                         end = end_of_round(started, now, latest) if wait_for_stragglers else now
             waiting = [link for link in waiting if link.pending or link.connecting]
         for link in waiting:

@@ -98,13 +98,13 @@ class QuorumRegister(BatchRegister):
         """Run the swaps concurrently, then repair servers that missed them."""
         local = self._local_state()
         local.links.drain()
-        done = _run(local.links, [(each.name, self._swap(local.setup, each)) for each in swaps])
-        written = [self._outcome(local, *each) for each in done]
+        done = _run(local.links, [(swap.name, self._swap(local.setup, swap)) for swap in swaps])
+        written = [self._outcome(local, *result) for result in done]
         if None in written:
             self._retry_creates(local, swaps, written)
         answers += self._repair(local, swaps, written)
         self._add_to_index(
-            local, [each.name for each, done in zip(swaps, written, strict=True) if isinstance(done, Version)]
+            local, [swap.name for swap, done in zip(swaps, written, strict=True) if isinstance(done, Version)]
         )
 
     def _swap(self, setup: Setup, swap: Swap) -> rules.Proposal:
@@ -119,7 +119,7 @@ class QuorumRegister(BatchRegister):
 
         A refused write is guaranteed to have no effect, so this never applies a write twice.
         """
-        refused = [index for index, each in enumerate(swaps) if each.expected is None and written[index] is None]
+        refused = [index for index, swap in enumerate(swaps) if swap.expected is None and written[index] is None]
         for attempt in range(1, READS_BEFORE_SETTLING + 4):
             if not refused:
                 return
@@ -242,20 +242,20 @@ class QuorumRegister(BatchRegister):
             return
         jobs = list[tuple[str, rules.Proposal]]()
         missing = set[str]()
-        reads = _run(local.links, [(each, rules.read_state(local.setup)) for each in lists], REPAIR_TIMEOUT_SECONDS)
-        for (each, ours), ((state, version), _) in zip(lists.items(), reads, strict=True):
+        reads = _run(local.links, [(page, rules.read_state(local.setup)) for page in lists], REPAIR_TIMEOUT_SECONDS)
+        for (page, ours), ((state, version), _) in zip(lists.items(), reads, strict=True):
             known = unpack_page(state.value) if isinstance(state, Choice) else []
             if ours.issubset(known):
                 continue
-            missing.add(each)
+            missing.add(page)
             text = pack_page(known + sorted(ours.difference(known)))
             if version:
-                jobs.append((each, rules.swap(local.setup, text, version)))
+                jobs.append((page, rules.swap(local.setup, text, version)))
             elif isinstance(state, NoChoice):
-                jobs.append((each, rules.create(local.setup, text)))
+                jobs.append((page, rules.create(local.setup, text)))
         done = _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS)
-        missing -= {each for (each, _), (outcome, _) in zip(jobs, done, strict=True) if isinstance(outcome, Version)}
-        local.listed.retry_later((name.decode() for each in missing for name in lists[each]), REPAIR_RETRY_SECONDS)
+        missing -= {page for (page, _), (outcome, _) in zip(jobs, done, strict=True) if isinstance(outcome, Version)}
+        local.listed.retry_later((name.decode() for page in missing for name in lists[page]), REPAIR_RETRY_SECONDS)
 
     def snapshots(self, name: str) -> list[Response]:
         """Return each server's cell in the order of `addresses`, or `NO_RESPONSE` for an unresponsive server."""
@@ -343,11 +343,11 @@ def _run(
 ) -> list[tuple[T, Sequence[Response]]]:
     """Run the generators concurrently. Return each one's outcome and the responses to its last round."""
     operations = [Operation(name, steps) for name, steps in jobs]
-    running = [each for each in operations if each.step()]
+    running = [op for op in operations if op.step()]
     while running:
         links.run_round(running, limit)
-        running = [each for each in running if each.step()]
-    return [(each.outcome, each.responses) for each in operations]
+        running = [op for op in running if op.step()]
+    return [(op.outcome, op.responses) for op in operations]
 
 
 def connect(parts: SplitResult, options: dict[str, str]) -> Register:
