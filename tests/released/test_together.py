@@ -24,7 +24,7 @@ from politics.jobs import Jobs, Receipt
 from tests.integration.conftest import MakeStage
 from tests.integration.election.test_locks import most_together, sections
 from tests.integration.politics.integrations.test_celery import MakeBeats
-from tests.integration.politics.sharding.test_shards import Crowd
+from tests.integration.politics.sharding.test_shards import Members
 from tests.integration.politics.worker.test_schedules import check_each_second
 from tests.integration.politics.worker.test_schedules import make as make_ticking
 from tests.released import RELEASED
@@ -154,11 +154,11 @@ def test_each_shard_has_one_owner(
     stage = make_stage(old_memcached.url, **options)
     left = replace_all(stage, recent, dice, work="owns")
     with contextlib.closing(open_register(f"{old_memcached.url}?timeout={SOON}")) as register:
-        crowd = Crowd(stage, register)
-        crowd.alive = left
-        crowd.rest()
+        members = Members(stage, register)
+        members.alive = left
+        members.settle()
     stage.end()
-    assert len(crowd.verify()) == stage.options["shards"]
+    assert len(members.verify()) == stage.options["shards"]
 
 
 def test_each_bucket_is_dealt_to_one(make_stage: MakeStage, old_memcached: Memcached, recent: Versions) -> None:
