@@ -48,10 +48,8 @@ class Item:
 
     def __init__(self, stored: Stored) -> None:
         self.stored = stored
-        self.expires, self.renewal_lead = (
-            inf,
-            0.0,
-        )  # the renewer is called `renewal_lead_seconds` seconds before `expires`
+        self.expires = inf
+        self.renewal_lead = 0.0  # the renewer is called this many seconds before `expires`
         self.renewer: Any = None  # opaque here; `TupleSpace` calls it
         self.holder: Any = None  # the `Waiter` or `Batch` that holds, and so hides, the tuple
         self.listed = self.renewing = False

@@ -75,7 +75,7 @@ class LeaderLoop(LeaseRun):
         TypeError: an option is unknown.
     """
 
-    work = "the job"
+    work = "what runs"  # unused, but public in released versions; log messages use `job_label`
 
     def __init__(
         self,

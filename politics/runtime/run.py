@@ -72,7 +72,7 @@ class Run:
 
     kind = "worker"
     """What logs call this run."""
-    work = "the job"
+    job_label = "the job"
     """What logs call its job."""
     rehearsed = False
     """Whether `politics.testing` may control this run's threads."""
@@ -191,7 +191,7 @@ class Run:
 
     def _give_up(self, lease: LeaseTerm) -> None:
         where = self._watchdog.where(lease)
-        log.warning("%s: %s did not stop in time; releasing its lease%s", lease.name, self.work, where)
+        log.warning("%s: %s did not stop in time; releasing its lease%s", lease.name, self.job_label, where)
         self._resign(lease)
 
     def _resign(self, lease: LeaseTerm) -> None:

@@ -176,12 +176,20 @@ def members(kind: type) -> Public:
                 found |= (
                     {name: ""} if inspect.isclass(thing) else called(name, thing, of_object=inspect.isfunction(value))
                 )
-        with contextlib.suppress(OSError, TypeError):  # nobody has written its source
-            for node in ast.walk(ast.parse(textwrap.dedent(inspect.getsource(base)))):
+        with contextlib.suppress(OSError, TypeError):  # generated classes have no source
+            for node in ast.walk(ast.parse(class_source(base))):
                 match node:
                     case ast.Attribute(ast.Name("self"), name, ast.Store()) if name[0] != "_":
                         found.setdefault(name, "")
     return found
+
+
+def class_source(cls: type) -> str:
+    """Return the source of a class, or of its constructor if the class overrides `__module__` for pickling."""
+    try:
+        return textwrap.dedent(inspect.getsource(cls))
+    except OSError:
+        return textwrap.dedent(inspect.getsource(vars(cls).get("__init__")))
 
 
 def called(name: str, thing: object, *, of_object: bool = False) -> Public:

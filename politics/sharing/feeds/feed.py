@@ -88,7 +88,7 @@ class Feed:
         return self
 
     def __exit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
+        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
     ) -> None:
         stop_runs([self._leader_loop], "the block was left")
         self._network.close()

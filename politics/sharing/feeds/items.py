@@ -85,7 +85,7 @@ class Items:
         self._current_item()
         return self
 
-    def __exit__(self, exc_type: object, exc: BaseException | None, traceback: object) -> bool:
+    def __exit__(self, kind: object, exc: BaseException | None, trace: object) -> bool:
         if not isinstance(exc, Exception):
             return False  # no error, or one such as KeyboardInterrupt
         log.error("%s: item failed", self._name, exc_info=exc)
