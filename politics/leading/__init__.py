@@ -6,11 +6,8 @@ leader serves. None of them has iterations or a schedule. All are built on `Lead
 """
 
 from politics.leading.async_lead import AsyncTerm, lead, work_while_leading
-from politics.leading.leader_loop import LeaderLoop, Options
+from politics.leading.leader_loop import LeaderLoop, Options, Standing
 from politics.leading.while_leading import WhileLeading, run_while_leading
-
-Standing = LeaderLoop
-"""Alias of `LeaderLoop`."""
 
 __all__ = [
     "AsyncTerm",

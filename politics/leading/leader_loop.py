@@ -159,6 +159,10 @@ class LeaderLoop(LeaseRun):
             self._ended()
 
 
+Standing = LeaderLoop
+"""The former name of `LeaderLoop`, which is public and stays supported."""
+
+
 def wait_until_near_expiry(term: LeaseTerm, margin: float) -> None:
     """Wait until `term.lost` is set, or fewer than `margin` seconds of the lease remain."""
     while (seconds := term.remaining() - margin) > 0 and not term.lost.wait(seconds):

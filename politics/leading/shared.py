@@ -111,13 +111,13 @@ class Shared(Generic[T]):
         return cast(T, Proxy(self._calls, Address(self._name, "shared", 0)))
 
     def __exit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
+        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
     ) -> None:
         reason = "its client has ended"
         try:
             try:
                 self._calls.close(RequestCanceled(f"The `with` block of the shared object {self._name!r} has exited"))
-                if exc_type is None and (serving := self._endpoint.serving):
+                if kind is None and (serving := self._endpoint.serving):
                     serving.wait_until_alone(CONNECT_WINDOW_POLLS * self._leader_loop.policy.poll)
             finally:
                 stop_runs([self._leader_loop], reason)
@@ -126,7 +126,7 @@ class Shared(Generic[T]):
             raise
         finally:
             self._server.close()
-        if exc_type is None and self._leader_loop.failure:
+        if kind is None and self._leader_loop.failure:
             raise self._leader_loop.failure
 
     def _begin(self) -> None:
