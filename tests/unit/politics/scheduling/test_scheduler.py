@@ -307,7 +307,7 @@ def test_clock_set_back_is_logged_for_each_job(
     with patch.object(agenda, "wall_ms", wall), shop:
         assert ran.wait(DEADLINE)
         back.set()
-        until(lambda: caplog.text.count("shop/bill: the record has the tick") >= 4, "the errors")
+        until(lambda: caplog.text.count("shop/bill: recorded tick") >= 4, "the errors")
     assert "ahead of" in caplog.text
 
 
@@ -399,7 +399,7 @@ def test_politics_run_runs_a_scheduler_and_a_worker_together(tmp_path: Path, fil
         (["jobs", "--group", "other"], "--group is for a TokenWorker"),
         (["jobs", "--on-error", "retry"], "--on-error is for a TokenWorker"),
         (["jobs", "--lease-ttl", "0"], "lease_ttl must be"),
-        (["Jobs"], "does not exist; workers there: Pork, Rival, jobs"),
+        (["Jobs"], "Available: Pork, Rival, jobs"),
         (
             ["bill"],
             "Available: Pork, Rival, jobs",
