@@ -375,7 +375,7 @@ def test_trigger_waits_out_a_store_outage(make_stage: MakeStage, own_memcached: 
         own_memcached.thaw()
         stage.start()
         status, said = command.result()
-    silent = ["waiting for the store" in line for line in said.splitlines()]
+    silent = ["Waiting for the store" in line for line in said.splitlines()]
     assert status == 0, said
     assert (True, True) not in itertools.pairwise(silent), said  # a busy host may have caused an earlier outage too
 
