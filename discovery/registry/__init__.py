@@ -8,7 +8,7 @@ from discovery.beacon.dnssd import DnsSdService
 from discovery.registry.distributed import Distributed, default_registry, distributable, use_registry
 from discovery.registry.finder import ServiceProxy
 from discovery.registry.loan import Loan
-from discovery.registry.offer import Service
+from discovery.registry.offer import Provider, Service
 from discovery.registry.registry import Registry
 from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceChange, Watch
@@ -17,6 +17,7 @@ __all__ = [
     "Distributed",
     "DnsSdService",
     "Loan",
+    "Provider",
     "Registry",
     "Service",
     "ServiceChange",

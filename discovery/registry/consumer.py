@@ -8,8 +8,8 @@ from typing import Any, Self, TypeVar, overload
 from discovery._compat.arguments import positional_duration
 from discovery.registry.finder import Finder
 from discovery.registry.loan import DEFAULT_TTL_SECONDS, Loan
-from discovery.registry.offer import Service
-from discovery.registry.url import ServiceURL, check_name
+from discovery.registry.offer import Provider, Service
+from discovery.registry.url import ServiceQuery
 from discovery.registry.view import ServiceView, Watch
 from discovery.tuples.template import Fields
 from election.durations import Duration, total_seconds
@@ -42,7 +42,7 @@ class ServiceConsumer:
         This reads the local cache, so the provider may be dead: a killed process stays listed for three heartbeats.
 
         Args:
-            url: the URL that `register` returned.
+            url: the URL that `register` returned. Append `?key=value&...` to filter providers by metadata.
             interface: the service's class or a `Protocol`, which type checkers use as the return type. It is not
                 checked at run time.
             timeout: seconds to wait for a service that is not known yet. None waits forever.
@@ -53,7 +53,7 @@ class ServiceConsumer:
         """
         if interface is not None and not callable(interface):
             timeout = positional_duration("timeout", interface)
-        return self.start()._finder.find(ServiceURL.parse(url), url, timeout)
+        return self.start()._finder.find(ServiceQuery.from_url(url), url, timeout)
 
     @overload
     def find(self, name: str, *, timeout: Duration | None = 1.0) -> Any: ...
@@ -68,7 +68,7 @@ class ServiceConsumer:
         """Like `lookup`, but by name in any app. Several providers are returned round-robin."""
         if interface is not None and not callable(interface):
             timeout = positional_duration("timeout", interface)
-        return self.start()._finder.find((None, check_name(name, "service")), name, timeout)
+        return self.start()._finder.find(ServiceQuery.from_name(name), name, timeout)
 
     def services(self, template: Fields = (None, None, None, None)) -> list[Service]:
         """Return the known services in alphabetical order, including those on loan.
@@ -77,6 +77,15 @@ class ServiceConsumer:
         """
         self.start()
         return sorted(known.service for known in self._view.offers(template))
+
+    def providers(self, url: str | None = None) -> list[Provider]:
+        """Return the known providers with their metadata and state, including those that are on loan or unhealthy.
+
+        `url` is a service URL or name, with an optional metadata filter. None selects all services.
+        """
+        self.start()
+        offers = self._view.offers() if url is None else self._view.providers(ServiceQuery.parse(url))
+        return sorted((offer.provider for offer in offers), key=lambda provider: provider.service)
 
     def on_loan(self, service: Service) -> bool:
         """Return whether a service is currently borrowed."""
@@ -137,6 +146,6 @@ class ServiceConsumer:
             ttl = positional_duration("ttl", interface)
         if old:
             timeout = positional_duration("timeout", *old)
-        wanted = ServiceURL.parse(url) if "://" in url else (None, check_name(url, "service"))
+        wanted = ServiceQuery.parse(url)
         length, wait = total_seconds(ttl), total_seconds(timeout)
         return Loan(url, length, lambda: self.start()._finder.borrow(wanted, url, length, wait))

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from discovery.addresses import Interface, dial_order
 from discovery.beacon import MAX_PROPERTIES_BYTES, pack
 from discovery.errors import BadAddress, BadAnnouncement, BadURL
-from discovery.registry.url import check_name
+from discovery.registry.url import Metadata, check_name
 from discovery.remote.address import SCHEME, Address
 
 ANNOUNCEMENT_KIND = "service"
@@ -26,6 +26,7 @@ MAX_EXTRA_ADDRESSES = 5
 SIGNATURE_RESERVE_BYTES = 80
 """Space that the extra addresses must leave for the signature."""
 SIGNATURE_REFRESH_SECONDS = 60.0
+METADATA_PREFIX = "m."
 
 
 class Service(NamedTuple):
@@ -35,6 +36,25 @@ class Service(NamedTuple):
     service: str
     url: str
     description: str
+
+
+@dataclass(frozen=True)
+class Provider:
+    """One provider of a service and its state, as listed by `Registry.providers`.
+
+    Attributes:
+        service: the service.
+        on_loan: whether it is borrowed.
+        metadata: the `metadata=` of its registration.
+        unhealthy: why its health check fails, or an empty string.
+        fence: the fencing token of the leader that registered it, or 0.
+    """
+
+    service: Service
+    on_loan: bool = False
+    metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
+    unhealthy: str = ""
+    fence: int = 0
 
 
 @dataclass(frozen=True)
@@ -49,6 +69,9 @@ class Offer:
         revision: incremented by the provider on every change.
         hosts: the provider's addresses, best first.
         unique: the provider registered without `shared`. Older releases do not announce this.
+        metadata: pairs that lookups can filter by.
+        unhealthy: why the provider's health check fails, or an empty string.
+        fence: a leader's fencing token, or 0. Lookups only use a service's offers with the highest one.
     """
 
     name: str
@@ -58,6 +81,18 @@ class Offer:
     revision: int = 0
     hosts: tuple[str, ...] = field(default=(), compare=False)
     unique: bool = False
+    metadata: Metadata = ()
+    unhealthy: str = ""
+    fence: int = 0
+
+    @property
+    def provider(self) -> Provider:
+        """The public part of this offer."""
+        return Provider(self.service, self.on_loan, dict(self.metadata), self.unhealthy, self.fence)
+
+    def matches(self, metadata: Metadata) -> bool:
+        """Return whether this offer has all of these metadata pairs."""
+        return all(pair in self.metadata for pair in metadata)
 
     @property
     def server(self) -> tuple[str, int] | None:
@@ -113,6 +148,10 @@ class Offer:
         app, service, endpoint, description = self.service
         properties = {"app": app, "name": service, "url": endpoint, "lender": self.lender, "n": str(self.revision)}
         properties |= {"loan": "1"} if self.on_loan else {}
+        if self.unhealthy:  # older releases ignore `down`, but skip an offer that has a `loan` key of any value
+            properties |= {"down": self.unhealthy, "loan": str(int(self.on_loan))}
+        properties |= {"fence": str(self.fence)} if self.fence else {}
+        properties |= {METADATA_PREFIX + key: value for key, value in self.metadata}
         properties |= {"unique": "1"} if self.unique else {}
         properties |= {"text": description} if description else {}
         extra_hosts = ",".join(self.hosts[1 : 1 + MAX_EXTRA_ADDRESSES])
@@ -145,13 +184,30 @@ def parse(name: str, properties: Mapping[str, str], secret: bytes, now: float) -
             properties.get("text", ""),
         )  # fmt: skip
         revision, lender = _parse_number(properties["n"]), properties.get("lender", "")
+        fence = _parse_number(properties.get("fence", "0"), digits=20)
         remote_address(service.url)
         address = remote_address(lender)
         extra_hosts = [str(ip_address(text)) for text in properties.get("at", "").split(",") if text]
     except (KeyError, ValueError, BadURL, BadAddress, BadAnnouncement) as exc:
         raise InvalidOffer(f"malformed: {repr(exc)[:200]}") from exc
     hosts = () if address is None else (address.host, *extra_hosts)
-    return Offer(name, service, lender, "loan" in properties, revision, hosts, "unique" in properties)
+    metadata = [
+        (key.removeprefix(METADATA_PREFIX), value)
+        for key, value in properties.items()
+        if key.startswith(METADATA_PREFIX)
+    ]
+    return Offer(
+        name,
+        service,
+        lender,
+        on_loan=properties.get("loan", "0") != "0",
+        revision=revision,
+        hosts=hosts,
+        unique="unique" in properties,
+        metadata=tuple(sorted(metadata)),
+        unhealthy=properties.get("down", ""),
+        fence=fence,
+    )
 
 
 @functools.lru_cache(4096)
@@ -164,9 +220,9 @@ def remote_address(text: str) -> Address | None:
     return Address.parse(text) if text.startswith(SCHEME) else None
 
 
-def _parse_number(text: str) -> int:
-    if not re.fullmatch("[0-9]{1,12}", text):
-        raise ValueError(f"Expected a number of at most 12 digits, not {text!r:.100}")
+def _parse_number(text: str, digits: int = 12) -> int:
+    if len(text) > digits or not re.fullmatch("[0-9]+", text):
+        raise ValueError(f"Expected a number of at most {digits} digits, not {text!r:.100}")
     return int(text)
 
 

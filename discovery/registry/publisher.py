@@ -20,7 +20,7 @@ from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry.loan import Lendable, LoanQueue
 from discovery.registry.offer import ANNOUNCEMENT_KIND, SIGNATURE_REFRESH_SECONDS, Offer, Service
 from discovery.registry.transport import Transport
-from discovery.registry.url import ServiceURL
+from discovery.registry.url import Metadata, ServiceURL
 from discovery.registry.view import ServiceView
 from discovery.remote.address import Address
 from discovery.remote.server import Server
@@ -99,6 +99,7 @@ class Publisher:
         description: str,
         expires: Expiry,
         shared: bool,
+        metadata: Metadata = (),
     ) -> None:
         """Claim a name and publish a service. See `Registry.register`."""
         with self._claim(service_url):
@@ -110,7 +111,9 @@ class Publisher:
                 and self._contested in self.announced
                 and self._view.count(service_url.app) <= len(self.offers)
             )
-            mine = self._publish(service_url, target, endpoint, description, skip_wait=skip_wait, unique=not shared)
+            mine = self._publish(
+                service_url, target, endpoint, description, skip_wait=skip_wait, unique=not shared, metadata=metadata
+            )
             try:
                 if skip_wait:
                     with self._lock:
@@ -217,6 +220,7 @@ class Publisher:
         *,
         skip_wait: bool,
         unique: bool,
+        metadata: Metadata,
     ) -> Offer:
         with self._lock:
             if self._closed.is_set():
@@ -228,7 +232,7 @@ class Publisher:
             name = beacon.new_name(ANNOUNCEMENT_KIND)
             if skip_wait:
                 name = f"{ANNOUNCEMENT_KIND}-0000{name[-12:]}"
-            mine = self._latest = Offer(name, service, lender, unique=unique)
+            mine = self._latest = Offer(name, service, lender, unique=unique, metadata=metadata)
             self._served[service_url.service] = address
             lent = endpoint if target is None else target
             self.loans._add(  # before announcing, since a borrower may call immediately

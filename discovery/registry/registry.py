@@ -17,7 +17,7 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from discovery import beacon
@@ -34,7 +34,7 @@ from discovery.registry.ring_transport import RingTransport
 from discovery.registry.settings import check_endpoint, reject_unexpanded, signing_secret
 from discovery.registry.shutdown import close_at_exit, drain_calls
 from discovery.registry.transport import MulticastTransport, Properties, Transport
-from discovery.registry.url import ServiceURL, check_name
+from discovery.registry.url import ServiceURL, check_metadata, check_name
 from discovery.registry.view import ServiceView
 from discovery.remote.client import Client
 from discovery.remote.proxy import validate_timeout
@@ -189,6 +189,7 @@ class Registry(ServiceConsumer):
         expires: Expiry = None,
         shared: bool = False,
         service_type: str | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> str:
         """Register a service and return its `distributed://` URL. Other processes see it within milliseconds.
 
@@ -206,11 +207,12 @@ class Registry(ServiceConsumer):
             shared: allow several providers of this name. Every provider must set it.
             service_type: also publish `url` over mDNS under this DNS-SD type, such as `_http._tcp`, for standard
                 clients. The record has the URL's host, port and path, and is not signed.
+            metadata: up to 400 bytes of strings that lookups can filter by, as in `distributed://shop/Api?version=2`.
 
         Raises:
             ServiceTaken: another process has registered this app and name, and one of the two is not `shared`.
             BadURL: the name is invalid, or the name or `url` is empty or contains an unexpanded variable.
-            BadAnnouncement: the announcement is too large or has unprintable text; or `service_type` is invalid, or
+            BadAnnouncement: the announcement or `metadata` is too large or invalid; or `service_type` is invalid, or
                 is used with a `url` that has no host and port.
             DiscoveryError: the registry was closed.
         """
@@ -218,6 +220,7 @@ class Registry(ServiceConsumer):
             raise TypeError(f"{name}: pass either a target or url=")
         service_url = ServiceURL(self.app, check_name(name, "service"))
         reject_unexpanded(name, "The service name")
+        pairs = check_metadata(metadata)
         if url is not None:
             check_endpoint(url, name)
         elif service_type is not None:
@@ -225,11 +228,11 @@ class Registry(ServiceConsumer):
         self.start()
         publish = None if service_type is None else self._standard.prepare(service_type, name, url or "")
         try:
-            self._publisher.add(service_url, target, url, description, expires, shared)
+            self._publisher.add(service_url, target, url, description, expires, shared, pairs)
         except ServiceTaken:
             if not self._finder.evict_dead(service_url):
                 raise
-            self._publisher.add(service_url, target, url, description, expires, shared)
+            self._publisher.add(service_url, target, url, description, expires, shared, pairs)
         if publish is not None:
             try:
                 self._publisher.when_removed(service_url.service, publish().withdraw)

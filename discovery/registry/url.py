@@ -1,12 +1,21 @@
-"""Parses and validates service URLs, `distributed://app/Service`. Pure."""
+"""Parses and validates service URLs, `distributed://app/Service?key=value`, and metadata. Pure."""
 
 import re
+from collections.abc import Mapping
 from typing import Any, NamedTuple
+from urllib.parse import unquote
 
-from discovery.errors import BadURL
+from discovery.errors import BadAnnouncement, BadURL
 
 SCHEME = "distributed"
 _NAME = re.compile(r"[^\s/?#\x00-\x1f\x7f]{1,64}")
+_METADATA_KEY = re.compile(r"[A-Za-z0-9_.-]{1,32}")
+MAX_METADATA_VALUE_BYTES = 200
+MAX_METADATA_BYTES = 400
+"""The limit for all metadata of a service: the UTF-8 size of its keys and values, plus 4 bytes per pair."""
+
+Metadata = tuple[tuple[str, str], ...]
+"""(key, value) pairs, sorted by key."""
 
 
 class ServiceURL(NamedTuple):
@@ -27,6 +36,68 @@ class ServiceURL(NamedTuple):
             hint = ", or pass a bare name to find()" if isinstance(text, str) and _NAME.fullmatch(text) else ""
             raise BadURL(f"Invalid service URL {text!r}. Use {SCHEME}://app/Service{hint}")
         return cls(check_name(app, "app", text), check_name(service, "service", text))
+
+
+class ServiceQuery(NamedTuple):
+    """What a lookup selects: an app (None for any), a service name, and the metadata that a provider must have."""
+
+    app: str | None
+    service: str
+    metadata: Metadata = ()
+
+    @classmethod
+    def parse(cls, text: str) -> "ServiceQuery":
+        """Parse a service URL or a bare name, either with an optional `?key=value&...` filter, or raise `BadURL`."""
+        is_url = isinstance(text, str) and "://" in text.partition("?")[0]
+        return cls.from_url(text) if is_url else cls.from_name(text)
+
+    @classmethod
+    def from_url(cls, text: str) -> "ServiceQuery":
+        """Like `parse`, but reject a bare name."""
+        url, metadata = _split_filter(text)
+        return cls(*ServiceURL.parse(url), metadata)
+
+    @classmethod
+    def from_name(cls, text: str) -> "ServiceQuery":
+        """Like `parse`, but reject a URL."""
+        name, metadata = _split_filter(text)
+        return cls(None, check_name(name, "service"), metadata)
+
+
+def _split_filter(text: str) -> tuple[str, Metadata]:
+    """Split off and percent-decode a filter. `+` is literal, since it is common in version numbers."""
+    if not isinstance(text, str) or "?" not in text:
+        return text, ()
+    head, _, query = text.partition("?")
+    pairs: dict[str, str] = {}
+    for pair in query.split("&"):
+        key, equals, value = pair.partition("=")
+        if not equals or not _METADATA_KEY.fullmatch(key) or key in pairs or "#" in value:
+            raise BadURL(f"Invalid filter {pair!r} in {text!r}. Use ?key=value&other=value, with each key once")
+        pairs[key] = unquote(value)
+    return head, tuple(sorted(pairs.items()))
+
+
+def check_metadata(metadata: Mapping[str, str] | None) -> Metadata:
+    """Validate the `metadata=` of a registration, or raise `BadAnnouncement`."""
+    if metadata is None:
+        return ()
+    if not isinstance(metadata, Mapping):
+        raise BadAnnouncement(f"metadata must be a dictionary of strings, not {metadata!r:.100}")
+    for key, value in metadata.items():
+        if not isinstance(key, str) or not _METADATA_KEY.fullmatch(key):
+            raise BadAnnouncement(f"Invalid metadata key {key!r}. Use 1 to 32 ASCII letters, digits, _, . or -")
+        if not isinstance(value, str) or not value.isprintable():
+            raise BadAnnouncement(f"Invalid metadata value {value!r:.100} for {key!r}. Use a printable string")
+        if (size := len(value.encode())) > MAX_METADATA_VALUE_BYTES:
+            raise BadAnnouncement(
+                f"The metadata value of {key!r} has {size} bytes. The limit is {MAX_METADATA_VALUE_BYTES}"
+            )
+    if (size := sum(len(key) + len(value.encode()) + 4 for key, value in metadata.items())) > MAX_METADATA_BYTES:
+        raise BadAnnouncement(
+            f"The metadata needs {size} bytes. The limit is {MAX_METADATA_BYTES}, so serve larger data from the service"
+        )
+    return tuple(sorted(metadata.items()))
 
 
 def check_name(value: Any, what: str, within: object = None) -> str:

@@ -17,10 +17,12 @@ import threading
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count
+from operator import attrgetter
 from typing import Literal, NamedTuple
 
 from discovery.errors import BadTemplate, RequestCanceled, RequestExpired, ServiceNotFound, ServiceOnLoan
 from discovery.registry.offer import Offer, Service
+from discovery.registry.url import ServiceQuery
 from discovery.tuples.entry import seconds_or_forever
 from discovery.tuples.stream import BoundedStream
 from discovery.tuples.template import Fields, Template
@@ -33,8 +35,10 @@ MAX_QUEUED_CHANGES = 10_000
 MAX_SUGGESTION_CANDIDATES = 50
 """How many names, preselected by shared bigrams, are compared in full for a "did you mean" suggestion."""
 
-Wanted = tuple[str | None, str]
-"""The app (None for any) and the service name to look up."""
+_FENCE = attrgetter("fence")
+_Key = tuple[str | None, str]
+Wanted = _Key | ServiceQuery
+"""The app (None for any) and the service name to look up, with or without a metadata filter."""
 ChangeKind = Literal["added", "changed", "removed"]
 
 
@@ -86,31 +90,56 @@ class _Providers:
     """
 
     def __init__(self) -> None:
-        self._found: dict[Wanted, tuple[Offer, ...]] = {}
-        self._turns: dict[Wanted, Iterator[int]] = {}
+        self._all: dict[_Key, tuple[Offer, ...]] = {}
+        self._available: dict[_Key, tuple[Offer, ...]] = {}
+        self._turns: dict[_Key, dict[Wanted, Iterator[int]]] = {}
 
-    def get(self, wanted: Wanted) -> tuple[Offer, ...]:
-        return self._found.get(wanted, ())
+    def all(self, wanted: Wanted) -> tuple[Offer, ...]:
+        return _matching(self._all, wanted)
+
+    def available(self, wanted: Wanted) -> tuple[Offer, ...]:
+        return _matching(self._available, wanted)
 
     def next_turn(self, wanted: Wanted) -> int:
-        """Advance the round-robin counter of one name."""
-        turns = self._turns.get(wanted)
-        return next(turns) if turns else 0
+        """Advance the round-robin counter of one name and filter."""
+        turns = self._turns.get(wanted[:2], {})
+        if wanted not in turns:  # a random start spreads processes that look up only once
+            turns.setdefault(wanted, count(random.randrange(1 << 16)))
+        return next(turns[wanted])
 
     def replace(self, old: Offer | None, new: Offer | None) -> None:
         """Remove `old` and add `new`. The caller holds the view's lock."""
-        for offer in filter(None, (old, new)):
-            for wanted in ((offer.service.app, offer.service.service), (None, offer.service.service)):
-                kept = tuple(other for other in self.get(wanted) if other is not old)
-                if offer is new:
-                    kept += (offer,)
-                if kept:
-                    if wanted not in self._turns:  # a random start spreads processes that look up only once
-                        self._turns[wanted] = count(random.randrange(1 << 16))
-                    self._found[wanted] = kept
-                else:
-                    self._found.pop(wanted, None)
-                    self._turns.pop(wanted, None)
+        for key in _keys(old) | _keys(new):
+            offers = tuple(other for other in self._all.get(key, ()) if other is not old)
+            if new is not None and key in _keys(new):
+                offers += (new,)
+            if offers:
+                self._turns.setdefault(key, {})
+                self._all[key], self._available[key] = offers, _routable(offers)
+            else:
+                for index in (self._all, self._available, self._turns):
+                    index.pop(key, None)
+
+
+def _keys(offer: Offer | None) -> set[_Key]:
+    return {(offer.service.app, offer.service.service), (None, offer.service.service)} if offer else set()
+
+
+def _matching(index: dict[_Key, tuple[Offer, ...]], wanted: Wanted) -> tuple[Offer, ...]:
+    offers = index.get(wanted[:2], ())
+    if isinstance(wanted, ServiceQuery) and wanted.metadata:
+        return tuple(offer for offer in offers if offer.matches(wanted.metadata))
+    return offers
+
+
+def _routable(offers: tuple[Offer, ...]) -> tuple[Offer, ...]:
+    """Return the offers that are free, healthy and not superseded by a higher fencing token in the same app."""
+    highest = {offer.service.app: offer.fence for offer in sorted(filter(_FENCE, offers), key=_FENCE)}
+    return tuple(
+        offer
+        for offer in offers
+        if not (offer.on_loan or offer.unhealthy) and (not highest or offer.fence >= highest.get(offer.service.app, 0))
+    )
 
 
 class ServiceView:
@@ -118,7 +147,7 @@ class ServiceView:
 
     def __init__(self) -> None:
         self._offers: dict[str, Offer] = {}
-        self._all, self._free = _Providers(), _Providers()  # `_free`: not on loan
+        self._index = _Providers()
         self._verified: set[str] = set()  # offers whose latest state is known to come from the owner
         self._counts: Counter[tuple[str, int] | str | None] = Counter()  # offers per server and per app
         self._watches: list[Watch] = []
@@ -175,29 +204,33 @@ class ServiceView:
         return offer
 
     def pick(self, wanted: Wanted, timeout: Duration | None) -> Service:
-        """Return a service that is not on loan, round-robin among providers. Wait up to `timeout` seconds for one.
+        """Return an available service, round-robin among providers. Wait up to `timeout` seconds for one.
 
         Raises:
             RequestExpired: none became available in time.
             RequestCanceled: the view was closed.
         """
-        found = self._free.get(wanted)
+        found = self.available(wanted)
         if not found:
             seconds = min(seconds_or_forever(timeout), threading.TIMEOUT_MAX)
             with self._freed:
-                self._freed.wait_for(lambda: self._closed or self._free.get(wanted), seconds)
-                found = self._free.get(wanted)
+                self._freed.wait_for(lambda: self._closed or self.available(wanted), seconds)
+                found = self.available(wanted)
             if not found:
                 raise RequestCanceled("The registry was closed") if self._closed else RequestExpired(f"no {wanted}")
-        return found[self._free.next_turn(wanted) % len(found)].service
+        return found[self._index.next_turn(wanted) % len(found)].service
 
     def get(self, name: str) -> Offer | None:
         """Return the offer with this announcement name, or None."""
         return self._offers.get(name)
 
     def providers(self, wanted: Wanted) -> tuple[Offer, ...]:
-        """Return all offers of a service, including those on loan."""
-        return self._all.get(wanted)
+        """Return all matching offers of a service, including those that are on loan or unhealthy."""
+        return self._index.all(wanted)
+
+    def available(self, wanted: Wanted) -> tuple[Offer, ...]:
+        """Return the matching offers that a lookup may use: free, healthy, and with the highest fencing token."""
+        return self._index.available(wanted)
 
     def knows_server(self, server: tuple[str, int]) -> bool:
         """Return whether the server at this host and port has any known offer."""
@@ -239,11 +272,17 @@ class ServiceView:
 
     def not_found_error(self, wanted: Wanted, requested: str, where: str) -> ServiceNotFound:
         """Return the error for a lookup that found nothing."""
-        if self.providers(wanted):
+        matching = self.providers(wanted)
+        if any(offer.on_loan and not offer.unhealthy for offer in matching):
             return ServiceOnLoan(f"{requested} is on loan")
+        if reasons := [offer.unhealthy for offer in matching if offer.unhealthy]:
+            return ServiceNotFound(f"{requested} has no healthy provider: {reasons[0]}")
+        if others := self.available(wanted[:2]) or self.providers(wanted[:2]):
+            found = sorted({"&".join(map("=".join, offer.metadata)) or "no metadata" for offer in others})
+            return ServiceNotFound(f"No provider matches {requested}. Known providers have: {', '.join(found[:5])}")
         offers = self.offers()
         known = {(offer.service.app, offer.service.service) for offer in offers}
-        app, service = wanted
+        app, service = wanted[:2]
         if app is None:
             similar = _similar_names(service, {name for _, name in known})
         else:
@@ -255,16 +294,13 @@ class ServiceView:
 
     def _reindex(self, old: Offer | None, new: Offer | None) -> None:
         """Replace `old` with `new` in the indexes. The caller holds the lock."""
-        self._all.replace(old, new)
+        self._index.replace(old, new)
         for offer, change in ((old, -1), (new, 1)):
             for owner in (offer.server, offer.service.app) if offer else ():
                 self._counts[owner] += change
                 if not self._counts[owner]:
                     del self._counts[owner]
-        free = new if new is not None and not new.on_loan else None
-        self._free.replace(old, free)
-        if free is not None:
-            self._freed.notify_all()
+        self._freed.notify_all()  # even a removal can make an offer available, if it had the highest fencing token
 
     def _unwatch(self, watch: Watch) -> None:
         with self._lock:
