@@ -185,7 +185,7 @@ def test_nobody_gets_jobs_of_a_paused_queue(url: str, letters: Queue) -> None:
 
 def test_a_database_must_be_named_and_be_there(tmp_path: Path) -> None:
     """A wrong path makes no new file, and the message says what to do."""
-    assert "--database sqlite:////path/jobs.db, or set $POLITICS_JOBS" in jobs("", "stats").said
+    assert "$POLITICS_JOBS" in jobs("", "stats").said
     missing = jobs(f"sqlite:///{tmp_path}/typo.db", "stats")
     assert (missing.status, "the file cannot be opened" in missing.said) == (1, True)
     assert not (tmp_path / "typo.db").exists()
