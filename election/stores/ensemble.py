@@ -11,7 +11,7 @@ from urllib.parse import SplitResult, unquote
 from election.errors import StoreUnavailable
 from election.register import BatchRegister
 from election.runtime.forks import fork_detector
-from election.stores.notifications import HintListener, HintStream, Watch
+from election.stores.notifications import CellWatch, HintListener, HintStream
 from election.stores.urls import address, pop_timeout, pop_tls_files
 
 
@@ -120,7 +120,7 @@ class EnsembleRegister(BatchRegister, Generic[C]):
         """Return the generation's random name."""
         return str(version[0])
 
-    def watch(self, name: str, news: Callable[[], object]) -> Watch:
+    def watch(self, name: str, news: Callable[[], object]) -> CellWatch:
         """Call `news` when the cell changes."""
         if self._forked():
             self._init_process_state()  # before starting the listener thread, which shares this state

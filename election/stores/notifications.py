@@ -56,15 +56,15 @@ class HintListener:
         self._connect = connect
         self._state = ProcessLocal(_ListenerState)
 
-    def watch(self, name: str, news: Callable[[], object]) -> "Watch":
+    def watch(self, name: str, news: Callable[[], object]) -> "CellWatch":
         """Call `news` when the cell may have changed. Starts the thread if needed."""
         state = self._state.get()
         with state.lock:
             if state.run and not state.run.stop.is_set():
-                return Watch(state.run, name, news)
+                return CellWatch(state.run, name, news)
             state.run = _ListenerThread(self._connect)
             # Register the watch first, so that it is notified when the stream comes up.
-            watch = Watch(state.run, name, news)
+            watch = CellWatch(state.run, name, news)
             try:
                 threading.Thread(target=state.run.listen, name="store hints", daemon=True).start()
             except RuntimeError as exc:  # out of threads, or the interpreter is exiting; polling still works
@@ -81,7 +81,7 @@ class HintListener:
                 run.end()
 
 
-class Watch:
+class CellWatch:
     """A subscription to one cell, as returned by `Register.watch`."""
 
     def __init__(self, run: "_ListenerThread", name: str, news: Callable[[], object]) -> None:
@@ -106,17 +106,17 @@ class _ListenerThread:
     def __init__(self, connect: Callable[[], HintStream]) -> None:
         self.forked = fork_detector()
         self.stop, self.live = threading.Event(), False
-        self._connect, self._lock, self._watches = connect, threading.Lock(), dict[str, set[Watch]]()
+        self._connect, self._lock, self._watches = connect, threading.Lock(), dict[str, set[CellWatch]]()
         self._stream: HintStream | None = None
 
-    def add(self, watch: Watch) -> None:
+    def add(self, watch: CellWatch) -> None:
         with self._lock:
             watches = self._watches.setdefault(watch.name, set())
             watches.add(watch)
             if self._stream and len(watches) == 1:
                 self._stream.want(watch.name)
 
-    def remove(self, watch: Watch) -> None:
+    def remove(self, watch: CellWatch) -> None:
         with self._lock:
             watches = self._watches.get(watch.name, set())
             watches.discard(watch)

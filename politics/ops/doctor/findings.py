@@ -298,7 +298,7 @@ def clock_rate_bounds(first: ClockTick, last: ClockTick) -> tuple[float, float]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SQLiteFile:
+class SQLiteMeasurements:
     """Measurements of an SQLite store.
 
     Attributes:
@@ -321,7 +321,7 @@ class SQLiteFile:
     folder_mode: int = 0o700
 
 
-def check_sqlite_file(file: SQLiteFile, ttl: float) -> Iterator[Finding]:
+def check_sqlite_file(file: SQLiteMeasurements, ttl: float) -> Iterator[Finding]:
     """Yield the findings about an SQLite store, for leases of `ttl` seconds."""
     subject = f"sqlite {file.path}"
     if file.error:
@@ -352,7 +352,7 @@ def check_sqlite_file(file: SQLiteFile, ttl: float) -> Iterator[Finding]:
         )
 
 
-def _check_permissions(file: SQLiteFile, subject: str) -> Iterator[Finding]:
+def _check_permissions(file: SQLiteMeasurements, subject: str) -> Iterator[Finding]:
     """Yield a finding if other users have too much access. A sticky bit protects the files in a directory."""
     if file.mode & 0o002 or (file.folder_mode & 0o002 and not file.folder_mode & 0o1000):
         yield danger(

@@ -25,7 +25,7 @@ from election.stores.memcached.register import MemcachedRegister
 from election.stores.quorum.register import IDENTITY_KEY, QuorumRegister
 from election.stores.sqlite.register import SQLiteRegister
 from politics.ops.doctor.clocks import TimedRead
-from politics.ops.doctor.findings import ClockTick, MemcachedServer, SQLiteFile
+from politics.ops.doctor.findings import ClockTick, MemcachedServer, SQLiteMeasurements
 from politics.ops.doctor.host import Host
 from politics.ops.doctor.quorums import Quorum
 from politics.ops.doctor.servers import StoreServer
@@ -114,13 +114,13 @@ def _ips(host: str) -> frozenset[str]:
         return frozenset()
 
 
-def measure_sqlite(register: SQLiteRegister, ttl: float) -> SQLiteFile:
+def measure_sqlite(register: SQLiteRegister, ttl: float) -> SQLiteMeasurements:
     """Measure an SQLite store, for leases of `ttl` seconds. This creates the file if it does not exist."""
     path = str(register.path)
     try:
         leases = len(list(register.names()))
         trips = tuple(_timed(lambda: _write(register)) for _ in range(ROUND_TRIPS))
-        return SQLiteFile(
+        return SQLiteMeasurements(
             path,
             filesystem=_filesystem(register.path),
             old_enough=register.remembers(ttl),
@@ -130,7 +130,7 @@ def measure_sqlite(register: SQLiteRegister, ttl: float) -> SQLiteFile:
             folder_mode=_mode(register.path.parent, private=0o700),
         )
     except (StoreUnavailable, OSError) as exc:
-        return SQLiteFile(path, error=str(exc.__cause__ or exc))
+        return SQLiteMeasurements(path, error=str(exc.__cause__ or exc))
 
 
 def _mode(path: Path, private: int) -> int:

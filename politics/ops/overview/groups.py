@@ -12,7 +12,7 @@ from election.clock import SystemClock
 from election.errors import BadRecord
 from election.record import check_name
 from politics.ops.overview.row import COORDINATOR_TIMEOUT_SECONDS, describe, importance, is_old_lock
-from politics.ops.overview.snapshot import Snapshot
+from politics.ops.overview.snapshot import PollCache
 from politics.peers.peer import Peer, distinct_stores
 from politics.sharding import ownership
 from politics.sharing.feeds.failure_store import is_failure_record
@@ -69,7 +69,7 @@ class GroupPoller:
         """A warning that groups may be missing because the store cannot list them; empty if it can."""
         self._known: dict[str, float] = {}  # when each group last had a record
         self._free: set[str] = set()  # unused leases among the last rows
-        self._snapshot = Snapshot(register)
+        self._snapshot = PollCache(register)
         self._unused: dict[str, Any] = {}  # the record version of each omitted lease
         self._listed: set[str] = set()  # the last listing, without the omitted leases
         self._list_at = 0.0  # when to list again, on `clock`
@@ -93,7 +93,7 @@ class GroupPoller:
         """Return a row for each named group, or for every relevant group if none was named."""
         self.error, self.status, self.listing_warning = "", 0, ""
         # Take the time first. Reading thousands of records is slow, and healthy leases would otherwise look expired.
-        self.now, self._snapshot = time.time(), Snapshot(self._register)
+        self.now, self._snapshot = time.time(), PollCache(self._register)
         members: dict[str, list[Peer]] = {}
         for peer in self._discover():
             members.setdefault(peer.group, []).append(peer)

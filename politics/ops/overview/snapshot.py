@@ -21,7 +21,7 @@ class _Server(NamedTuple):
     names: list[str]
 
 
-class Snapshot:
+class PollCache:
     """The reads of one poll. Each key is read once, and a server that has failed is not queried again."""
 
     def __init__(self, register: Register) -> None:

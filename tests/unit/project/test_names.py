@@ -61,7 +61,12 @@ def test_all_is_complete(package: ModuleType) -> None:
         if not alias.asname and "._compat" not in node.module
     }
     ours |= {node.name for node in tree.body if isinstance(node, ast.ClassDef | ast.FunctionDef)}
+    ours |= {node.targets[0].id for node in tree.body if is_alias(node)}
     assert {name for name in ours if not name.startswith("_")} == set(package.__all__)
+
+
+def is_alias(node: ast.stmt) -> bool:
+    return isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name) and isinstance(node.value, ast.Name)
 
 
 def imports(tree: ast.Module) -> Iterator[ast.stmt]:

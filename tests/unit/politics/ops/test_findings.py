@@ -11,7 +11,7 @@ from politics.ops.doctor.findings import (
     Finding,
     Level,
     MemcachedServer,
-    SQLiteFile,
+    SQLiteMeasurements,
     check_memcached_server,
     check_sqlite_file,
     check_store_choice,
@@ -41,7 +41,7 @@ SERVER = MemcachedServer(
     ours=3,
     ticks=(TEN, ClockTick(13, 3.0, 3.01)),
 )
-FILE = SQLiteFile("/var/lib/leases.db", filesystem="ext4", leases=2, round_trips=(0.001,))
+FILE = SQLiteMeasurements("/var/lib/leases.db", filesystem="ext4", leases=2, round_trips=(0.001,))
 
 
 def problems(findings: Any) -> list[tuple[Level, str]]:
