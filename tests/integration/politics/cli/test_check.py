@@ -163,8 +163,8 @@ def test_slow_listing_is_unknown_rather_than_critical() -> None:
 import contextlib, threading
 from politics.cli import check
 class Slow:
-    answered = property(lambda _: check.now())
-    look = threading.Event().wait
+    responded_at = property(lambda _: check.now())
+    poll = threading.Event().wait
 check.TIMEOUT_SECONDS = 1.0
 check.check(lambda: contextlib.nullcontext(Slow()), [])
 """

@@ -208,7 +208,7 @@ def test_run_ignores_an_unrelated_process_method(command: Start, old_store: str)
         (["workers.py:Idle"], "perform(term)"),
         (["workers.py:Pork", "--store", "oracle://a"], "oracle://"),
         (["workers.py:Pork", "--store", ""], "''"),
-        (["workers.py:Pork", "--store", "memory://", "--servers", "a:1"], "both"),
+        (["workers.py:Pork", "--store", "memory://", "--servers", "a:1"], "only one"),
         (["workers.py:Pork", "--servers", "a:b"], "'a:b'"),
         (["workers.py:Pork", "--lease-ttl", "0"], "lease_ttl must be"),
         (["workers.py:Pork", "--lease-ttl", "nan"], "must be a duration"),
@@ -309,7 +309,7 @@ def test_ctrl_c_interrupts_a_status_poll(monkeypatch: pytest.MonkeyPatch) -> Non
         signal.raise_signal(signal.SIGINT)
         return []
 
-    monkeypatch.setattr(GroupPoller, "look", look)
+    monkeypatch.setattr(GroupPoller, "poll", look)
     monkeypatch.setenv("POLITICS_INTERFACES", "203.0.113.1")
     assert call("status", "--store", "memory://")[0] == 130
     assert call("status", "--watch", "--store", "memory://")[0] == 130
