@@ -55,6 +55,7 @@ class Assignment:
         tick: the scheduled time, if a tick runs.
         skipped: earlier iterations that will not run.
         state: the underlying `Slot` or `Tick`.
+        attempt: the number of this attempt, starting at 1.
     """
 
     number: int
@@ -67,6 +68,7 @@ class Assignment:
     tick: datetime | None
     skipped: tuple[SkippedWork, ...]
     state: Any
+    attempt: int = 1
 
 
 class Agenda(Protocol):
@@ -203,6 +205,7 @@ def _slot_assignment(turn: Turn, *, paused: bool = False) -> Assignment:
         tick=None,
         skipped=tuple(skipped),
         state=turn.slot,
+        attempt=turn.slot.attempts.number,
     )
 
 

@@ -23,6 +23,11 @@ class Attempts:
     crashes: int = 0
 
     @property
+    def number(self) -> int:
+        """The number of the current attempt, starting at 1."""
+        return 1 + self.crashes
+
+    @property
     def exhausted(self) -> bool:
         """Whether the slot or tick must not run again."""
         return self.crashes >= MAX_CRASHES

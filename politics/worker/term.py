@@ -54,6 +54,8 @@ class Term:
         that no leader has started it, with one exception for slots: an outage followed by the loss of the record. See
         `may_be_lost` in `slots.py`.
         """
+        self.attempt = assignment.attempt
+        """1 for the first run of this iteration, plus one for each failure or crash. It survives failovers."""
         self.lost = lease.lost
         """An event that is set when the lease may have expired or the worker is stopping. Poll it or wait on it."""
 

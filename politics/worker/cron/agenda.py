@@ -201,6 +201,7 @@ def _tick_assignment(turn: ticks.TickTurn) -> Assignment:
         tick=to_datetime(tick.at) if turn.run else None,
         skipped=tuple(map(_skipped_work, tick.skipped)),
         state=tick,
+        attempt=tick.attempts.number,
     )
 
 
