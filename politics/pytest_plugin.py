@@ -1,4 +1,4 @@
-"""Fixtures for tests of workers. Where `politics` is installed, pytest finds them by itself. See docs/testing.md."""
+"""pytest fixtures for testing workers, registered automatically when `politics` is installed. See docs/testing.md."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-if TYPE_CHECKING:  # the fixtures import what they need, so a run of pytest without them imports nothing more
+if TYPE_CHECKING:  # imported lazily, so that test runs that do not use the fixtures pay nothing
     from politics.testing import Rehearsal, TwoWorkers, WorkerClock, WorkerStore
 
 
 @pytest.fixture
 def politics_rehearsal(monkeypatch: pytest.MonkeyPatch) -> Iterator[Rehearsal]:
-    """The clock, the store and the workers of this test. The workers are stopped before `monkeypatch` ends."""
+    """This test's `Rehearsal`. It depends on `monkeypatch` so that workers stop before patches are undone."""
     from politics.testing import Rehearsal
 
     with Rehearsal() as rehearsal:
@@ -22,17 +22,17 @@ def politics_rehearsal(monkeypatch: pytest.MonkeyPatch) -> Iterator[Rehearsal]:
 
 @pytest.fixture
 def fake_clock(politics_rehearsal: Rehearsal) -> WorkerClock:
-    """The clock of all workers of this test. They run when you let time pass: `fake_clock.advance(60)`."""
+    """The fake clock. Workers run only while you advance it: `fake_clock.advance(60)`."""
     return politics_rehearsal.clock
 
 
 @pytest.fixture
 def fake_store(politics_rehearsal: Rehearsal) -> WorkerStore:
-    """The store of all workers of this test, whatever URL they name. It can fail for one of them: `cut(first)`."""
+    """The in-memory store that all workers use. `fake_store.cut(first)` makes it unreachable for one of them."""
     return politics_rehearsal.store
 
 
 @pytest.fixture
 def two_workers(politics_rehearsal: Rehearsal) -> TwoWorkers:
-    """Starts two workers, the first of which will be elected: `first, second = two_workers(Report)`."""
+    """Starts two workers, of which the first wins the election: `first, second = two_workers(Report)`."""
     return politics_rehearsal.two_workers

@@ -1,9 +1,10 @@
-"""For tests of your workers: a clock that you move, a store that fails when you say so, and two workers that use them.
+"""Test workers deterministically, with a fake clock and an in-memory store.
 
-With pytest they are the fixtures `fake_clock`, `fake_store` and `two_workers`. Without it, `with Rehearsal() as test:`
-gives you `test.clock`, `test.store` and `test.two_workers`. docs/testing.md shows how to use them.
+With pytest, use the fixtures `fake_clock`, `fake_store` and `two_workers`. Otherwise use `with Rehearsal() as test:`
+and `test.clock`, `test.store` and `test.two_workers`. See docs/testing.md.
 
-A worker runs as it is: its class, its threads, and all of our code but the store. The test decides when it runs.
+Workers run their real code on real threads, but only while the test advances the clock. Start reading at `rehearsal`,
+then `turns`, which schedules the threads.
 """
 
 from politics.testing.rehearsal import Rehearsal, TwoWorkers, WorkerStore

@@ -1,4 +1,4 @@
-"""The workers of a `Rehearsal` reach the coordinator of a `StaticQueueWorker` without a network."""
+"""An in-process network that connects the `StaticQueueWorker`s of a `Rehearsal` to their coordinator."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from politics.testing.turns import WorkerClock
 
 
 class InProcessNetwork:
-    """Does what `Network` does, for workers that are all in one process. See there for the other arguments.
+    """Replaces `Network` for workers that share one process. See `Network` for the remaining arguments.
 
     Args:
-        others: the networks of all workers, by address. This one adds itself.
-        clock: the clock of the test, which knows which worker is paused.
+        others: every worker's network, by address. This one adds itself.
+        clock: the fake clock, which tracks paused workers.
     """
 
     def __init__(
         self,
-        others: dict[str, InProcessNetwork],
+        peers: dict[str, InProcessNetwork],
         clock: WorkerClock,
         endpoint: Endpoint,
         _clock: Clock,
@@ -34,63 +34,52 @@ class InProcessNetwork:
     ) -> None:
         self.address, self.owner, self.endpoint = f"near://{id(self)}", clock.starting, endpoint
         self.clock, self.policy = clock, policy
-        self._others = others
-        others[self.address] = self
+        self._peers = peers
+        peers[self.address] = self
 
     def connect(self, address: str) -> PausableConnection:
-        """Return a connection to another endpoint.
-
-        Raises:
-            CoordinatorLost: no leader is there.
-        """
-        there = self._others.get(address)
-        if there is None or there.endpoint.coordinator is None:
-            raise CoordinatorLost("nothing is assigned there")
-        return PausableConnection(there, there.endpoint.coordinator)
+        """Connect to the coordinator at `address`. Raise `CoordinatorLost` if there is none."""
+        remote = self._peers.get(address)
+        if remote is None or remote.endpoint.coordinator is None:
+            raise CoordinatorLost(f"No coordinator at {address}")
+        return PausableConnection(remote, remote.endpoint.coordinator)
 
     def close(self) -> None:
-        self._others.pop(self.address, None)
+        self._peers.pop(self.address, None)
 
 
 class PausableConnection(LocalConnection):
-    """A connection to the coordinator of another worker. If that worker is paused, nobody answers."""
+    """A connection to another worker's coordinator. Requests time out while that worker is paused."""
 
     own = False
 
-    def __init__(self, there: InProcessNetwork, coordinator: Any) -> None:
+    def __init__(self, remote: InProcessNetwork, coordinator: Any) -> None:
         super().__init__(coordinator)
-        self._there, self._session_proof = there, SessionLease(there.clock, session_validity_seconds(there.policy))
+        self._remote, self._session_proof = remote, SessionLease(remote.clock, session_validity_seconds(remote.policy))
         self.proof = self._session_proof
 
     def join(
         self, consumer: str, session_number: int, round_number: int, claims: Mapping[int, int]
     ) -> tuple[int, int, list[int]]:
-        """See `Connection.join`."""
-        asked = self._reach()
-        answer = super().join(consumer, session_number, round_number, claims)
-        self._session_proof.extend(asked)
-        return answer
+        sent_at = self._send_request()
+        response = super().join(consumer, session_number, round_number, claims)
+        self._session_proof.extend(sent_at)
+        return response
 
     def renew(self) -> None:
-        """See `Connection.renew`."""
-        asked = self._reach()
+        sent_at = self._send_request()
         super().renew()
-        self._session_proof.extend(asked)
+        self._session_proof.extend(sent_at)
 
     def exchange(self, finished: FinishedItems, wanted: int) -> list[ItemAssignment] | None:
-        """See `Connection.exchange`."""
-        self._reach()
+        self._send_request()
         return super().exchange(finished, wanted)
 
-    def _reach(self) -> float:
-        """Return the time before we ask.
-
-        Raises:
-            CoordinatorLost: the other worker is paused.
-        """
-        clock = self._there.clock
-        asked = clock.now()
-        if clock.is_paused(self._there.owner):
-            clock.wait(threading.Event(), self._there.policy.renew_every)
-            raise CoordinatorLost("no answer")
-        return asked
+    def _send_request(self) -> float:
+        """Return the time at which the request is sent. Raise `CoordinatorLost` if the other worker is paused."""
+        clock = self._remote.clock
+        sent_at = clock.now()
+        if clock.is_paused(self._remote.owner):
+            clock.wait(threading.Event(), self._remote.policy.renew_every)
+            raise CoordinatorLost("The coordinator is not responding")
+        return sent_at

@@ -1,8 +1,7 @@
-"""`Rehearsal`: within its block, the workers of this process have a clock and a store that a test controls.
+"""`Rehearsal`: a context manager that gives this process's workers a fake clock and an in-memory store.
 
-The clock, the threads and the store are handed in by way of `election.runtime.overrides`. Arguments would not do:
-the class of a
-user may have a constructor of its own, and a `Scheduler` is often made when its module is imported.
+The fakes are injected through `election.runtime.overrides` rather than as arguments, because a user's subclass may have
+its own constructor and a `Scheduler` is often created at import time.
 """
 
 from __future__ import annotations
@@ -34,40 +33,39 @@ S = TypeVar("S", bound=Scheduler)
 
 
 class WorkerStore(FaultyStore):
-    """The store of a test. The leases of all workers are here, whatever URL a worker names.
+    """The in-memory store that all workers in a test use, whatever URL they configure.
 
-    With `restart`, `flush` and `evict` it loses data, as memcached does.
+    `cut` simulates a network partition. `restart`, `flush` and `evict` simulate data loss in memcached.
     """
 
     def __init__(self, clock: WorkerClock) -> None:
         super().__init__(clock, hints=True)
-        self._gone, self._cut = False, set[int]()
+        self._down, self._partitioned = False, set[int]()
 
     def link(self) -> FaultyRegister:
-        """Return one more client."""
+        """Return a new client."""
         link = super().link()
-        link.before = self._refuse
+        link.before = self._raise_if_cut
         return link
 
     def cut(self, *workers: Daemon) -> None:
-        """Answer these workers no more. If you name none, answer nobody: the store is gone."""
-        self._gone |= not workers
-        self._cut |= set(map(id, workers))
+        """Make the store unreachable for these workers, or for all workers if none is given."""
+        self._down |= not workers
+        self._partitioned |= set(map(id, workers))
 
     def heal(self) -> None:
-        """Answer everybody again."""
-        self._gone, self._cut = False, set()
+        """Make the store reachable for all workers again."""
+        self._down, self._partitioned = False, set()
 
-    def _refuse(self, _method: str) -> None:
-        """Raise `StoreUnavailable` if the worker that asks is cut off."""
-        if self._gone or id(getattr(threading.current_thread(), "owner", None)) in self._cut:
-            raise StoreUnavailable("the test has cut the link to the store")
+    def _raise_if_cut(self, _method: str) -> None:
+        if self._down or id(getattr(threading.current_thread(), "owner", None)) in self._partitioned:
+            raise StoreUnavailable("The test has cut the connection to the store")
 
 
 class TwoWorkers:
-    """Starts two copies of a worker, as if each ran on a machine of its own.
+    """Starts two instances of a worker, as if on separate hosts.
 
-    Nothing runs before time passes. Then the first one is elected.
+    Nothing runs until the clock advances. The first instance then wins the election.
     """
 
     @overload
@@ -77,110 +75,110 @@ class TwoWorkers:
     def __call__(self, worker: Callable[..., D], *args: Any, **options: Any) -> tuple[D, D]: ...
 
     def __call__(self, worker: Any, *args: Any, **options: Any) -> tuple[Any, Any]:
-        """Start two workers, and return them.
+        """Start two workers and return them.
 
         Args:
-            worker: your class, or a function that makes a worker, or a `Scheduler`, which is copied.
-            args: passed to the class or function.
-            options: passed to it, too.
+            worker: a worker class, a factory function, or a `Scheduler` to copy.
+            args: positional arguments for the class or factory.
+            options: keyword arguments for the class or factory.
 
         Raises:
-            TypeError: `worker` is a worker and not a class, so it cannot be made twice.
+            TypeError: `worker` is an instance other than a `Scheduler`.
         """
         if isinstance(worker, Daemon) and not isinstance(worker, Scheduler):
-            raise TypeError(f"two_workers makes the workers: pass it {type(worker).__name__}, and not one of these")
+            raise TypeError(f"two_workers got an instance. Pass the class {type(worker).__name__} instead")
         make = functools.partial(copy.copy, worker) if isinstance(worker, Scheduler) else worker
         pair = make(*args, **options), make(*args, **options)
-        for each in pair:
-            each.start()
+        for instance in pair:
+            instance.start()
         return pair
 
 
 class RehearsalMachine:
-    """The machine of all workers of a test: see `election.runtime.overrides.FakeMachine`."""
+    """Implements `election.runtime.overrides.FakeMachine` with the test's clock and store."""
 
     def __init__(self, clock: WorkerClock, store: WorkerStore) -> None:
         self._clock, self._store = clock, store
         self.now, self.wait, self.time_ns = clock.now, clock.wait, clock.time_ns
 
     def thread(self, work: Callable[[], object], name: str) -> TurnThread:
-        """Return a thread that runs while the test lets time pass."""
         return TurnThread(self._clock, target=work, name=name, daemon=True)
 
     def lock(self) -> TurnLock:
-        """Return a lock for such threads."""
         return TurnLock(self._clock)
 
     def event_loop(self) -> ClockLoop:
-        """Return an event loop that has the time of the test."""
         return ClockLoop(self._clock)
 
     def open_store(self, _url: str) -> FaultyRegister:
-        """Return a client of the test's store."""
         return self._store.link()
 
 
 class Rehearsal:
-    """The clock, the store and the workers of one test.
+    """The fake clock, store and workers of one test.
 
-    Within the `with` block, all workers of this process use `clock` and `store`, and none announces itself. At the end
-    they are stopped. Threads that are older than the block still get the real clock and the real stores.
+        with Rehearsal() as test:
+            first, second = test.two_workers(Report)
+            test.clock.advance(60)
+
+    Inside the block, all workers in this process use `clock` and `store`, and mDNS is off. They are stopped on exit.
+    Threads that were started before the block keep the real clock and stores.
     """
 
     def __init__(self) -> None:
         self.clock = WorkerClock()
         self.store = WorkerStore(self.clock)
         self.two_workers = TwoWorkers()
-        self._real = contextlib.ExitStack()
-        self._old: set[threading.Thread] = set()
+        self._patches = contextlib.ExitStack()
+        self._existing_threads: set[threading.Thread] = set()
 
     def __enter__(self) -> Rehearsal:
-        self._old = {*threading.enumerate()} - {threading.current_thread()}
-        self._real.callback(random.setstate, random.getstate())
+        self._existing_threads = {*threading.enumerate()} - {threading.current_thread()}
+        self._patches.callback(random.setstate, random.getstate())
         random.seed(0)
-        self._real.enter_context(override_machine(RehearsalMachine(self.clock, self.store), applies=self._applies))
-        self._real.enter_context(
+        self._patches.enter_context(override_machine(RehearsalMachine(self.clock, self.store), applies=self._applies))
+        self._patches.enter_context(
             patch.object(SharedRun, "network", staticmethod(functools.partial(InProcessNetwork, {}, self.clock)))
         )
-        for kind in (GroupWorker, ShardWorker, Scheduler):
-            self._real.enter_context(patch.object(kind, "_start_run", self._controlled(kind._start_run)))
+        for worker_class in (GroupWorker, ShardWorker, Scheduler):
+            self._patches.enter_context(patch.object(worker_class, "_start_run", self._controlled(worker_class._start_run)))
         return self
 
     def __exit__(self, *_: object) -> None:
-        with self._real:
+        with self._patches:
             self.store.heal()
             self.clock.resume()
-            begun = [run for run in runs.started_runs() if getattr(run.thread, "clock", None) is self.clock]
-            runs.stop_runs(begun, "the test is over")
+            started = [run for run in runs.started_runs() if getattr(run.thread, "clock", None) is self.clock]
+            runs.stop_runs(started, "the test is over")
             self.clock.close()
 
     def _applies(self) -> bool:
-        return threading.current_thread() not in self._old
+        return threading.current_thread() not in self._existing_threads
 
-    def _controlled(self, begin: Callable[..., Any]) -> Callable[..., Any]:
-        """Return a replacement for the `_start_run` of a class of workers."""
+    def _controlled(self, start_run: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap a worker class's `_start_run`."""
 
         def controlled(worker: Any, *args: Any, **options: Any) -> Any:
-            return self._begin(begin, worker, *args, **options) if self._applies() else begin(worker, *args, **options)
+            return self._start_controlled(start_run, worker, *args, **options) if self._applies() else start_run(worker, *args, **options)
 
         return controlled
 
-    def _begin(
-        self, real: Callable[..., Any], worker: Any, work: Any, finished: Callable[[], None], foreground: bool = False
+    def _start_controlled(
+        self, start_run: Callable[..., Any], worker: Any, work: Any, finished: Callable[[], None], foreground: bool = False
     ) -> Any:
-        """Begin a worker's run if this test controls all that it needs.
+        """Start a worker's run under the control of this test.
 
         Raises:
-            BadStoreURL: the worker has a real store, for example because it was made before the test.
-            RuntimeError: it would wait for a signal.
+            BadStoreURL: the worker has a real store, for example because it was created before the test.
+            RuntimeError: the run would block until a signal arrives.
         """
         if foreground:
-            raise RuntimeError(f"{worker!r} would wait for a signal, which a test does not send: call start()")
+            raise RuntimeError(f"{worker!r} would block until a signal arrives. In a test, call start()")
         register = getattr(worker, "_register", getattr(worker, "_store", None))
         if register and not isinstance(register, str) and getattr(register, "store", None) is not self.store:
-            raise BadStoreURL(f"{worker!r} has a real store: make it within the test, without a Register of your own")
+            raise BadStoreURL(f"{worker!r} has a real store. Create it inside the test, without a custom Register")
         self.clock.starting, worker.announce = worker, False
         try:
-            return real(worker, work, finished)
+            return start_run(worker, work, finished)
         finally:
             self.clock.starting = None
