@@ -19,7 +19,9 @@ try:
     from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histogram, generate_latest
     from prometheus_client.exposition import CONTENT_TYPE_LATEST
 except ModuleNotFoundError as exc:
-    raise ModuleNotFoundError("Metrics need an extra library. Run: pip install prometheus-client", name=exc.name) from exc
+    raise ModuleNotFoundError(
+        "Metrics need an extra library. Run: pip install prometheus-client", name=exc.name
+    ) from exc
 
 from election import Event
 from election.clock import SystemClock
@@ -59,7 +61,9 @@ class MetricFamilies:
         self.failures = add(Counter, "renewals_failed", "Lease renewals that got no response from the store")
         self.latency = add(Histogram, "renewal_seconds", "Lease renewal latency", buckets=LATENCY_BUCKETS_SECONDS)
         self.slots = add(Counter, "slots", "Iterations, by result", "result")
-        self.duration = add(Histogram, "slot_seconds", "Iteration duration, by result", "result", buckets=DURATION_BUCKETS_SECONDS)
+        self.duration = add(
+            Histogram, "slot_seconds", "Iteration duration, by result", "result", buckets=DURATION_BUCKETS_SECONDS
+        )
         self.running = add(Gauge, "slot_running_seconds", "Elapsed time of the current iteration")
         self.overdue = add(Gauge, "slot_overdue", "1 while an iteration is still running and the next one is due")
         self.buckets = add(Counter, "buckets", "Buckets processed by this process, by result", "result")
@@ -175,7 +179,11 @@ class JobMetrics:
         names = ["task", "result"]
         self._jobs = Counter("politics_jobs", "Finished jobs, by result", names, registry=self.registry)
         self._duration = Histogram(
-            "politics_job_seconds", "Job duration, by result", names, registry=self.registry, buckets=DURATION_BUCKETS_SECONDS
+            "politics_job_seconds",
+            "Job duration, by result",
+            names,
+            registry=self.registry,
+            buckets=DURATION_BUCKETS_SECONDS,
         )
 
     def see(self, task: str, done: bool, seconds: float) -> None:
@@ -222,7 +230,10 @@ class MetricsServer(socketserver.ThreadingMixIn, HTTPServer):
 
     def _evict_oldest(self, keep: int) -> None:
         with self._lock:
-            old, self._connections = self._connections[: len(self._connections) - keep], self._connections[-keep:] if keep else []
+            old, self._connections = (
+                self._connections[: len(self._connections) - keep],
+                self._connections[-keep:] if keep else [],
+            )
         for request in old:
             with contextlib.suppress(OSError):
                 request.shutdown(socket.SHUT_RDWR)  # the connection's thread then closes it

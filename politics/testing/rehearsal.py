@@ -141,7 +141,9 @@ class Rehearsal:
             patch.object(SharedRun, "network", staticmethod(functools.partial(InProcessNetwork, {}, self.clock)))
         )
         for worker_class in (GroupWorker, ShardWorker, Scheduler):
-            self._patches.enter_context(patch.object(worker_class, "_start_run", self._controlled(worker_class._start_run)))
+            self._patches.enter_context(
+                patch.object(worker_class, "_start_run", self._controlled(worker_class._start_run))
+            )
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -159,12 +161,21 @@ class Rehearsal:
         """Wrap a worker class's `_start_run`."""
 
         def controlled(worker: Any, *args: Any, **options: Any) -> Any:
-            return self._start_controlled(start_run, worker, *args, **options) if self._applies() else start_run(worker, *args, **options)
+            return (
+                self._start_controlled(start_run, worker, *args, **options)
+                if self._applies()
+                else start_run(worker, *args, **options)
+            )
 
         return controlled
 
     def _start_controlled(
-        self, start_run: Callable[..., Any], worker: Any, work: Any, finished: Callable[[], None], foreground: bool = False
+        self,
+        start_run: Callable[..., Any],
+        worker: Any,
+        work: Any,
+        finished: Callable[[], None],
+        foreground: bool = False,
     ) -> Any:
         """Start a worker's run under the control of this test.
 

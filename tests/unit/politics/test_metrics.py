@@ -132,7 +132,10 @@ def test_health_checks_accept_any_method_version_and_query(method: str, version:
     alive = [True]
     with serve([leader, standby], "127.0.0.1", 0, lambda: alive[0]) as port:
         assert (
-            request("/leader?from=a-balancer")[0] == request("/leader/why%3F%20me?x")[0] == request("/leader/why?%20me")[0] == 200
+            request("/leader?from=a-balancer")[0]
+            == request("/leader/why%3F%20me?x")[0]
+            == request("/leader/why?%20me")[0]
+            == 200
         )
         assert request("/leader/mailer?x=1") == (503, b"" if method == "HEAD" else b"standing by\n")
         assert [request(path)[0] for path in ("/", "/?x", "/healthz?x", "/metrics?x", "/nonsense")] == [200] * 4 + [404]

@@ -1,4 +1,4 @@
-"""What a test of a user's worker can rely on: nothing runs by itself, nothing is real, and what goes wrong is said."""
+"""`politics.testing` and its pytest fixtures."""
 
 import asyncio
 import subprocess
@@ -25,7 +25,7 @@ from tests.unit.project.test_documentation import blocks
 
 
 class Counter(TokenWorker):
-    """Counts the seconds of its work."""
+    """Counts the seconds for which it leads."""
 
     group, iteration_length, servers = "counter", 3600, ("192.0.2.1:11211",)
 
@@ -35,7 +35,6 @@ class Counter(TokenWorker):
         self.takeovers: list[bool] = []
 
     def perform(self, term: Term) -> None:
-        """Count, as long as we lead."""
         self.takeovers.append(term.takeover)
         while not term.lost.wait(1):
             self.seconds += 1
@@ -43,22 +42,18 @@ class Counter(TokenWorker):
 
 
 class AsyncCounter(Counter):
-    """The same, awaited."""
-
     async def perform(self, term: Term) -> None:  # type: ignore[override]
-        """Count until cancelled."""
         self.takeovers.append(term.takeover)
         while True:
             await asyncio.sleep(1)
             self.seconds += await asyncio.to_thread(lambda: 1)
 
 
-@pytest.mark.parametrize("kind", [Counter, AsyncCounter])
-def test_one_that_is_cut_off_stops_and_the_other_goes_on(
-    two_workers: TwoWorkers, fake_store: WorkerStore, fake_clock: WorkerClock, kind: type[Counter]
+@pytest.mark.parametrize("worker_class", [Counter, AsyncCounter])
+def test_partitioned_leader_stops_and_standby_takes_over(
+    two_workers: TwoWorkers, fake_store: WorkerStore, fake_clock: WorkerClock, worker_class: type[Counter]
 ) -> None:
-    """The first works until its lease ends, and the second begins the same slot as a takeover."""
-    first, second = two_workers(kind)
+    first, second = two_workers(worker_class)
     assert (first.seconds, first.takeovers) == (0, [])
     fake_clock.advance(5.5)
     assert (first.seconds, second.seconds) == (5, 0)
@@ -70,8 +65,7 @@ def test_one_that_is_cut_off_stops_and_the_other_goes_on(
     assert (first.takeovers, second.takeovers) == ([False], [True])
 
 
-def test_the_same_test_has_the_same_outcome() -> None:
-    """Also where random pauses decide who comes first."""
+def test_outcome_is_deterministic_despite_jitter() -> None:
 
     def rehearse() -> list[tuple[float, EventKind, str | None]]:
         seen: list[tuple[float, EventKind, str | None]] = []
@@ -89,11 +83,12 @@ def test_the_same_test_has_the_same_outcome() -> None:
         first = rehearse()
         return len(first) > 30 and rehearse() == first
 
-    assert in_fork(is_repeated)  # where no thread of an earlier test draws from `random`, too
+    assert in_fork(is_repeated)  # no thread left by an earlier test can draw from `random` there
 
 
-def test_a_paused_worker_does_nothing_until_it_is_resumed(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
-    """Others take over from it, and it learns that when it wakes up."""
+def test_paused_leader_is_replaced_and_does_no_work_after_resuming(
+    two_workers: TwoWorkers, fake_clock: WorkerClock
+) -> None:
     first, second = two_workers(Counter)
     fake_clock.advance(5.5)
     fake_clock.pause(first)
@@ -105,7 +100,7 @@ def test_a_paused_worker_does_nothing_until_it_is_resumed(two_workers: TwoWorker
 
 
 class Dump(TokenWorker):
-    """Fails each minute, as if a child process had ended."""
+    """Fails every minute."""
 
     group, schedule = "dump", "* * * * *"
 
@@ -114,15 +109,12 @@ class Dump(TokenWorker):
         self.takeovers: list[bool] = []
 
     def perform(self, term: Term) -> None:
-        """Fail."""
         self.takeovers.append(term.takeover)
         raise ValueError("no dump")
 
 
-def test_work_that_fails_just_before_its_worker_is_to_stop_is_run_again(
-    two_workers: TwoWorkers, fake_clock: WorkerClock
-) -> None:
-    """The signal that stops the worker has ended a child process of the work first."""
+def test_job_that_fails_just_before_shutdown_runs_again(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
+    """The shutdown signal may have killed the job's child process first."""
     pair = two_workers(Dump)
     fake_clock.advance_to(datetime(2030, 1, 1, 0, 1, 0, 10_000, UTC))
     first, second = sorted(pair, key=lambda worker: not worker.takeovers)
@@ -131,8 +123,7 @@ def test_work_that_fails_just_before_its_worker_is_to_stop_is_run_again(
     assert (first.takeovers, second.takeovers) == ([False], [True])
 
 
-def test_two_copies_of_a_scheduler_share_its_ticks(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
-    """Each tick is run once, at its time, although the scheduler names a real store."""
+def test_copies_of_a_scheduler_run_each_tick_once(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
     jobs, ticks = Scheduler("shop", servers=["192.0.2.1:11211"]), list[tuple[datetime | None, datetime]]()
 
     @jobs.cron("0 3 * * *", timezone="Europe/Berlin")
@@ -143,36 +134,29 @@ def test_two_copies_of_a_scheduler_share_its_ticks(two_workers: TwoWorkers, fake
     fake_clock.advance_to(three.replace(hour=2, minute=59))
     two_workers(jobs)
     fake_clock.advance(120)
-    ((tick, begun),) = ticks
+    ((tick, started_at),) = ticks
     assert tick == three
-    assert 0 <= (begun - three).total_seconds() < 2
+    assert 0 <= (started_at - three).total_seconds() < 2
 
 
 class Sharder(ShardWorker):
-    """Owns shards."""
-
     group, shards = "sharder", 4
 
     def perform(self, shard: int, term: Term) -> None:
-        """Wait until the shard goes elsewhere."""
         term.lost.wait()
 
 
 class AsyncSharder(Sharder):
-    """The same, awaited."""
-
     async def perform(self, shard: int, term: Term) -> None:  # type: ignore[override]
-        """Wait until cancelled."""
         while True:
             await asyncio.sleep(1)
 
 
-@pytest.mark.parametrize("kind", [Sharder, AsyncSharder])
-def test_shards_move_from_one_that_is_cut_off(
-    two_workers: TwoWorkers, fake_store: WorkerStore, fake_clock: WorkerClock, kind: type[Sharder]
+@pytest.mark.parametrize("worker_class", [Sharder, AsyncSharder])
+def test_shards_move_away_from_a_partitioned_worker(
+    two_workers: TwoWorkers, fake_store: WorkerStore, fake_clock: WorkerClock, worker_class: type[Sharder]
 ) -> None:
-    """Two workers share them, and then one has all."""
-    first, second = two_workers(kind)
+    first, second = two_workers(worker_class)
     fake_clock.advance(20)
     assert (len(first.owned), len(second.owned)) == (2, 2)
     fake_store.cut(first)
@@ -181,7 +165,7 @@ def test_shards_move_from_one_that_is_cut_off(
 
 
 class Sharing(StaticQueueWorker):
-    """Takes a second for each bucket."""
+    """Takes one second per bucket."""
 
     group, buckets, iteration_length = "sharing", 20, 3600
 
@@ -190,17 +174,15 @@ class Sharing(StaticQueueWorker):
         self.done: list[int] = []
 
     def perform(self, bucket: int, term: Term) -> None:
-        """Do one."""
         term.lost.wait(1)
         term.check()
         self.done.append(bucket)
 
 
 @pytest.mark.parametrize("victim", [0, 1])
-def test_buckets_of_a_paused_worker_go_to_the_other(
+def test_buckets_of_a_paused_worker_are_reassigned(
     two_workers: TwoWorkers, fake_clock: WorkerClock, victim: int
 ) -> None:
-    """Also if the paused worker leads."""
     pair = two_workers(Sharing)
     fake_clock.advance(5)
     assert all(worker.done for worker in pair)
@@ -209,17 +191,15 @@ def test_buckets_of_a_paused_worker_go_to_the_other(
     assert sorted(pair[0].done + pair[1].done) == list(range(20))
 
 
-def test_locks_are_fake_too(fake_clock: WorkerClock) -> None:
-    """And waiting for one takes no real time."""
+def test_locks_use_the_fake_store_and_clock(fake_clock: WorkerClock) -> None:
     with Lock("nightly", store="memcached://192.0.2.1:11211") as term:
         assert term.valid
         assert SystemClock().now() == fake_clock.now()
 
 
-def test_work_that_sleeps_takes_no_real_time(
+def test_advance_can_replace_time_sleep(
     two_workers: TwoWorkers, fake_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`advance` can take the place of `time.sleep`."""
     monkeypatch.setattr(time, "sleep", fake_clock.advance)
     woken: list[datetime] = []
 
@@ -235,38 +215,35 @@ def test_work_that_sleeps_takes_no_real_time(
     assert [date.minute for date in woken] == [1]
 
 
-def test_a_worker_with_a_real_store_is_refused() -> None:
-    """One that was made before the test is not connected to what it names."""
+def test_worker_with_a_real_store_is_rejected() -> None:
     early = Counter()
-    with Rehearsal(), pytest.raises(BadStoreURL, match="has a real store: make it within the test"):
+    with Rehearsal(), pytest.raises(BadStoreURL, match="real store"):
         early.start()
 
 
-def test_workers_get_their_arguments(two_workers: TwoWorkers) -> None:
-    """By position and by name, as if the test called the class."""
+def test_two_workers_forwards_constructor_arguments(two_workers: TwoWorkers) -> None:
 
     class Reader(Counter):
         def __init__(self, source: str, **options: Any) -> None:
             super().__init__(**options)
             self.source = source
 
-    assert [(each.source, each.group) for each in two_workers(Reader, "inbox", group="mail")] == [("inbox", "mail")] * 2
+    assert [(worker.source, worker.group) for worker in two_workers(Reader, "inbox", group="mail")] == [
+        ("inbox", "mail")
+    ] * 2
 
 
-def test_one_worker_is_not_two(two_workers: TwoWorkers) -> None:
-    """The message says to pass the class."""
-    with pytest.raises(TypeError, match="pass it Counter, and not one of these"):
+def test_two_workers_rejects_an_instance(two_workers: TwoWorkers) -> None:
+    with pytest.raises(TypeError, match="class Counter"):
         two_workers(Counter())  # type: ignore[call-overload]
 
 
-def test_a_worker_that_would_wait_for_something_real_is_refused(fake_clock: WorkerClock) -> None:
-    """For a signal."""
+def test_process_is_rejected_because_it_would_block(fake_clock: WorkerClock) -> None:
     with pytest.raises(RuntimeError, match=r"call start\(\)"):
         Counter().process()
 
 
-def test_a_worker_that_hangs_is_shown(fake_clock: WorkerClock) -> None:
-    """The test fails after a while, with the line at which the worker stands."""
+def test_stuck_worker_fails_the_test_with_its_stack(fake_clock: WorkerClock) -> None:
     hangs, end = threading.Event(), threading.Event()
 
     def work(_term: Term) -> None:
@@ -276,52 +253,48 @@ def test_a_worker_that_hangs_is_shown(fake_clock: WorkerClock) -> None:
     worker = Counter()
     worker.start(work)
     thread: Any = worker._run and worker._run.thread
-    patient, thread._back = thread._back, SimpleNamespace(acquire=lambda timeout: not hangs.wait(DEADLINE))
+    original, thread._yielded = thread._yielded, SimpleNamespace(acquire=lambda timeout: not hangs.wait(DEADLINE))
     with pytest.raises(TimeoutError, match=r"(?s)politics-counter has run for 30 s .* in work\n"):
         fake_clock.advance(1)
-    thread._back = patient
+    thread._yielded = original
     end.set()
 
 
-def test_time_does_not_go_back(fake_clock: WorkerClock) -> None:
-    """Nor is there any where nobody is left to end a wait."""
+def test_clock_rejects_past_dates_and_endless_waits(fake_clock: WorkerClock) -> None:
     fake_clock.advance(60)
     assert fake_clock.date == datetime(2030, 1, 1, 0, 1, tzinfo=UTC)
-    with pytest.raises(ValueError, match=r"it is 2030-01-01 00:01:00.*already"):
+    with pytest.raises(ValueError, match=r"already at 2030-01-01 00:01:00"):
         fake_clock.advance_to(datetime(2029, 12, 31, tzinfo=UTC))
-    with pytest.raises(RuntimeError, match="this would wait for ever"):
+    with pytest.raises(RuntimeError, match="Deadlock"):
         fake_clock.wait(threading.Event(), float("inf"))
 
 
-def test_older_threads_keep_what_is_real() -> None:
-    """A worker of the program that runs the tests does not notice them."""
-    asked, answer = threading.Event(), list[float]()
+def test_existing_threads_keep_the_real_clock() -> None:
+    entered, readings = threading.Event(), list[float]()
 
-    def look() -> None:
-        asked.wait(DEADLINE)
-        answer.append(SystemClock().now())
+    def read_clock() -> None:
+        entered.wait(DEADLINE)
+        readings.append(SystemClock().now())
 
-    thread = threading.Thread(target=look)
+    thread = threading.Thread(target=read_clock)
     thread.start()
     before = SystemClock().now()
     with Rehearsal():
-        asked.set()
+        entered.set()
         thread.join()
-    assert before <= answer[0] <= SystemClock().now()
+    assert before <= readings[0] <= SystemClock().now()
 
 
-def test_the_tests_on_the_page_pass(tmp_path: Path) -> None:
-    """Those of docs/testing.md, in a pytest that knows nothing but what is installed."""
+def test_documented_examples_pass_in_a_fresh_pytest(tmp_path: Path) -> None:
     for number, block in enumerate(blocks(ROOT / "docs/testing.md")):
         (tmp_path / f"test_{number}.py").write_text(block)
-    # In the folder that all pytests share, one that ends may stumble over what another one removes.
+    # A separate base directory, because concurrent pytest runs race to clean up the shared one.
     command = [sys.executable, "-m", "pytest", "-W", "error", "--basetemp", tmp_path / "temp", tmp_path]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
     assert "4 passed" in done.stdout, done.stdout + done.stderr
 
 
-def test_the_plugin_can_be_switched_off(request: pytest.FixtureRequest) -> None:
-    """By the name that the page says."""
+def test_plugin_has_the_documented_name(request: pytest.FixtureRequest) -> None:
     plugin = request.config.pluginmanager.get_plugin("politics")
     assert getattr(plugin, "__name__", None) == "politics.pytest_plugin"
     assert "`pytest -p no:politics`" in (ROOT / "docs/testing.md").read_text()
