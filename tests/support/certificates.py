@@ -1,4 +1,4 @@
-"""A certificate authority for one test, and a server's certificate, made with openssl."""
+"""A throwaway CA and server certificate, generated with openssl."""
 
 import subprocess
 from pathlib import Path
@@ -7,9 +7,9 @@ from tests.support.waiting import DEADLINE
 
 
 def make_certificates(folder: Path, host: str = "IP:127.0.0.1") -> None:
-    """Write `ca.pem`, and `server.pem` with `server.key`, which is valid for `host` alone.
+    """Write `ca.pem`, and a `server.pem` and `server.key` that are valid only for `host`.
 
-    They have what most have that people make: less than a standard wants, and Python since 3.13.
+    Like most hand-made certificates, they lack extensions that strict verification (Python 3.13's default) requires.
     """
 
     def openssl(*arguments: str) -> None:
@@ -22,4 +22,4 @@ def make_certificates(folder: Path, host: str = "IP:127.0.0.1") -> None:
     signed_by = ("-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial", "-extfile", "names", "-days", "2")
     openssl("x509", "-req", "-in", "server.csr", *signed_by, "-out", "server.pem")
     folder.chmod(0o755)
-    (folder / "server.key").chmod(0o644)  # the servers give up being root
+    (folder / "server.key").chmod(0o644)  # servers drop root privileges

@@ -1,8 +1,8 @@
-"""A clock that goes only when it is told."""
+"""A manually advanced clock."""
 
 
 class HandClock:
-    """`now` for a space under test."""
+    """A `now` function for tuple spaces under test."""
 
     def __init__(self) -> None:
         self.seconds = 1000.0

@@ -1,4 +1,4 @@
-"""Run `politics` in this process: for tests that are not about processes, signals or terminals."""
+"""Run the CLI in-process, for tests that do not involve processes, signals or terminals."""
 
 import contextlib
 import io
@@ -12,7 +12,7 @@ from politics.cli import main
 
 
 class Result(NamedTuple):
-    """How a command ended, and what it printed."""
+    """A command's exit status and output."""
 
     status: int
     out: str
@@ -20,12 +20,12 @@ class Result(NamedTuple):
 
     @property
     def said(self) -> str:
-        """All that it printed, as one line without the frames around messages."""
+        """stdout and stderr as one line, without box-drawing characters."""
         return " ".join(re.sub("[│╭╮╰╯─]", " ", self.out + self.err).split())
 
 
 def politics(*words: object, cwd: Path | None = None, **environment: str) -> Result:
-    """Run a command with these words, in this folder and with these variables; all is as before when it ends."""
+    """Run `politics WORDS...` in `cwd` with extra environment variables, then restore the process's state."""
     argv, path, variables, folder = sys.argv, sys.path.copy(), os.environ.copy(), Path.cwd()
     out, err = io.StringIO(), io.StringIO()
     sys.argv = ["politics", *map(str, words)]
@@ -46,8 +46,8 @@ def _status() -> int:
     try:
         main()
     except SystemExit as exc:
-        if isinstance(exc.code, str):  # as Python does at the end of a process
+        if isinstance(exc.code, str):  # like the interpreter
             print(exc.code, file=sys.stderr)
             return 1
         return exc.code or 0
-    raise AssertionError("the command line ends with an exit status")
+    raise AssertionError("main() returned instead of raising SystemExit")

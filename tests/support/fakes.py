@@ -1,4 +1,4 @@
-"""A candidate on a fake clock and a fake store, renewed by nobody but the test."""
+"""Candidates on a fake clock and a fake store. Leases are renewed only when the test advances time."""
 
 from election import Candidate, LeasePolicy, LeaseTerm
 from election.clock import Clock
@@ -9,7 +9,7 @@ NAME = "lease"
 
 
 class World:
-    """One clock, one store, one policy, and as many candidates as are asked for."""
+    """A clock, a store and a policy, shared by any number of candidates."""
 
     def __init__(self, ttl: float = 10.0, age: float = 1e9) -> None:
         self.clock = FakeClock()
@@ -18,7 +18,7 @@ class World:
         self.policy = LeasePolicy(ttl)
 
     def candidate(self, name: str = NAME, link: FaultyRegister | None = None, clock: Clock | None = None) -> Candidate:
-        """One more, with a link of its own unless one is given."""
+        """Return a new candidate. It gets a separate link to the store unless `link` is given."""
         return Candidate(
             link or self.store.link(),
             name,
@@ -28,13 +28,13 @@ class World:
         )
 
     def leader(self, name: str = NAME, link: FaultyRegister | None = None) -> LeaseTerm:
-        """The term of a new candidate, which must be elected at once."""
+        """Return the term of a new candidate, which must win its first attempt."""
         term = self.candidate(name, link).attempt()
         assert term is not None
         return term
 
     def live(self, seconds: float) -> None:
-        """Let time pass, with renewals when they are due."""
+        """Advance the clock, renewing leases as they become due."""
         end = self.clock.now() + seconds
         while self.clock.now() < end:
             self.clock.advance(min(0.1, end - self.clock.now()))

@@ -1,4 +1,4 @@
-"""Real processes that race for a lease, and the diary in which all of them write what they claim and do."""
+"""Run real worker processes that compete for a lease, and verify the event log (the "diary") that they share."""
 
 import contextlib
 import itertools
@@ -22,18 +22,18 @@ from tests.support.programs.token_worker import Diarist, Diary, now
 from tests.support.waiting import DEADLINE, SOON, until
 
 SLACK = SOON
-"""Seconds that a busy machine may take to run processes that could run."""
+"""Seconds of scheduling delay to allow for on a busy host."""
 
 Event = dict[str, Any]
 
 
 def threads() -> set[threading.Thread]:
-    """All threads but those that renew the leases of a store: they end by themselves when there are none."""
+    """Return all threads except lease renewers, which exit by themselves once they have no leases."""
     return {thread for thread in threading.enumerate() if thread.name != "election-renewer"}
 
 
 class Process:
-    """A worker in a process of its own, which runs `program`; `within` goes before the command."""
+    """A worker process that runs the module `program`. `within` is a command prefix, such as `env X=1`."""
 
     def __init__(
         self, program: str, name: str, diary: Path, options: dict[str, Any], within: Sequence[str] = ()
@@ -44,7 +44,7 @@ class Process:
         self.pid = self.popen.pid
 
     def send(self, number: signal.Signals) -> float:
-        """Send it a signal, and say when."""
+        """Send a signal, and return the time just before it was sent."""
         at = now()
         if number == signal.SIGSTOP:
             suspend(self.popen)
@@ -53,18 +53,18 @@ class Process:
         return at
 
     def wait(self) -> int:
-        """Its exit status."""
+        """Wait for the process to exit, and return its status."""
         return self.popen.wait(DEADLINE)
 
     def end(self) -> None:
-        """End it and its children, whatever state they are in."""
+        """Kill the process and its children."""
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.pid, signal.SIGKILL)
         self.popen.wait()
 
 
 class Stage:
-    """The workers of one test and their diary."""
+    """The workers of one test, and their shared event log. `options` are passed to every worker."""
 
     def __init__(self, folder: Path, *, program: str = "tests.support.programs.token_worker", **options: Any) -> None:
         self.program = program
@@ -79,7 +79,7 @@ class Stage:
         self._names = (f"worker{number}" for number in itertools.count(1))
 
     def start(self, count: int = 1, within: Sequence[str] = (), **options: Any) -> list[Process]:
-        """Start processes, and wait until each has begun to race."""
+        """Start `count` processes, and wait until each is campaigning."""
         given = self.options | options
         begun = [Process(self.program, next(self._names), self.path, given, within) for _ in range(count)]
         self.processes |= {process.name: process for process in begun}
@@ -88,7 +88,7 @@ class Stage:
         return begun
 
     def thread(self, start: bool = True, kind: Callable[..., Any] = Diarist, **options: Any) -> Any:
-        """A worker in a thread of the test."""
+        """Return a worker that runs in a thread of the test process."""
         worker = kind(self.diary, next(self._names), **self.options | options)
         self.threads.append(worker)
         if start:
@@ -96,14 +96,14 @@ class Stage:
         return worker
 
     def events(self, event: str = "", **fields: Any) -> list[Event]:
-        """What the diary says so far, of these events with these fields."""
+        """Return the logged events that match this name and these fields."""
         *lines, self._rest = (self._rest + self._lines.read()).split(b"\n")
         self._events += map(json.loads, lines)
         wanted = fields | {"event": event} if event else fields
         return [entry for entry in self._events if wanted.items() <= entry.items()]
 
     def wait(self, event: str, seconds: float = DEADLINE, after: float = 0.0, **fields: Any) -> Event:
-        """The first such event after that time."""
+        """Wait for the first matching event later than `after`, and return it."""
         found = until(
             lambda: [entry for entry in self.events(event, **fields) if entry["t"] > after],
             f"{event!r} with {fields} in the diary",
@@ -112,7 +112,7 @@ class Stage:
         return found[0]
 
     def log(self, who: str, text: str, after: float = 0.0) -> Event:
-        """The first line that `who` logs which contains `text`."""
+        """Wait for the first log line of `who` that contains `text`, and return it."""
 
         def found() -> list[Event]:
             return [e for e in self.events("log", who=who) if text in e["text"] and e["t"] > after]
@@ -120,12 +120,12 @@ class Stage:
         return until(found, f"the log line {text!r} of {who}")[0]
 
     def elected(self, after: float = 0.0, **fields: Any) -> tuple[Process, Event]:
-        """Who was elected first after that time."""
+        """Wait for the first election later than `after`. Return the winner and the event."""
         event = self.wait("elected", after=after, **fields)
         return self.processes[event["who"]], event
 
     def record(self) -> Record:
-        """What is in the store now."""
+        """Return the group's current lease record."""
         store = self.options["store"]
         if "memcached:" in store and "timeout=" not in store:
             store += f"?timeout={SOON:g}"
@@ -135,7 +135,7 @@ class Stage:
         return record
 
     def verify(self) -> dict[str, list[Claim]]:
-        """The terms of each group, after a check that none overlaps another and that fences grow."""
+        """Assert that no terms overlap and that fencing tokens increase. Return the terms of each group."""
         claims = [event for event in self.events() if "until" in event]
         terms: dict[str, list[Claim]] = {}
         for group in {claim["group"] for claim in claims}:
@@ -146,20 +146,20 @@ class Stage:
         return terms
 
     def _term(self, claims: list[Event]) -> Claim:
-        """From the first of these claims to the last moment that one of them reaches to."""
+        """Merge the claims of one fencing token into a single interval."""
         who, fence, last = claims[0]["who"], claims[0]["fence"], max(claim["until"] for claim in claims)
         assert {claim["who"] for claim in claims} == {who}, f"one fence, several leaders: {claims}"
         ends = [e for e in self.events(who=who, fence=fence) if e["event"] in ("over", "lost")]
-        # One that ended before what it had claimed has resigned: then its last line is all that is known.
+        # A term that ended before its claimed expiry was resigned, so it is proven only up to its last claim.
         if any(end["t"] < last for end in ends + self.events("exit", who=who)):
             last = max(claim["t"] for claim in claims)
         return Claim(min(claim["t"] for claim in claims), last, fence, who)
 
     def end(self) -> None:
-        """End every worker, dead or alive."""
-        # All are asked before one hands over, and have written that down before anybody reads it.
+        """Stop all worker threads and kill all worker processes."""
+        # Ask all threads to stop together, so that none takes over from another.
         run.stop_runs([worker._run for worker in self.threads if worker._run], "the test is over", grace=SLACK)
-        # At once, since whoever goes on takes over from the first that end, and nobody writes down when these did.
+        # Freeze all processes first. Otherwise a survivor would take over from one whose exit time was never logged.
         for process in self.processes.values():
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGSTOP)
@@ -167,5 +167,5 @@ class Stage:
             process.end()
 
     def close(self) -> None:
-        """Let go of the diary."""
+        """Close the event log."""
         self._lines.close()

@@ -1,8 +1,7 @@
-"""Programs on another system, imitated: our packages see a Python without what that system lacks.
+"""Simulate another OS by hiding the standard library names that it lacks from our packages.
 
-This is no test on that system. Only names are missing, of modules and not of their classes. What is there does what it
-does here: files, their names and their locks, processes, signals, sockets and the clock. The standard library and the
-libraries of others see this system as it is.
+This is not a test on that OS. Only modules and module-level names are hidden. Files, locks, processes, signals, sockets
+and clocks behave as they do on this host, and the standard library and third-party code see the real platform.
 """
 
 import ast
@@ -17,23 +16,23 @@ from types import SimpleNamespace
 
 from tests.support.processes import run
 
-IMITATED = Path(__file__).parent / "platform_site"
-HAS = {
+SITE_DIRECTORY = Path(__file__).parent / "platform_site"
+OVERRIDES = {
     "win32": {
         "os.name": "nt",
         "signal.SIGBREAK": 21,
-        "signal.CTRL_BREAK_EVENT": 21,  # which other processes get as SIGBREAK
+        "signal.CTRL_BREAK_EVENT": 21,  # delivered as SIGBREAK
         "subprocess.CREATE_NEW_PROCESS_GROUP": 0,
     }
 }
-"""What is there and not here, or has another value, as far as our packages ask for it."""
+"""Values that our packages use and that differ on, or exist only on, the other platform."""
 
 
 @cache
 def lacks(platform: str) -> Sequence[str]:
-    """Return all modules of the standard library that `platform` lacks, and the names that other modules lack there.
+    """Return the standard library modules and module-level names that `platform` lacks.
 
-    This is what the type checker mypy knows. Its list is held against the real Python of each system: see
+    The source is mypy's copy of typeshed, which is tested against the real interpreter on each platform: see
     https://github.com/python/typeshed/blob/main/CONTRIBUTING.md
     """
     found = list[str]()
@@ -54,7 +53,7 @@ def lacks(platform: str) -> Sequence[str]:
 
 
 def _names(body: Iterable[ast.stmt], platform: str) -> set[str]:
-    """Return what a stub defines on a platform for the Python that runs."""
+    """Return the names that a stub defines on `platform` for the running Python version."""
     found = set[str]()
     for node in body:
         match node:
@@ -67,32 +66,18 @@ def _names(body: Iterable[ast.stmt], platform: str) -> set[str]:
             case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name)):
                 found.add(name)
             case ast.ImportFrom():
-                found |= {each.name for each in node.names if each.asname == each.name}
+                found |= {alias.name for alias in node.names if alias.asname == alias.name}
     return found
 
 
 def elsewhere(platform: str) -> dict[str, str]:
-    """Return environment variables. A Python that gets them, and all that it starts, runs as on another system.
-
-    Args:
-        platform: What `sys.platform` says there.
-    """
-    has = {"sys.platform": platform, **HAS.get(platform, {})}
-    path = os.pathsep.join(filter(None, (str(IMITATED), os.environ.get("PYTHONPATH"))))
+    """Return environment variables that make Python and its children simulate `platform`, a `sys.platform` value."""
+    has = {"sys.platform": platform, **OVERRIDES.get(platform, {})}
+    path = os.pathsep.join(filter(None, (str(SITE_DIRECTORY), os.environ.get("PYTHONPATH"))))
     return {"IMITATED_SYSTEM": json.dumps([lacks(platform), has]), "PYTHONPATH": path}
 
 
 def run_elsewhere(platform: str, program: str, cwd: Path, env: Mapping[str, str] | None = None) -> str:
-    """Run the source of a program as on another system, and return what it printed.
-
-    Args:
-        platform: As for `elsewhere`.
-        program: The program.
-        cwd: The folder in which it runs.
-        env: Environment variables, beside those of the tests.
-
-    Raises:
-        AssertionError: it has failed; the message has all that it said.
-    """
+    """Run source code on a simulated platform, with `env` added to the environment. Assert success; return stdout."""
     variables = {**os.environ, **elsewhere(platform), **(env or {})}
     return run(sys.executable, "-c", program, cwd=cwd, env=variables)

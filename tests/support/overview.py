@@ -1,4 +1,4 @@
-"""Rows as the store and the network give them, for tests of what is made of them, and a store that is full of locks."""
+"""Sample status rows and lock records for tests of the overview."""
 
 import time
 from collections.abc import Sequence
@@ -11,13 +11,13 @@ from election.record import State
 from election.register import Swap
 
 NOON = 1_800_000_000.0
-"""A moment, in seconds since 1970."""
+"""An arbitrary Unix time."""
 
 
 def row(group: str = "mailer", pid: int | None = 1, *, since: float = NOON, sign: float = NOON, **more: Any) -> Any:
-    """A group that the process `pid` of `web` has led `since` then; its last sign of life was at `sign`.
+    """Return the row of a group that process `pid` on host `web` has led since `since` and last renewed at `sign`.
 
-    None: nobody has ever led it. `more` replaces and adds what there is to say.
+    With `pid=None`, the group has never had a leader. `more` adds or overrides fields.
     """
     members = [{"host": "web", "pid": pid or 9, "leads": bool(pid), "fence": None, "store": "memcached:a"}]
     known = {"group": group, "store": "memcached://a", "split": False, "elsewhere": False, "members": members}
@@ -30,14 +30,14 @@ def row(group: str = "mailer", pid: int | None = 1, *, since: float = NOON, sign
 
 
 def silent(group: str = "mailer") -> Any:
-    """A group whose store does not answer."""
+    """Return the row of a group whose store is unreachable."""
     return row(group, None, state="unreachable", trouble="memcached at a:11211 did not answer")
 
 
 def leave_locks(register: Register, names: Sequence[str], held: float = 1.0, ago: float = 30 * 86400.0) -> None:
-    """Leave the records of locks that somebody held for so many seconds, and gave back so many seconds `ago`."""
+    """Write the records of locks that were held for `held` seconds and released `ago` seconds ago."""
     versions: Sequence[Any] = [None] * len(names)
-    for state in (State.VACANT, State.OPEN):  # the first one has no generation of the store to name
+    for state in (State.VACANT, State.OPEN):  # the first write cannot know the store's generation
         swaps, ended = [], time.time() - ago
         for name, version in zip(names, versions, strict=True):
             fence = round(1000 * (ended - held))

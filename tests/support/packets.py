@@ -1,4 +1,4 @@
-"""Packets as beacons send them, made by hand: forged, or of machines that are not there."""
+"""Hand-made mDNS packets, for forged announcements and simulated hosts."""
 
 import socket
 from collections.abc import Iterable, Iterator, Mapping
@@ -13,14 +13,14 @@ GROUP = ("224.0.0.251", 5353)
 
 
 def announcement(
-    name: str, properties: Mapping[str, str], period: float = 4.0, revision: int = 1, address: str = "10.0.0.1"
+    name: str, properties: Mapping[str, str], period: float = 4.0, revision: int = 1, address: str = "192.0.2.1"
 ) -> bytes:
-    """The text of an announcement."""
+    """Return the TXT data of an announcement."""
     return txt_header(name, [address], period, revision) + pack(properties)
 
 
 def packet(announcements: Iterable[bytes], period: float = 4.0) -> bytes:
-    """One packet with these texts."""
+    """Return one mDNS response that contains these announcements."""
     ttl = record_ttl_seconds(period)
     out = DNSOutgoing(0x8400)
     for text in announcements:
@@ -31,7 +31,7 @@ def packet(announcements: Iterable[bytes], period: float = 4.0) -> bytes:
 
 @contextmanager
 def sender(interface: str = "127.0.0.1") -> Iterator[socket.socket]:
-    """A socket whose packets to `GROUP` leave through this interface."""
+    """Yield a socket that sends multicast through `interface`."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(interface))
         yield sock

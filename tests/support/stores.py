@@ -1,6 +1,6 @@
-"""The kinds of stores, and how the server of each is started. Whatever is promised of all stores is tested with these.
+"""Every type of store, and how to start its server. The contract tests run against each of them.
 
-If you add a store, add a line to `KINDS`.
+To test a new store, add it to `KINDS`.
 """
 
 import contextlib
@@ -22,47 +22,46 @@ from tests.support.servers.zookeeper import ZooKeeper
 
 
 class StoreServer(Protocol):
-    """A server on a port of 127.0.0.1 that keeps two separate stores."""
+    """A server on 127.0.0.1 that hosts two separate stores."""
 
     port: int
 
     @property
     def url(self) -> str:
-        """The URL of the first store. It has the port."""
+        """The URL of the first store, including the port."""
 
     @property
     def other_url(self) -> str:
         """The URL of the second store."""
 
     def start(self) -> object:
-        """Start it on its port, with what it has kept, and wait until it answers."""
+        """Start the server with its persisted data, and wait until it is ready."""
 
     def stop(self) -> object:
-        """Kill it."""
+        """Kill the server."""
 
     def restart(self) -> object:
-        """Kill it and start it again."""
+        """Kill the server and start it again."""
 
     def freeze(self) -> object:
-        """Let it be silent, with open connections."""
+        """Make the server unresponsive without closing its connections."""
 
     def thaw(self) -> object:
-        """Let it go on."""
+        """Resume after `freeze`."""
 
 
 @dataclass(frozen=True)
 class Kind:
-    """A kind of store. It has either a `server` or a `url`.
+    """A type of store. It has either a `server` or a `url`.
 
     Args:
-        server: makes the server. A `with` statement starts and ends it.
-        url: the URL of a store without a server. `{folder}` stands for a folder of the test, and `{name}` for the name
-            of one of several stores.
+        server: returns a context manager that runs the server.
+        url: the URL template of a serverless store. `{folder}` is the test's directory, and `{name}` the store's name.
         shared: whether several processes can use one store.
-        hints: whether it sends hints of changes.
-        forgets: whether its cells are lost when its server is killed.
-        quorum: whether a majority of several servers decides, of which `server` is one. Then nobody notices when that
-            one is killed, and a swap may be refused while another one is under way.
+        hints: whether it sends change notifications.
+        forgets: whether it loses its data when its server is killed.
+        quorum: whether `server` is one member of a quorum. If so, killing it has no visible effect, and a
+            compare-and-swap may be rejected while another is in progress.
     """
 
     server: Callable[[], AbstractContextManager[StoreServer]] | None = None
@@ -75,7 +74,7 @@ class Kind:
 
 @contextlib.contextmanager
 def redis() -> Iterator[RedisServer]:
-    """Start a Redis that keeps what it has confirmed."""
+    """Run a Redis that persists every acknowledged write."""
     with tempfile.TemporaryDirectory(dir=ram_disk()) as folder, RedisServer(folder=Path(folder)) as server:
         yield server
 
@@ -91,4 +90,4 @@ KINDS = {
     "etcd": Kind(Etcd, hints=True),
     "zookeeper": Kind(ZooKeeper, hints=True),
 }
-"""Each module in `election.stores.ADAPTERS`, and its store."""
+"""One entry for each module in `election.stores.ADAPTERS`."""

@@ -1,4 +1,4 @@
-"""A terminal of a given size for tests: what a command draws there, and what is typed."""
+"""Run a command on a pseudo-terminal, read its output and type into it."""
 
 import contextlib
 import fcntl
@@ -17,12 +17,12 @@ from tests.support.waiting import DEADLINE, until
 
 
 def take_control() -> None:
-    """Let the terminal control the session, so that its keys send signals."""
+    """Make stdin the controlling terminal, so that keys such as Ctrl-C send signals."""
     fcntl.ioctl(0, termios.TIOCSCTTY, 0)
 
 
 class Terminal:
-    """One command on a terminal of its own, of which it is the first process of a session."""
+    """A command that runs as the session leader of a new pseudo-terminal."""
 
     def __init__(self, *command: str, columns: int = 80, rows: int = 24, env: dict[str, str] | None = None) -> None:
         self.text, self._ours = "", 0
@@ -43,35 +43,34 @@ class Terminal:
         self._listener.start()
 
     def _listen(self) -> None:
-        with contextlib.suppress(OSError):  # EIO: the terminal's last user has gone
+        with contextlib.suppress(OSError):  # EIO: the last process has closed the terminal
             while data := os.read(self._ours, 65536):
                 self.text += data.decode(errors="replace")
 
     @property
     def lines(self) -> list[str]:
-        """What was drawn, without colours and movements of the cursor."""
+        """The output, without ANSI escape sequences."""
         return re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", self.text).replace("\r", "").splitlines()
 
     def see(self, phrase: str) -> None:
-        """Wait until it is drawn."""
-        until(lambda: phrase in self.text, f"{phrase!r} on the terminal, in the end {self.text!r}")
+        """Wait until the output contains `phrase`."""
+        until(lambda: phrase in self.text, f"{phrase!r} on the terminal, which shows {self.text!r}")
 
     def await_reading(self) -> None:
-        """Wait until the command sleeps, since it reads. Python notices a Ctrl-C just before that at the next key."""
-        until(lambda: state(Path(f"/proc/{self.popen.pid}/stat")) == "S", "a rest")
+        """Wait until the command blocks on input. Python would not notice an earlier Ctrl-C until the next key."""
+        until(lambda: state(Path(f"/proc/{self.popen.pid}/stat")) == "S", "the command to block")
 
     def type(self, text: str) -> None:
-        """Press keys."""
         os.write(self._ours, text.encode())
 
     def wait(self) -> int:
-        """Return the exit status, once all that it drew is here."""
+        """Wait for the command to exit and its output to be read. Return the exit status."""
         status = self.popen.wait(DEADLINE)
         self._listener.join(DEADLINE)
         return status
 
     def end(self) -> None:
-        """Kill what is left, and hang up."""
+        """Kill the command and close the terminal."""
         self.popen.kill()
         self.wait()
         os.close(self._ours)
@@ -81,7 +80,7 @@ class Terminal:
 def terminal(
     *command: str | Path, columns: int = 80, rows: int = 24, env: dict[str, str] | None = None
 ) -> Iterator[Terminal]:
-    """Run a command on a terminal of that size, killed at the end."""
+    """Run a command on a terminal of the given size, and kill it on exit."""
     made = Terminal(*map(str, command), columns=columns, rows=rows, env=env)
     try:
         yield made

@@ -1,4 +1,4 @@
-"""Wait in tests: for a condition that offers no event, with a deadline that a busy machine can keep."""
+"""Poll for a condition, with timeouts that are generous enough for a busy host."""
 
 import inspect
 import threading
@@ -7,29 +7,30 @@ from collections.abc import Callable
 from typing import TypeVar
 
 DEADLINE = 60.0
-"""Seconds after which a test gives up waiting for something. It is half of what pytest allows one test."""
+"""Seconds before a test stops waiting: half of pytest's per-test timeout."""
 
 SOON = 10.0
-"""Seconds within which a busy machine does what needs no waiting. Every timeout that may come instead is longer."""
+"""Seconds within which a busy host completes a non-blocking operation. Any timeout that it could mask is longer."""
 
 T = TypeVar("T")
 
 
 def until(condition: Callable[[], T], what: object = "", seconds: float = DEADLINE) -> T:
-    """Return the first true value of `condition()`.
+    """Poll `condition()` until it returns a truthy value, and return that value.
 
     Args:
-        condition: is called after some milliseconds, and less and less often, up to twenty times a second.
-        what: completes the sentence "waited 60 s in vain for ..."; the source of `condition` if it is left out.
+        condition: polled with backoff, from every 4 ms to every 50 ms.
+        what: completes the message "timed out waiting for ..."; defaults to the source of `condition`.
+        seconds: the timeout.
 
     Raises:
-        AssertionError: there was none within `seconds`; the message has the last value.
+        AssertionError: the timeout expired. The message includes the last value.
     """
     end, pause, wait = time.monotonic() + seconds, threading.Event(), 0.004
     while not (value := condition()):
         if time.monotonic() > end:
             what = what or inspect.getsource(condition).strip()
-            raise AssertionError(f"waited {seconds:g} s in vain for {what}; in the end it was {value!r}")
+            raise AssertionError(f"timed out after {seconds:g} s waiting for {what}; last value: {value!r}")
         pause.wait(wait)
-        wait = min(1.2 * wait, 0.05)  # a test that looks all the time takes the processor from those for which it waits
+        wait = min(1.2 * wait, 0.05)  # tight polling would starve the processes under test
     return value

@@ -1,12 +1,11 @@
-"""A warm interpreter: a test that starts a Python program gets it in 10 ms, not in the 300 ms that its imports take.
+"""A fork server that starts Python programs in 10 ms instead of the 300 ms that their imports take.
 
-Beside the tests one more process waits, in one thread, which has imported what our programs import. For each program it
-forks a child: a process like any other, with its own id, signals, standard streams, folder, environment, arguments and
-ordinary end. This is honest, since the fork of an interpreter that has imported a library, and has done nothing with
-it, behaves as one that has just imported it.
+One single-threaded "warm" interpreter imports the common libraries, then forks a child for each program. The child is
+an ordinary process with its own PID, signals, streams, working directory, environment, arguments and exit status. The
+server only imports the libraries and never uses them, so the child behaves as if it had just imported them.
 
-`Popen` and `run` are those of `subprocess` but for that, and they start as `subprocess` does what is no Python program
-or needs other settings of the interpreter. A test of a start, an import or an installation uses `subprocess`.
+`Popen` and `run` are drop-in replacements. They fall back to `subprocess` for commands that are not Python or that need
+other interpreter settings. Tests of start-up, imports or installation must use `subprocess` directly.
 """
 
 import atexit
@@ -41,15 +40,15 @@ IMPORTED = """
     celery.bin.celery celery.apps.beat celery.apps.worker kombu.transport.redis psycopg zeroconf
     asyncio concurrent.futures email.parser encodings.idna logging.handlers sqlite3
 """
-"""What a program finds imported."""
-SETTINGS = ("PYTHON", "LANG", "LC_", "IMITATED_SYSTEM")
-"""How the variables begin that an interpreter reads when it starts."""
+"""The modules that the server preloads."""
+STARTUP_VARIABLES = ("PYTHON", "LANG", "LC_", "IMITATED_SYSTEM")
+"""Prefixes of the environment variables that an interpreter reads at start-up."""
 
 _imported: set[str] = set()
 
 
 class Program(NamedTuple):
-    """A Python program as the command line, or `Popen`, describes it."""
+    """A request to run a Python program."""
 
     words: list[str]
     unbuffered: bool
@@ -60,49 +59,49 @@ class Program(NamedTuple):
 
 
 class Popen(subprocess.Popen[AnyStr]):
-    """A process. If it runs a Python program, the warm interpreter is its parent and tells us how it ended."""
+    """A process. For a Python program, the fork server is the parent and reports the exit status through a pipe."""
 
-    _news: "Connection | None" = None
+    _status_pipe: "Connection | None" = None
     _reading = threading.Lock()
 
     def _execute_child(self, *given: Any) -> None:
         start = subprocess.Popen._execute_child  # type: ignore[attr-defined]
-        asked = inspect.signature(start).bind(self, *given).arguments
-        program = _program(asked)
+        arguments = inspect.signature(start).bind(self, *given).arguments
+        program = _program(arguments)
         if not program:
             start(self, *given)
             return
-        pipes = [asked[name] for name in ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")]
+        pipes = [arguments[name] for name in ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")]
         streams = [own if pipe == -1 else pipe for own, pipe in enumerate((pipes[0], pipes[3], pipes[5]))]
-        self._news, told = Pipe(duplex=False)
-        with told:
-            socket.send_fds(interpreter(), [pickle.dumps(program)], [*streams, told.fileno()])
+        self._status_pipe, status_writer = Pipe(duplex=False)
+        with status_writer:
+            socket.send_fds(interpreter(), [pickle.dumps(program)], [*streams, status_writer.fileno()])
         self._close_pipe_fds(*pipes)  # type: ignore[attr-defined]
-        self.pid = self._news.recv()
+        self.pid = self._status_pipe.recv()
         self._child_created = True
 
     def _internal_poll(self, *given: Any, **options: Any) -> int | None:
-        if not self._news:
+        if not self._status_pipe:
             return super()._internal_poll(*given, **options)  # type: ignore[misc, no-any-return]
         with contextlib.suppress(subprocess.TimeoutExpired):
             self._wait(0)
         return self.returncode
 
     def _wait(self, timeout: float | None) -> int:
-        if not self._news:
+        if not self._status_pipe:
             return super()._wait(timeout)  # type: ignore[misc, no-any-return]
-        if self.returncode is None and not self._news.poll(timeout):
+        if self.returncode is None and not self._status_pipe.poll(timeout):
             raise subprocess.TimeoutExpired(self.args, timeout or 0)
         with self._reading:  # another thread may have read it
             if self.returncode is None:
-                self.returncode = self._news.recv()
+                self.returncode = self._status_pipe.recv()
         return self.returncode
 
 
 def run(
     command: Any, *, timeout: float | None = None, check: bool = False, **options: Any
 ) -> "subprocess.CompletedProcess[Any]":
-    """Do what `subprocess.run` does, which has no way to say what starts the process."""
+    """Like `subprocess.run`, which cannot be given a custom `Popen`."""
     if options.pop("capture_output", False):
         options |= {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with Popen(command, **options) as process:
@@ -117,10 +116,12 @@ def run(
     return done
 
 
-def _program(asked: dict[str, Any]) -> Program | None:
-    """Return the Python program that is asked for, or none if a warm interpreter cannot run it."""
-    command = [asked["args"]] if isinstance(asked["args"], str) else [os.fsdecode(word) for word in asked["args"]]
-    environment = dict(os.environ if asked["env"] is None else asked["env"])
+def _program(arguments: dict[str, Any]) -> Program | None:
+    """Convert `Popen` arguments to a request, or return None if the fork server cannot run the command."""
+    command = (
+        [arguments["args"]] if isinstance(arguments["args"], str) else [os.fsdecode(word) for word in arguments["args"]]
+    )
+    environment = dict(os.environ if arguments["env"] is None else arguments["env"])
     unbuffered = bool(environment.get("PYTHONUNBUFFERED"))
     if command[0] == sys.executable:
         command = command[1:]
@@ -131,38 +132,40 @@ def _program(asked: dict[str, Any]) -> Program | None:
             return None
     elif Path(command[0]).parent != BIN or not _is_script(command[0]):
         return None
-    if asked["pass_fds"] or _settings(environment) != _settings(os.environ):
+    if arguments["pass_fds"] or _settings(environment) != _settings(os.environ):
         return None
-    folder = os.path.abspath(os.fsdecode(asked["cwd"] or "."))
-    return Program(command, unbuffered, environment, folder, asked["start_new_session"], asked["preexec_fn"])
+    folder = os.path.abspath(os.fsdecode(arguments["cwd"] or "."))
+    return Program(command, unbuffered, environment, folder, arguments["start_new_session"], arguments["preexec_fn"])
 
 
 @functools.cache
 def _is_script(path: str) -> bool:
-    """Return whether our interpreter runs that file."""
+    """Return whether the file's shebang names this interpreter."""
     with open(path, "rb") as file:
         return file.readline().startswith(b"#!" + os.fsencode(BIN / "python"))
 
 
 def _settings(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return what an interpreter reads of this when it starts, but for what we do in its place."""
+    """Return the start-up variables that a forked child cannot apply itself."""
     done = ("PYTHONPATH", "PYTHONUNBUFFERED")
-    return {name: value for name, value in environment.items() if name.startswith(SETTINGS) and name not in done}
+    return {
+        name: value for name, value in environment.items() if name.startswith(STARTUP_VARIABLES) and name not in done
+    }
 
 
 def _paths(environment: Mapping[str, str]) -> list[str]:
-    """Return where else modules are looked for."""
+    """Return the entries of PYTHONPATH."""
     return [os.path.abspath(path) for path in environment.get("PYTHONPATH", "").split(os.pathsep) if path]
 
 
 @functools.cache
 def interpreter() -> socket.socket:
-    """Start the warm interpreter unless it runs, and return the line to it, which forks of this process use, too."""
-    line, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with its:
+    """Start the fork server once, and return the socket to it. Forks of this process share the socket."""
+    line, server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with server_end:
         main = "import sys; from tests.support import warm; warm.execute(warm.serve(int(sys.argv[1])))"
-        command = [sys.executable, "-c", main, str(its.fileno())]
-        process = subprocess.Popen(command, cwd=Path(__file__).parents[2], pass_fds=[its.fileno()])
+        command = [sys.executable, "-c", main, str(server_end.fileno())]
+        process = subprocess.Popen(command, cwd=Path(__file__).parents[2], pass_fds=[server_end.fileno()])
     ours = os.getpid()
 
     def end() -> None:
@@ -176,45 +179,45 @@ def interpreter() -> socket.socket:
 
 
 def serve(number: int) -> Program:
-    """Import all, and fork a child for each program that is asked for through this descriptor. Return in the child."""
+    """Preload the modules, then fork for each request on this file descriptor. Returns only in a child."""
     line = socket.socket(fileno=number)
     atexit.register(_forget)
     before = set(sys.modules)
     for name in IMPORTED.split():
         importlib.import_module(name)
-    with contextlib.suppress(ImportError):  # what a newer typer imports when it reads the first option: Pydantic
+    with contextlib.suppress(ImportError):  # newer typer versions import Pydantic lazily
         importlib.import_module("typer._adapters")
     for name in [name for name in sys.modules if name.startswith("politics.cli")]:
-        del sys.modules[name]  # they look at the terminal when they are imported; what they import does not
+        del sys.modules[name]  # they inspect the terminal on import; their dependencies do not
     _imported.update(name for name in sys.modules if name not in before)
     kept: list[Any] = [sys.modules[name] for name in _imported]
     kept.append(kept)
     gc.collect()
-    gc.freeze()  # so that nobody sees that `kept` is garbage
-    bell, clapper = os.pipe()
-    os.set_blocking(clapper, False)
-    signal.set_wakeup_fd(clapper, warn_on_full_buffer=False)
+    gc.freeze()  # `kept` is a cycle that is never collected, so the modules are never torn down
+    wakeup_reader, wakeup_writer = os.pipe()
+    os.set_blocking(wakeup_writer, False)
+    signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
     signal.signal(signal.SIGCHLD, lambda *_: None)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     children: dict[int, Connection] = {}
     while True:
-        ready, _, _ = select.select([line, bell], [], [])
-        if bell in ready:
-            os.read(bell, 4096)
+        ready, _, _ = select.select([line, wakeup_reader], [], [])
+        if wakeup_reader in ready:
+            os.read(wakeup_reader, 4096)
             for child in list(children):
                 ended, status = os.waitpid(child, os.WNOHANG)
                 if ended:
-                    with children.pop(child) as told, contextlib.suppress(BrokenPipeError):
-                        told.send(os.waitstatus_to_exitcode(status))
+                    with children.pop(child) as status_writer, contextlib.suppress(BrokenPipeError):
+                        status_writer.send(os.waitstatus_to_exitcode(status))
         if line in ready:
             request, streams, _, _ = socket.recv_fds(line, 1 << 20, 4)
             if not request:
                 sys.exit()
-            told = Connection(streams.pop(), readable=False)
+            status_writer = Connection(streams.pop(), readable=False)
             if child := os.fork():
-                children[child] = told
-                with contextlib.suppress(BrokenPipeError):  # who asked was interrupted meanwhile; others go on asking
-                    told.send(child)
+                children[child] = status_writer
+                with contextlib.suppress(BrokenPipeError):  # this client was interrupted; keep serving the others
+                    status_writer.send(child)
                 for stream in streams:
                     os.close(stream)
                 continue
@@ -223,21 +226,21 @@ def serve(number: int) -> Program:
             signal.signal(signal.SIGINT, signal.default_int_handler)
             for number, stream in enumerate(streams):
                 os.dup2(stream, number)
-            for ours in (bell, clapper, *streams):
+            for ours in (wakeup_reader, wakeup_writer, *streams):
                 os.close(ours)
-            for theirs in (line, told, *children.values()):
+            for theirs in (line, status_writer, *children.values()):
                 theirs.close()
             return pickle.loads(request)
 
 
 def _forget() -> None:
-    """Spare an ordinary end the clearing of what was imported here."""
+    """Drop the preloaded modules from `sys.modules`, so that interpreter shutdown does not tear them down."""
     for name in _imported:
         sys.modules.pop(name, None)
 
 
 def become(program: Program) -> None:
-    """Be as an interpreter is that begins with that program."""
+    """Set up this process as a fresh interpreter would be for `program`."""
     if program.session:
         os.setsid()
     if program.prepare:
@@ -257,9 +260,9 @@ def become(program: Program) -> None:
 
 
 def _output(old: Any, unbuffered: bool) -> io.TextIOWrapper:
-    """Return a standard stream as a new interpreter makes it; but if it is unbuffered, it still writes whole lines.
+    """Recreate a standard stream. "Unbuffered" output is line-buffered.
 
-    Otherwise `print` writes the end of a line by itself, and what another thread prints may come before that.
+    Otherwise `print` would write the newline separately, and another thread's output could get in between.
     """
     raw = io.FileIO(old.fileno(), "w", closefd=False)
     buffer: Any = raw if unbuffered else io.BufferedWriter(raw)
@@ -268,7 +271,7 @@ def _output(old: Any, unbuffered: bool) -> io.TextIOWrapper:
 
 
 def execute(program: Program) -> None:
-    """Run it, and end as `python` does."""
+    """Run the program, and exit as `python` would."""
     try:
         _run(program)
     except SystemExit as end:
@@ -279,9 +282,9 @@ def execute(program: Program) -> None:
 
 
 def _end(status: int) -> None:
-    """End the process, unless an ordinary end has something to wait for, or to complain of.
+    """Exit quickly, unless a normal shutdown has threads to join or errors to report.
 
-    After all that anybody can see of it, an ordinary end clears the memory. That takes five times as long as to begin.
+    This skips only the freeing of memory, which takes five times as long as the fork.
     """
     if any(thread is not threading.main_thread() and not thread.daemon for thread in threading.enumerate()):
         return
@@ -295,7 +298,7 @@ def _end(status: int) -> None:
 
 
 def _run(program: Program) -> None:
-    """Run it as `__main__`, as `python` does."""
+    """Run the program as `__main__`."""
     become(program)
     words = program.words
     scope = sys.modules["__main__"].__dict__

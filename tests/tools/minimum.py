@@ -1,4 +1,4 @@
-"""Print the lowest version of each dependency that pyproject.toml allows, as constraints for pip: `make minimum`."""
+"""Print pip constraints that pin each dependency to its lower bound in pyproject.toml, for `make minimum`."""
 
 import itertools
 import re
@@ -7,14 +7,14 @@ from collections.abc import Iterator
 
 from tests.support.processes import ROOT
 
-FOR_US = {"bench", "dev", "docs", "test", "types"}
-"""The extras that are not for users."""
+DEVELOPMENT_EXTRAS = {"bench", "dev", "docs", "test", "types"}
+"""The extras that only contributors install."""
 
 
 def constraints() -> Iterator[str]:
-    """Yield `name==version` for each dependency of users; the tools of development may be as new as they like."""
+    """Yield `name==version` for each runtime dependency. Development tools are not pinned."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    extras = [needed for extra, needed in project["optional-dependencies"].items() if extra not in FOR_US]
+    extras = [needed for extra, needed in project["optional-dependencies"].items() if extra not in DEVELOPMENT_EXTRAS]
     for requirement in itertools.chain(project["dependencies"], *extras):
         bound = re.fullmatch(r"([\w.-]+)(?:\[\w+\])?>=([\w.]+)(?:,<\w+)?(?:; .+)?", requirement)
         assert bound, f"{requirement!r} in pyproject.toml has no lower bound of the form name>=version"
@@ -25,4 +25,4 @@ def constraints() -> Iterator[str]:
 if __name__ == "__main__":
     # The celery extra needs kombu 5.6, so the amqp extra's lower bound cannot be installed beside it.
     print("\n".join(constraints()).replace("kombu==5.5", "kombu==5.6"))
-    print("fastapi<0.116")  # later ones want a newer Starlette, and pip would look at each of them
+    print("fastapi<0.116")  # later versions need a newer Starlette, and pip would try each one

@@ -1,7 +1,7 @@
-"""The Pythons that pyproject.toml promises, and an environment of each for `make pythons`: `.venv/3.15/bin/python`.
+"""Create a virtual environment for each supported Python version, such as `.venv/3.15`, for `make pythons`.
 
-Where one is missing on a Debian, it comes from the packages of Debian's unstable release. They are unpacked into
-`.venv`, with the libraries that they need. So nobody has to be root, and nothing else on the machine changes.
+On Debian, a missing version is downloaded from Debian unstable and unpacked into `.venv` with its libraries. This needs
+no root access and changes nothing else on the host.
 """
 
 import os
@@ -18,12 +18,12 @@ from typing import Any
 from tests.support.processes import ROOT, run
 
 PROJECT: dict[str, Any] = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-PROMISED = re.findall(r"Python :: (3\.\d+)", " ".join(PROJECT["classifiers"]))
-OURS = f"3.{sys.version_info.minor}"
+SUPPORTED_VERSIONS = re.findall(r"Python :: (3\.\d+)", " ".join(PROJECT["classifiers"]))
+CURRENT_VERSION = f"3.{sys.version_info.minor}"
 
 
 def pythons() -> dict[str, str]:
-    """Return the path of each promised Python, by its version; with pyenv, of those that it has."""
+    """Return the interpreter path for each supported version. All installed pyenv versions are searched."""
     env = dict(os.environ)
     if shutil.which("pyenv"):
         env["PYENV_VERSION"] = ":".join(run("pyenv", "versions", "--bare", cwd=ROOT).split())
@@ -32,28 +32,26 @@ def pythons() -> dict[str, str]:
         version: run(name, *where, cwd=ROOT, env=env).strip()
         if shutil.which(name := f"python{version}")
         else str(from_debian(version))
-        for version in PROMISED
+        for version in SUPPORTED_VERSIONS
     }
 
 
 def from_debian(version: str) -> Path:
-    """Return the path of this Python of Debian's unstable release, after it is unpacked if that was not done before."""
+    """Return the path of a Python from Debian unstable, downloading it on first use."""
     place = ROOT / ".venv" / "debian" / version
     if not place.exists():
-        if not (mirror := mirror_of_debian()):
-            sys.exit(
-                f"pyproject.toml promises Python {version}: install it, with pyenv for example, and run this again"
-            )
+        if not (mirror := debian_mirror()):
+            sys.exit(f"Python {version} is supported but not installed. Install it, e.g. with pyenv, and try again")
         print(f"getting Python {version} from Debian's unstable release ...", flush=True)
         new = place.with_name(f"{version}.new")
-        shutil.rmtree(new, ignore_errors=True)  # what an interrupted try has left
+        shutil.rmtree(new, ignore_errors=True)  # left by an interrupted run
         unpack(version, mirror, new, place)
         new.rename(place)
     return place / "usr/bin" / f"python{version}"
 
 
-def mirror_of_debian() -> str | None:
-    """Return the URL from which apt has this machine's Debian, if it is one."""
+def debian_mirror() -> str | None:
+    """Return apt's mirror URL, or None if this host is not Debian."""
     system = platform.freedesktop_os_release() if sys.platform == "linux" else {}
     if system.get("ID") != "debian":
         return None
@@ -64,12 +62,12 @@ def mirror_of_debian() -> str | None:
 
 
 def unpack(version: str, mirror: str, new: Path, place: Path) -> None:
-    """Unpack it into a new folder, which is then moved to its place."""
+    """Unpack a Python into `new`, patched to run from `place`, where the caller moves it."""
     for folder in ("etc/apt/preferences.d", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial"):
         (new / folder).mkdir(parents=True)
     signed = "signed-by=/usr/share/keyrings/debian-archive-keyring.gpg"
     (new / "etc/apt/sources.list").write_text(f"deb [{signed}] {mirror} sid main\n")
-    (new / "installed").touch()  # nothing, so apt gets all that this Python needs, down to the C library
+    (new / "installed").touch()  # an empty status file makes apt fetch every dependency, including libc
     settings = (f"Dir={new}", f"Dir::State::status={new}/installed", "APT::Sandbox::User=root")
     apt = ["apt-get", "-qq", *(word for setting in settings for word in ("-o", setting))]
     subprocess.run([*apt, "update"], check=True)
@@ -80,21 +78,21 @@ def unpack(version: str, mirror: str, new: Path, place: Path) -> None:
     (loader,) = new.glob("usr/lib/*/ld-linux*")
     patch = [loader, "--library-path", loader.parent, new / "usr/bin/patchelf"]
     python = new / "usr/bin" / f"python{version}"
-    # It finds the libraries beside it, then what loads them. In the other order patchelf 0.18 breaks the program.
+    # Set the rpath before the interpreter: in the other order, patchelf 0.18 corrupts the binary.
     libraries = f"$ORIGIN/{os.path.relpath(loader.parent, python.parent)}"
     subprocess.run([*patch, "--force-rpath", "--set-rpath", libraries, python], check=True)
     subprocess.run([*patch, "--set-interpreter", place / loader.relative_to(new), python], check=True)
 
 
-def equip(python: str, place: Path) -> None:
-    """Make an environment with what the tests need."""
+def create_environment(python: str, place: Path) -> None:
+    """Create a virtual environment with the development dependencies."""
     subprocess.run([python, "-m", "venv", "--clear", "--without-pip", place], check=True)
     install = [sys.executable, "-m", "pip", "--python", place, "install", "--quiet", "--disable-pip-version-check"]
     subprocess.run([*install, "--no-compile", "--editable", ".[dev]"], cwd=ROOT, check=True)
 
 
 if __name__ == "__main__":
-    others = {version: python for version, python in pythons().items() if version != OURS}
+    others = {version: python for version, python in pythons().items() if version != CURRENT_VERSION}
     print(f"installing the test tools for Python {', '.join(others)} into .venv ...", flush=True)
     with ThreadPoolExecutor(2) as pool:
-        list(pool.map(equip, others.values(), [ROOT / ".venv" / version for version in others]))
+        list(pool.map(create_environment, others.values(), [ROOT / ".venv" / version for version in others]))

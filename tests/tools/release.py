@@ -1,8 +1,7 @@
-"""Build what a package index gets, and use it as a stranger does, with each Python that it promises: `make release`.
+"""Build the sdist and the wheel into `dist/`, and smoke-test the wheel on each supported Python: `make release`.
 
-The sdist and the wheel are left in `dist/`. The wheel is built from the sdist, and is the same as one of the checkout.
-For each Python there is an empty environment with the wheel and no extra. There the commands are run that a user runs
-first, and every module is imported. Every warning of Python is an error.
+The wheel is built from the sdist, and must be identical to one built from the checkout. It is installed without extras
+into an empty environment, where every module is imported and a new user's first commands are run. Warnings are errors.
 """
 
 import json
@@ -17,7 +16,7 @@ from pathlib import Path
 
 import politics
 from tests.support.processes import ROOT, run
-from tests.tools.minimum import FOR_US
+from tests.tools.minimum import DEVELOPMENT_EXTRAS
 from tests.tools.pythons import PROJECT, pythons
 
 IMPORT = r"""
@@ -27,7 +26,7 @@ for package in sys.argv[2:]:
     for file in sorted((site / package).rglob("*.py")):
         name = ".".join(file.relative_to(site).with_suffix("").parts).removesuffix(".__init__")
         try:
-            with warnings.catch_warnings():  # a module that has moved may say so, and nothing else
+            with warnings.catch_warnings():  # only a moved module may warn
                 warnings.filterwarnings("ignore", rf"{name}(\.\w+)? is now ", DeprecationWarning)
                 module = importlib.import_module(name)
             [getattr(module, each) for each in getattr(module, "__all__", ())]
@@ -47,7 +46,7 @@ echo "${COMPREPLY[@]}"
 
 
 def build(folder: Path) -> Path:
-    """Build the sdist and the wheel into `dist/`, with the help of a folder; return the wheel."""
+    """Build into `dist/`, using `folder` as scratch space. Return the wheel."""
     dist, hatchling = ROOT / "dist", (sys.executable, "-m", "hatchling", "build")
     shutil.rmtree(dist, ignore_errors=True)
     run(*hatchling, "--target", "sdist", "--directory", dist, cwd=ROOT)
@@ -57,19 +56,21 @@ def build(folder: Path) -> Path:
     run(*hatchling, "--target", "wheel", "--directory", dist, cwd=folder / sdist.name.removesuffix(".tar.gz"))
     run(*hatchling, "--target", "wheel", "--directory", folder, cwd=ROOT)
     (wheel,), (ours,) = dist.glob("*.whl"), folder.glob("*.whl")
-    assert wheel.read_bytes() == ours.read_bytes(), f"{wheel.name} from the sdist differs from that of the checkout"
+    assert wheel.read_bytes() == ours.read_bytes(), f"{wheel.name} from the sdist differs from the checkout's wheel"
     return wheel
 
 
 def optional() -> set[str]:
-    """Return what a module may miss in an environment without any extra: their libraries, and pytest for its plugin."""
-    extras = {name: needed for name, needed in PROJECT["optional-dependencies"].items() if name not in FOR_US}
+    """Return the libraries that may be missing without extras, including pytest for the plugin."""
+    extras = {
+        name: needed for name, needed in PROJECT["optional-dependencies"].items() if name not in DEVELOPMENT_EXTRAS
+    }
     names = (re.split(r"[^\w-]", each)[0] for needed in extras.values() for each in needed)
     return {"pytest", *(name.lower().replace("-", "_") for name in names)}
 
 
-def use(python: str, wheel: Path, place: Path) -> None:
-    """Install the wheel into an empty environment at a place, and do there what a user does first."""
+def smoke_test(python: str, wheel: Path, place: Path) -> None:
+    """Install the wheel into a new environment under `place`, and run the smoke tests."""
     (home := place / "home").mkdir(parents=True)
     run(python, "-m", "venv", "--without-pip", place / "venv", cwd=ROOT)
     quiet = ("--quiet", "--disable-pip-version-check", "--no-compile")
@@ -87,10 +88,9 @@ def use(python: str, wheel: Path, place: Path) -> None:
 
 
 def main() -> None:
-    """Build, try with each Python beside the others, and say with which it worked."""
     with tempfile.TemporaryDirectory() as name, ThreadPoolExecutor() as pool:
         wheel, found = build(Path(name)), pythons()
-        trials = [pool.submit(use, python, wheel, Path(name) / version) for version, python in found.items()]
+        trials = [pool.submit(smoke_test, python, wheel, Path(name) / version) for version, python in found.items()]
         for trial in trials:
             trial.result()
     print(f"{wheel.name} and its sdist are in dist/. The wheel works with Python {', '.join(found)}.")

@@ -1,9 +1,9 @@
-"""Run the whole suite many times, and count what fails by chance: `make repeat RUNS=10 BUSY=1`.
+"""Run the suite repeatedly to find flaky tests: `make repeat RUNS=10 BUSY=1`.
 
     python -m tests.tools.repeat --runs 10 --busy -- tests/integration
 
-With `--busy` two processes spin meanwhile, and another one announces services on this machine's loopback and withdraws
-them, all the time. What comes after `--` goes to pytest. The output of a run that failed is kept in a file.
+`--busy` adds two CPU-bound processes, and one that keeps registering and unregistering services on loopback. Arguments
+after `--` are passed to pytest. The output of each failed run is saved to a file.
 """
 
 import argparse
@@ -18,7 +18,7 @@ from collections.abc import Iterator
 
 from tests.support.processes import ROOT
 
-# Each ends with us, however we end.
+# These programs exit when their parent does, even if it is killed.
 SPIN = """
 import os
 while os.getppid() == PARENT: pass
@@ -28,26 +28,26 @@ import itertools, os, time
 from discovery import Registry
 with Registry("neighbour", interfaces=["127.0.0.1"]) as registry:
     for number in itertools.count():
-        registry.register(f"Service{number}", url=f"http://10.0.0.1:{number}", shared=True)
+        registry.register(f"Service{number}", url=f"http://192.0.2.1:{number}", shared=True)
         if number >= 5:
             registry.unregister(f"Service{number - 5}")
         if os.getppid() != PARENT:
             break
-        time.sleep(0.05)  # each is sent, or nobody would hear of it
+        time.sleep(0.05)  # long enough for each change to be announced
 """
 COMMAND = [sys.executable, "-m", "pytest", "-n", "6", "--dist", "loadgroup", "--durations", "25"]
 
 
 @contextlib.contextmanager
-def company(busy: bool) -> Iterator[None]:
-    """Keep both cores and the network busy meanwhile, if so."""
+def background_load(busy: bool) -> Iterator[None]:
+    """If `busy`, generate CPU and mDNS load during the block."""
     programs = [SPIN, SPIN, NEIGHBOUR] if busy else []
     begin = f"PARENT = {os.getpid()}"
     started = [subprocess.Popen([sys.executable, "-c", begin + program], cwd=ROOT) for program in programs]
     try:
         yield
         ended = [process.args for process in started if process.poll() is not None]
-        assert not ended, f"the machine was less busy than it should have been: {ended} ended"
+        assert not ended, f"load generators exited early: {ended}"
     finally:
         for process in started:
             process.kill()
@@ -55,10 +55,10 @@ def company(busy: bool) -> Iterator[None]:
 
 
 def run(number: int, busy: bool, arguments: list[str]) -> int:
-    """Run the suite once, print what came of it, and return how many of its tests failed; 1 if it did not even run."""
+    """Run the suite once and print a summary. Return the number of failures, or 1 if pytest could not run."""
     with tempfile.NamedTemporaryFile("w+", prefix=f"politics-run-{number}-", suffix=".txt", delete=False) as output:
         begun, used = time.monotonic(), os.times().children_user
-        with company(busy):
+        with background_load(busy):
             done = subprocess.run(COMMAND + arguments, cwd=ROOT, stdout=output, stderr=subprocess.STDOUT)
             seconds, cpu = time.monotonic() - begun, os.times().children_user - used
         output.seek(0)
@@ -74,11 +74,11 @@ def run(number: int, busy: bool, arguments: list[str]) -> int:
 
 
 def main() -> int:
-    """The command line; returns the exit status: 1 if anything failed."""
-    parser = argparse.ArgumentParser(description="Run the suite many times, and count what fails.")
+    """Return the exit status: 1 if any run failed."""
+    parser = argparse.ArgumentParser(description="Run the suite repeatedly, and count the failures.")
     parser.add_argument("--runs", type=int, default=10)
-    parser.add_argument("--busy", action="store_true", help="with both cores busy and a neighbour on the network")
-    parser.add_argument("arguments", nargs="*", help="for pytest")
+    parser.add_argument("--busy", action="store_true", help="add CPU and mDNS load")
+    parser.add_argument("arguments", nargs="*", help="passed to pytest")
     given = parser.parse_args()
     failures = [run(number, given.busy, given.arguments) for number in range(1, given.runs + 1)]
     how = "busy" if given.busy else "quiet"

@@ -1,5 +1,4 @@
-"""Python imports this as it starts, where `tests/support/other_platforms.py` says so: it shows our packages another
-system."""
+"""Makes our packages see another platform. `tests/support/other_platforms.py` puts this file on PYTHONPATH."""
 
 import builtins
 import json
@@ -9,12 +8,12 @@ from collections.abc import Mapping, Sequence
 from types import ModuleType
 from typing import Any
 
-SEEING = {"__main__", "__mp_main__", "politics", "election", "discovery", "platformdirs"}
-"""Who sees the other system: programs, our packages, and the library that knows where files belong there."""
+AFFECTED_MODULES = {"__main__", "__mp_main__", "politics", "election", "discovery", "platformdirs"}
+"""The top-level modules that see the simulated platform."""
 
 
-class Elsewhere(ModuleType):
-    """A module of the standard library as it is elsewhere: without some names, and with other values of some."""
+class PlatformModule(ModuleType):
+    """A proxy for a standard library module that hides some names and overrides others."""
 
     def __init__(self, module: ModuleType, lacks: set[str], has: Mapping[str, Any]) -> None:
         super().__init__(module.__name__)
@@ -30,27 +29,27 @@ class Elsewhere(ModuleType):
 
 
 def imitate(lacks: Sequence[str], has: Mapping[str, Any]) -> None:
-    """From now on, let what `SEEING` names import modules without some of their names, and some modules not at all."""
+    """Patch `import`, so that the modules in `AFFECTED_MODULES` get proxies and cannot import missing modules."""
     import_here = builtins.__import__
     altered: dict[str, tuple[set[str], dict[str, Any]]] = {}
-    for module, _, name in (each.rpartition(".") for each in lacks):
+    for module, _, name in (path.rpartition(".") for path in lacks):
         altered.setdefault(module, (set(), {}))[0].add(name)
-    for each, value in has.items():
-        module, _, name = each.rpartition(".")
+    for path, value in has.items():
+        module, _, name = path.rpartition(".")
         altered.setdefault(module, (set(), {}))[1][name] = value
-    if "EpollSelector" in altered.get("selectors", ((), {}))[0]:  # then another one is the default
+    if "EpollSelector" in altered.get("selectors", ((), {}))[0]:  # the default selector changes too
         kinds = (kind for kind in ("PollSelector", "SelectSelector") if kind not in altered["selectors"][0])
         altered["selectors"][1]["DefaultSelector"] = getattr(selectors, next(kinds))
-    missing, made = altered.pop("", (set[str](), {}))[0], dict[str, Elsewhere]()
+    missing, proxies = altered.pop("", (set[str](), {}))[0], dict[str, PlatformModule]()
 
     def import_elsewhere(name: str, scope: Mapping[str, object] | None = None, *args: Any, **more: Any) -> ModuleType:
-        seeing = str((scope or {}).get("__name__")).partition(".")[0] in SEEING
-        if seeing and name in missing:
+        affected = str((scope or {}).get("__name__")).partition(".")[0] in AFFECTED_MODULES
+        if affected and name in missing:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
         module: ModuleType = import_here(name, scope, *args, **more)
-        if not seeing or module.__name__ not in altered:
+        if not affected or module.__name__ not in altered:
             return module
-        return made.setdefault(module.__name__, Elsewhere(module, *altered[module.__name__]))
+        return proxies.setdefault(module.__name__, PlatformModule(module, *altered[module.__name__]))
 
     builtins.__import__ = import_elsewhere
 

@@ -1,10 +1,7 @@
-"""A worker that shares buckets, with a diary.
+"""A `StaticQueueWorker` that logs its claims. It takes the same arguments as `token_worker`.
 
-    python -m tests.support.programs.bucket_worker DIARY NAME '{"store": "memcached://…", "group": "pork", "buckets":
-    16}'
-
-In the diary each bucket is a group of its own. So whoever verifies that no two lead one group at the same time verifies
-that no two have one bucket.
+Each bucket is logged as a separate group, so the check that a group never has two leaders also proves that a bucket
+never has two workers.
 """
 
 import threading
@@ -15,7 +12,7 @@ from tests.support.programs.token_worker import STEP, Diary, Witness, main, now
 
 
 class Sharer(Witness, StaticQueueWorker):
-    """Works on each bucket for `seconds`, and writes down every moment at which it claims to have it."""
+    """Works on each bucket for `seconds`. The bucket `fails` raises once."""
 
     def __init__(self, diary: Diary, name: str, *, seconds: float = 0.0, fails: int = -1, **options: Any) -> None:
         super().__init__(**options)

@@ -1,10 +1,6 @@
-"""A worker with a schedule and a diary, whose wall clock may be wrong.
+"""A scheduled `TokenWorker` that logs a `tick` entry for each tick event. It takes the arguments of `token_worker`.
 
-    python -m tests.support.programs.cron_worker DIARY NAME '{"store": "memcached://…", "group": "pork", "schedule":
-    "@hourly"}'
-
-It writes a line `tick` for each event of a tick. `clock` names a file with the milliseconds that its wall clock is
-ahead, which may be changed at any moment.
+The `clock` option names a file that holds a wall clock offset in milliseconds. A test can change it at any time.
 """
 
 from pathlib import Path
@@ -17,15 +13,13 @@ from politics.worker import agenda
 from politics.worker.cron import agenda as tick_agenda
 from tests.support.programs.token_worker import Diarist, Diary, main
 
-OF_TICKS = {
+TICK_EVENTS = {
     EventKind.SLOT_STARTED, EventKind.SLOT_DONE, EventKind.SLOT_FAILED, EventKind.SLOT_INTERRUPTED,
     EventKind.SLOTS_SKIPPED,
 }  # fmt: skip
 
 
 class Ticker(Diarist):
-    """Writes down what becomes of each tick."""
-
     def __init__(self, diary: Diary, name: str, *, clock: str = "", **options: Any) -> None:
         if clock:
             agenda.wall_ms = lambda: wall_ms() + int(Path(clock).read_text())
@@ -33,10 +27,9 @@ class Ticker(Diarist):
         super().__init__(diary, name, **options)
 
     def on_event(self, event: Event) -> None:
-        """Write down the events of ticks."""
-        if event.kind in OF_TICKS:
-            told = event.fields
-            self.tell("tick", kind=told.pop("event"), **told)
+        if event.kind in TICK_EVENTS:
+            fields = event.fields
+            self.tell("tick", kind=fields.pop("event"), **fields)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A process that offers to feed numbers, works on them, and writes down in a file what it has done."""
+"""A process that feeds and consumes a range of numbers, and logs its progress to a file."""
 
 import json
 import os
@@ -11,7 +11,7 @@ from politics import feed, items
 
 
 def main(path: str, options: str) -> None:
-    """Take part until all is done. A line is a letter and a number: `+` an item is done, `=` its result was taken."""
+    """Run until the feed is finished. Log `+N PID` for a processed item, `=N PID` for a reduced one, and `!` last."""
     given = json.loads(options)
     count, pause, store = given["count"], given["pause"], {"store": given["store"], "lease_ttl": given["ttl"]}
     diary = os.open(path, os.O_WRONLY | os.O_APPEND)

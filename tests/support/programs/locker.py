@@ -1,9 +1,10 @@
-"""A process that takes a lock again and again: `python -m tests.support.programs.locker DIARY STORE KIND [DIES]`.
+"""A process that acquires a lock in a loop: `python -m tests.support.programs.locker DIARY STORE KIND [DIES]`.
 
-KIND is `Lock`, `Semaphore` (of two), `read` or `write`. A process that DIES is killed in that of its turns, or later.
+KIND is `Lock`, `Semaphore` (two permits), `read` or `write`. With DIES, the process kills itself while it holds the
+lock, in that turn or a later one.
 
-Each line in the diary is a moment at which the lock was held: the process, its turn, the kind, the fence, and the
-moment on the clock that all processes of a machine share. So one that is paused writes nothing that is not true.
+Each log line is `[pid, turn, kind, fence, time]`. The time is read before the lease is checked, so the line is true
+even if the process is paused before writing it.
 """
 
 import itertools
@@ -21,7 +22,6 @@ TTL = 1.0
 
 
 def main(path: str, store: str, kind: str, dies: str = "0") -> None:
-    """Work for ever."""
     both = ReadWriteLock("x", store=store, ttl=TTL)
     lock = {"Semaphore": Semaphore("x", 2, store=store, ttl=TTL), "read": both.read, "write": both.write}.get(kind)
     diary, clock = os.open(path, os.O_WRONLY | os.O_APPEND), SystemClock()
@@ -37,7 +37,7 @@ def main(path: str, store: str, kind: str, dies: str = "0") -> None:
                     threading.Event().wait(random.random() * 0.01)
         except LeadershipLost:
             pass
-        threading.Event().wait(random.random() * 0.1)  # otherwise nobody else would ever get it
+        threading.Event().wait(random.random() * 0.1)  # give the other processes a chance
 
 
 if __name__ == "__main__":

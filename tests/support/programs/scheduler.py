@@ -1,10 +1,9 @@
-"""A scheduler whose jobs keep a diary, one JSON line for each begin and end, and for each event.
+"""A `Scheduler` that logs a JSON line for each job start, job end and event.
 
-    python -m tests.support.programs.scheduler DIARY '{"store": "memcached://…", "jobs": {"bill": {"every": 1,
-    "work": "rest"}}}'
+    python -m tests.support.programs.scheduler DIARY '{"store": "memory://", "jobs": {"bill": {"every": 1}}}'
 
-`group` is its name. `jobs` names jobs with their options. Of these `every` or `cron` is the schedule, and `work` one of
-the works below. What is left goes to `Scheduler`.
+`group` is the scheduler's name. `jobs` maps job names to options: `every` or `cron` is the schedule, and `work` names a
+function in `WORKS`. All other options are passed to `Scheduler`.
 """
 
 import asyncio
@@ -22,44 +21,41 @@ from tests.support.programs.token_worker import Diary, now
 
 
 def rest(term: Term, seconds: float) -> None:
-    """Take some time, and stop when asked."""
+    """Wait for `seconds`, or until asked to stop."""
     term.lost.wait(seconds)
     term.check()
 
 
 def ignore(_term: Term, seconds: float) -> None:
-    """Take some time, whatever is asked."""
+    """Sleep for `seconds`, ignoring stop requests."""
     time.sleep(seconds)
 
 
 def fail(_term: Term, _seconds: float) -> None:
-    """Raise an error."""
     raise ValueError("out of stock")
 
 
 def leave(_term: Term, _seconds: float) -> None:
-    """End as a command does that has failed."""
     sys.exit(3)
 
 
 def succeed(_term: Term, _seconds: float) -> None:
-    """End as a command does that has done its work."""
     sys.exit(0)
 
 
 def interrupt(term: Term, _seconds: float) -> None:
-    """End as a child process does that Ctrl-C has reached, the first time."""
+    """Raise KeyboardInterrupt, except on a rerun."""
     if not term.takeover:
         raise KeyboardInterrupt
 
 
 def panic(_term: Term, _seconds: float) -> None:
-    """Raise what is no Exception, as libraries in Rust do."""
+    """Raise a BaseException, as Rust extensions do."""
     raise type("PanicException", (BaseException,), {})("index out of bounds")
 
 
 def fork(_term: Term, _seconds: float) -> None:
-    """Fork a child, which returns from the work as well."""
+    """Fork a child that also returns from the job."""
     if pid := os.fork():
         os.waitpid(pid, 0)
 
@@ -68,31 +64,29 @@ WORKS = {work.__name__: work for work in (rest, ignore, fail, leave, succeed, in
 
 
 def make(diary: Diary, jobs: dict[str, dict[str, Any]], group: str = "shop", **options: Any) -> Scheduler:
-    """Return the scheduler with its jobs."""
-
     def on_event(event: Event) -> None:
         if event.tick or event.kind.startswith("store"):
             fields = {name: value for name, value in event.fields.items() if name not in ("event", "group")}
             diary.tell(event.group.rpartition("/")[2], str(event.kind), **fields)
 
-    # A lease that a busy machine renews in time, and for which a memcached of five seconds vouches.
+    # Long enough for a busy host to renew, and short enough that a five-second-old memcached grants it immediately.
     scheduler = Scheduler(group, on_event=on_event, **{"lease_ttl": 4.5} | options)
     for name, about in jobs.items():
         work, seconds, cron = about.pop("work", "rest"), about.pop("seconds", 0.0), about.pop("cron", None)
         add = scheduler.every(about.pop("every", 1), name=name, **about)
         if cron:
             add = scheduler.cron(cron, name=name, **about)
-        add(of(diary, name, work, seconds))
+        add(make_job(diary, name, work, seconds))
     return scheduler
 
 
-def of(diary: Diary, name: str, work: str, seconds: float) -> Callable[[Term], object]:
-    """Return the function of one job."""
+def make_job(diary: Diary, name: str, work: str, seconds: float) -> Callable[[Term], object]:
+    """Return a job function that runs `work` and logs its start and end."""
 
     def perform(term: Term) -> None:
         assert term.tick
         about = {"tick": term.tick.timestamp(), "takeover": term.takeover, "fence": term.fence}
-        t = now()  # a moment at which the lease was held, however late it is written down
+        t = now()  # read before the check, so the lease was held at `t`
         term.check()
         diary.tell(name, "begin", t=t, **about)
         try:
@@ -112,7 +106,6 @@ def of(diary: Diary, name: str, work: str, seconds: float) -> Callable[[Term], o
 
 
 def main() -> None:
-    """Run it until it is told to stop."""
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     options = json.loads(sys.argv[2])
     make(Diary(Path(sys.argv[1])), **options).run()

@@ -1,7 +1,4 @@
-"""A member of a group with shards that keeps a diary of what it owns: see `tests.support.programs.token_worker`.
-
-python -m tests.support.programs.shard_worker DIARY NAME '{"store": "memcached://…", "group": "index", "shards": 64}'
-"""
+"""A `ShardWorker` that logs which shards it owns. It takes the same arguments as `token_worker`."""
 
 from typing import Any
 
@@ -12,7 +9,7 @@ STEP = 0.2
 
 
 class Sharder(ShardWorker):
-    """Writes down, for each shard, every moment at which it claims to own it."""
+    """Logs an `owns` event for each shard every `STEP` seconds."""
 
     def __init__(
         self, diary: Diary, name: str, *, iteration_length: float = 0.0, seconds: float = 0.0, **options: Any
@@ -33,7 +30,7 @@ class Sharder(ShardWorker):
         self.diary.tell(self.name, "revoked", shard=shard, fence=self.fences.pop(shard))
 
     def claim(self, shard: int, term: Term) -> None:
-        t = now()  # before the question, so that no delay makes the claim longer than it is
+        t = now()  # read first, so that a delay cannot extend the claim
         if left := term.remaining():
             self.diary.tell(self.name, "owns", t=t, shard=shard, fence=term.fence, end=t + left)
 

@@ -1,9 +1,8 @@
-"""A worker that keeps a diary: what it claims, what it does and what it logs, one JSON line each.
+"""A `TokenWorker` that appends its leadership claims, actions and log lines to a JSON Lines file, the "diary".
 
-    python -m tests.support.programs.token_worker DIARY NAME '{"store": "memcached://…", "group": "pork", "work":
-    "steps"}'
+    python -m tests.support.programs.token_worker DIARY NAME '{"store": "memory://", "group": "pork", "work": "steps"}'
 
-The tests' own process uses the same class. Times are seconds on CLOCK_BOOTTIME, which all processes of a machine share.
+Tests also run the class in threads. Times are CLOCK_BOOTTIME seconds, which are comparable across a host's processes.
 """
 
 import json
@@ -27,25 +26,25 @@ STEP = 0.02
 
 
 def now() -> float:
-    """The machine-wide clock."""
+    """Read the host-wide monotonic clock."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class Diary:
-    """A file that many processes append whole lines to."""
+    """An event log that many processes append to."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
     def tell(self, who: str, event: str, **fields: Any) -> None:
-        """Write one line; `t` says when, unless it is given."""
+        """Append one event atomically. `t` defaults to the current time."""
         line = {"t": now(), "who": who, "pid": os.getpid(), "event": event} | fields
         with self.path.open("ab", buffering=0) as file:
             file.write(json.dumps(line).encode() + b"\n")
 
 
 class Witness:
-    """What a worker adds to write down every moment at which it claims to lead."""
+    """A worker mixin that continuously logs how long its lease is valid."""
 
     group: str
     diary: Diary
@@ -53,20 +52,19 @@ class Witness:
     over: threading.Event
 
     def tell(self, event: str, **fields: Any) -> None:
-        """One line of the diary."""
         self.diary.tell(self.name, event, **fields)
 
     def claim(self, term: Term, event: str = "claim", **fields: Any) -> None:
-        """Write down until when leadership is proven, if it is."""
-        t = now()  # before the question, so that no delay makes the claim longer than it is
+        """If the lease is valid, log until when."""
+        t = now()  # read first, so that a delay cannot extend the claim
         if left := term.remaining():
             self.tell(event, **{"t": t, "group": self.group, "fence": term.fence, "until": t + left} | fields)
 
     def on_elected(self, term: Term) -> None:
-        """Claim, and go on claiming until it is over, also while no work runs."""
+        """Log claims until the term ends, even while no job is running."""
 
         def tell_end() -> None:
-            if not term.valid:  # before the record says so, and anybody else can lead
+            if not term.valid:  # runs before the release, so before another worker can lead
                 self.tell("over", fence=term.fence)
 
         term.lost.subscribe(tell_end)
@@ -85,7 +83,7 @@ class Witness:
 
 
 class Diarist(Witness, TokenWorker):
-    """Does one of the works below, and writes down what it claims."""
+    """Runs the function in `WORKS` that `work` names."""
 
     def __init__(
         self,
@@ -115,7 +113,7 @@ class Diarist(Witness, TokenWorker):
 
 
 def steps(worker: Diarist, term: Term) -> None:
-    """Check, do a little and rest, for `seconds`."""
+    """Perform side effects for `seconds`."""
     end = now() + worker.seconds
     while now() < end:
         effect(worker, term)
@@ -123,14 +121,14 @@ def steps(worker: Diarist, term: Term) -> None:
 
 
 def effect(worker: Diarist, term: Term, **fields: Any) -> None:
-    """Something that only a leader may do. It counts from the moment before it was allowed."""
+    """Log a side effect that only the leader may perform, timestamped before the lease check."""
     t = now()
     term.check()
     worker.tell("effect", t=t, slot=term.iteration, fence=term.fence, **fields)
 
 
 def spend(worker: Diarist, term: Term) -> None:
-    """Spend up to five pieces of the pork that lies in files beside the diary."""
+    """Consume up to five `*.pork` files from the diary's directory."""
     for file in sorted(worker.diary.path.parent.glob("*.pork"))[:5]:
         effect(worker, term, piece=file.name)
         file.unlink()
@@ -138,14 +136,14 @@ def spend(worker: Diarist, term: Term) -> None:
 
 
 def ignore(worker: Diarist, term: Term) -> None:
-    """Work on for `seconds`, whatever happens."""
+    """Run for `seconds`, ignoring stop requests."""
     end = now() + worker.seconds
     while (left := end - now()) > 0:
         threading.Event().wait(left)
 
 
 def outlast(worker: Diarist, term: Term) -> None:
-    """Work on when asked to stop, until the lease has been renewed after that."""
+    """After a stop request, keep running until the lease has been renewed."""
     term.lost.wait()
     asked = now()
     while now() + term.remaining() <= asked + worker.lease_ttl:
@@ -153,17 +151,15 @@ def outlast(worker: Diarist, term: Term) -> None:
 
 
 def fail(worker: Diarist, term: Term) -> None:
-    """Raise."""
     raise ValueError("the pork is off")
 
 
 def leave(worker: Diarist, term: Term) -> None:
-    """End the process."""
     sys.exit(3)
 
 
 def confess(worker: Diarist, term: Term) -> None:
-    """In a fork of the leader: say what it believes."""
+    """Log the state of the term, as seen from a forked child."""
     raised = ""
     try:
         term.check()
@@ -174,7 +170,7 @@ def confess(worker: Diarist, term: Term) -> None:
 
 
 def fork(worker: Diarist, term: Term) -> None:
-    """Fork a child that ends in the middle of the work, then work for `seconds`."""
+    """Fork a child that exits in the middle of the job, then work for `seconds`."""
     if not (child := os.fork()):
         confess(worker, term)
         os._exit(0)
@@ -183,7 +179,7 @@ def fork(worker: Diarist, term: Term) -> None:
 
 
 def fork_and_return(worker: Diarist, term: Term) -> None:
-    """Fork a child that forgets to end itself, then work for `seconds`."""
+    """Fork a child that returns from the job instead of exiting, then work for `seconds`."""
     if not (child := os.fork()):
         return
     worker.tell("forked", child=child, status=os.waitpid(child, 0)[1])
@@ -191,7 +187,7 @@ def fork_and_return(worker: Diarist, term: Term) -> None:
 
 
 def fork_by_multiprocessing(worker: Diarist, term: Term) -> None:
-    """The same as `fork`, the way that most people do it."""
+    """Like `fork`, but through `multiprocessing`."""
     child = multiprocessing.get_context("fork").Process(target=confess, args=(worker, term))
     child.start()
     child.join()
@@ -199,17 +195,17 @@ def fork_by_multiprocessing(worker: Diarist, term: Term) -> None:
 
 
 def linger(tell_ready: Connection) -> None:
-    """Say that we are here, and stay."""
+    """Signal readiness, then block."""
     tell_ready.send("ready")
     threading.Event().wait(60)
 
 
 def terminate_a_fork(worker: Diarist, term: Term) -> None:
-    """Fork a child and end it by SIGTERM, then work for `seconds`."""
+    """Fork a child and terminate it, then work for `seconds`."""
     ready, tell_ready = multiprocessing.Pipe(duplex=False)
     child = multiprocessing.get_context("fork").Process(target=linger, args=(tell_ready,))
     child.start()
-    ready.recv()  # CPython drops what a child is sent before it has begun
+    ready.recv()  # CPython drops signals that arrive before the child has started
     child.terminate()
     child.join(5)
     worker.tell("terminated", status=child.exitcode)
@@ -218,7 +214,7 @@ def terminate_a_fork(worker: Diarist, term: Term) -> None:
 
 
 def take_the_signal(worker: Diarist, term: Term) -> None:
-    """Be the thread that the kernel hands SIGTERM to, and wait for what comes of it."""
+    """Deliver SIGTERM to the job's thread instead of the main thread, and wait for the stop request."""
     signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
     term.lost.wait(worker.seconds)
 
@@ -233,7 +229,7 @@ WORKS = {
 
 
 class DiaryHandler(logging.Handler):
-    """Writes what is logged into the diary."""
+    """Copies log records into the diary."""
 
     def __init__(self, diary: Diary, name: str) -> None:
         super().__init__(logging.INFO)
@@ -244,7 +240,7 @@ class DiaryHandler(logging.Handler):
 
 
 def main(kind: Callable[..., GroupWorker[Any] | ShardWorker]) -> None:
-    """Run a worker of this kind with the arguments of the command line."""
+    """Run a worker of the given class with the command-line arguments."""
     diary, name, options = Diary(Path(sys.argv[1])), sys.argv[2], json.loads(sys.argv[3])
     logging.basicConfig(level=logging.INFO, handlers=[DiaryHandler(diary, name)])
     try:

@@ -1,5 +1,4 @@
-"""`python -m tests.support.programs.warm_parent PROGRAM …`: run a program that starts Python programs, which start
-warm, too."""
+"""Run a script whose Python subprocesses start warm: `python -m tests.support.programs.warm_parent SCRIPT ...`."""
 
 import atexit
 import runpy
@@ -13,7 +12,7 @@ from tests.support import warm
 
 
 def main() -> None:
-    """Let all that the program starts be forks of this process, and be the program."""
+    """Replace `subprocess.Popen`, then run the script as `__main__`."""
     atexit.register(Nursery().end)
     warm.subprocess = SimpleNamespace(**vars(subprocess))  # type: ignore[assignment, attr-defined]  # the real one
     subprocess.Popen = warm.Popen  # type: ignore[misc]

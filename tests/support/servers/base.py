@@ -1,56 +1,87 @@
-"""A server of the test's own: one process on a port of 127.0.0.1."""
+"""The base class of test servers: one process that listens on a local port."""
 
 import os
 import shutil
 import signal
 import subprocess
-from typing import Self
+import tempfile
+from pathlib import Path
+from typing import Any, Self
 
 from tests.support.processes import suspend
 from tests.support.waiting import DEADLINE, until
 
-RAM = "/dev/shm"
-ROOM = 1 << 30
+RAM_DISK = "/dev/shm"
+MIN_FREE_BYTES = 1 << 30
 
 
 def ram_disk() -> str | None:
-    """Return the folder of a RAM disk with room for data, if there is one: who syncs need not wait there."""
-    return RAM if os.access(RAM, os.W_OK) and shutil.disk_usage(RAM).free > ROOM else None
+    """Return a RAM disk with enough free space, if there is one. It makes fsync fast."""
+    return RAM_DISK if os.access(RAM_DISK, os.W_OK) and shutil.disk_usage(RAM_DISK).free > MIN_FREE_BYTES else None
 
 
-class Served:
-    """Start it, stop it, kill it, start it again on the same port. Subclasses say how, and whether it answers."""
+def find_program(name: str, package: str, *directories: str | Path) -> str:
+    """Find an executable in `directories` or on PATH. If it is missing, fail and name its Debian package."""
+    found = shutil.which(name, path=os.pathsep.join([*map(str, directories), os.environ["PATH"]]))
+    assert found, f"The tests need {name}. Install it with your package manager (apt-get install {package})"
+    return found
 
-    def __init__(self, port: int, command: list[str]) -> None:
-        self.port, self._command = port, command
+
+def data_directory(name: str, owner: dict[str, Any] | None = None) -> Path:
+    """Create a temporary directory, on a RAM disk if possible. `owner` holds `Popen`'s `user` and `group`."""
+    directory = Path(tempfile.mkdtemp(prefix=f"politics-{name}-", dir=ram_disk()))
+    if owner:
+        shutil.chown(directory, owner["user"], owner["group"])
+    return directory
+
+
+class ServerProcess:
+    """A server that can be killed, frozen and restarted on the same port. Subclasses implement `answers`.
+
+    Args:
+        port: the port that the server listens on.
+        command: the command that runs it in the foreground.
+        temporary: a directory to delete when the `with` block ends.
+        popen_options: passed to `subprocess.Popen`.
+    """
+
+    host = "127.0.0.1"
+
+    def __init__(self, port: int, command: list[str], temporary: Path | None = None, **popen_options: Any) -> None:
+        self.port, self._command, self._temporary, self._popen_options = port, command, temporary, popen_options
         self._process: subprocess.Popen[bytes] | None = None
 
+    @property
+    def address(self) -> str:
+        return f"{self.host}:{self.port}"
+
     def answers(self) -> bool:
-        """Whether it answers now."""
+        """Return whether the server is ready for requests."""
         raise NotImplementedError
 
     @property
     def runs(self) -> bool:
-        """Whether it was started and not stopped."""
+        """Whether the server has been started and not stopped."""
         return self._process is not None
 
     def start(self) -> Self:
-        """Start it and wait until it answers."""
+        """Start the server, and wait until it is ready."""
         self.launch()
-        until(self._is_up, f"an answer of {' '.join(self._command)}", seconds=100)
+        until(self._is_up, f"a response from {' '.join(self._command)}", seconds=100)
         return self
 
     def launch(self) -> None:
-        """Start it, and wait for nothing."""
-        assert self._process is None, "it runs already"
-        self._process = subprocess.Popen(self._command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        """Start the server without waiting."""
+        assert self._process is None, "the server is already running"
+        quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+        self._process = subprocess.Popen(self._command, **quiet, **self._popen_options)
 
     def _is_up(self) -> bool:
-        assert self._process is None or self._process.poll() is None, f"it ended at once: {' '.join(self._command)}"
+        assert self._process is None or self._process.poll() is None, f"exited at start-up: {' '.join(self._command)}"
         return self.answers()
 
     def stop(self, how: signal.Signals = signal.SIGKILL) -> None:
-        """End it by its process id, if it runs, and wait until it is gone."""
+        """Send the signal if the server is running, and wait for it to exit."""
         if self._process is not None:
             self._process.send_signal(signal.SIGCONT)
             self._process.send_signal(how)
@@ -58,17 +89,17 @@ class Served:
             self._process = None
 
     def restart(self) -> None:
-        """Kill it and start it again on the same port, with what it has kept."""
+        """Kill the server, and start it again with its persisted data."""
         self.stop()
         self.start()
 
     def freeze(self) -> None:
-        """Let it be silent, with open connections, until `thaw`."""
+        """Make the server unresponsive without closing its connections."""
         assert self._process is not None
         suspend(self._process)
 
     def thaw(self) -> None:
-        """Let it go on."""
+        """Resume after `freeze`."""
         assert self._process is not None
         self._process.send_signal(signal.SIGCONT)
 
@@ -81,3 +112,5 @@ class Served:
 
     def __exit__(self, *_: object) -> None:
         self.stop()
+        if self._temporary:
+            shutil.rmtree(self._temporary, ignore_errors=True)

@@ -1,11 +1,9 @@
-"""Answers as memcached 1.4.39 to 1.6.45 does, as far as leases and `politics doctor` ask.
-`tests.support.servers.memcached` starts it.
+"""Emulates memcached 1.4.39 to 1.6.45, for the commands that leases and `politics doctor` use.
 
-    python tests/support/servers/fake_memcached.py 1.4.39 -p 11211 [-l ADDRESS] [-C] [-I BYTES] [-Y FILE] [-o
-    idle_timeout=SECONDS]
+    python fake_memcached.py 1.4.39 -p 11211 [-l ADDRESS] [-C] [-I BYTES] [-Y FILE] [-o idle_timeout=SECONDS]
 
-The real program is held to the same words by `tests/contract/test_fake_memcached.py`. It never runs out of memory:
-take the real one for evictions.
+Tests start it with `Memcached(version=...)`. `tests/contract/test_fake_memcached.py` compares its responses with the
+real server's. It never runs out of memory, so use the real server to test evictions.
 """
 
 import argparse
@@ -18,25 +16,25 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote
 
-HEADER = 48
-"""The bytes of each item beside its key and its data."""
-MONTH = 30 * 24 * 3600
-"""Longer times to live are points in time."""
+ITEM_HEADER_BYTES = 48
+"""Per-item overhead in bytes."""
+MAX_RELATIVE_TTL_SECONDS = 30 * 24 * 3600
+"""memcached treats longer TTLs as Unix times."""
 BAD_LINE = b"CLIENT_ERROR bad command line format"
 TOO_LARGE = b"SERVER_ERROR object too large for cache"
-SINCE = {
+COUNTER_INTRODUCED_IN = {
     "store_too_large": (1, 6, 13),
     "store_no_memory": (1, 6, 13),
     "slab_reassign_evictions_nomem": (1, 5),
     "slab_reassign_busy_deletes": (1, 5),
     "evicted_active": (1, 5),
 }
-"""The counters that early versions do not have."""
+"""The version that introduced each counter."""
 
 
 @dataclass
 class Item:
-    """What is kept for a key. `version` is its CAS id."""
+    """A stored value. `version` is its CAS ID."""
 
     flags: int
     data: bytes
@@ -50,15 +48,15 @@ class Cache:
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
         self.number: tuple[int, ...] = tuple(map(int, options.version.split(".")))
-        self.begun = time.monotonic()
+        self.started_at = time.monotonic()
         self.items: dict[bytes, Item] = {}
         self.counters = dict.fromkeys(("cmd_flush", "store_too_large", "total_items"), 0)
         self.last = 1 if self.is_new else 0
-        """The CAS id that was given out last."""
+        """The last CAS ID issued."""
 
     @property
     def is_new(self) -> bool:
-        """Whether it has the parser of the last versions. They give out a CAS id for each attempt to write."""
+        """Whether this version has the new parser, which issues a CAS ID for every write attempt."""
         return self.number > (1, 6, 20)
 
     def next_version(self) -> int:
@@ -75,17 +73,17 @@ class Cache:
     def size(self, key: bytes, flags: int, data: bytes | int) -> int:
         length = data if isinstance(data, int) else len(data)
         suffix = len(b" %d %d\r\n" % (flags, length)) if self.number < (1, 5) else 4 * bool(flags)
-        return HEADER + 8 * (not self.options.no_cas) + len(key) + 1 + suffix + length + 2
+        return ITEM_HEADER_BYTES + 8 * (not self.options.no_cas) + len(key) + 1 + suffix + length + 2
 
     def store(self, how: bytes, key: bytes, item: Item) -> bytes:
-        """Return how the attempt ended. `item.version` is the CAS id to compare, and afterwards that of the item."""
+        """Store an item and return the response. `item.version` is the expected CAS ID, and is set to the new one."""
         wanted, old = item.version, self.get(key)
         item.version = self.next_version() if self.is_new else 0
         if how == b"add" and old:
             return b"NOT_STORED"
         if how == b"cas" and not old:
             return b"NOT_FOUND"
-        # Early versions without CAS compare 0 with 0, and write. Later ones refuse.
+        # With CAS disabled, early versions compare 0 with 0 and write. Later ones reject the write.
         if how == b"cas" and old and (wanted != old.version or (self.options.no_cas and self.number >= (1, 6))):
             return b"EXISTS"
         item.version = item.version if self.is_new else self.next_version()
@@ -100,9 +98,9 @@ class Cache:
             self.next_version()
 
     def stats(self) -> Iterator[tuple[str, object]]:
-        """Yield some of the counters, in the order of the real ones."""
+        """Yield a subset of the real counters, in the same order."""
         yield "pid", os.getpid()
-        yield "uptime", int(time.monotonic() - self.begun) + 2
+        yield "uptime", int(time.monotonic() - self.started_at) + 2
         yield "time", int(time.time())
         yield "version", self.options.version
         yield "cmd_flush", self.counters["cmd_flush"]
@@ -120,7 +118,6 @@ class Cache:
         yield "evictions", 0
 
     def settings(self) -> Iterator[tuple[str, object]]:
-        """Yield some of the settings."""
         yield "evictions", "on"
         yield "cas_enabled", "no" if self.options.no_cas else "yes"
         yield "item_size_max", self.options.item_size
@@ -128,20 +125,19 @@ class Cache:
 
 
 class Connection(asyncio.Protocol):
-    """Takes lines, and the data that follow some of them."""
+    """Parses the text protocol: command lines, some of which are followed by a data block."""
 
     def __init__(self, cache: Cache) -> None:
         self.cache, self.options, self.number = cache, cache.options, cache.number
         self.received = bytearray()
         self.wanted = 0
-        """The bytes of data that the last line has announced, with the end of their line."""
+        """The length of the expected data block, including its CRLF."""
         self.take: Callable[[bytes], bytes] = bytes
-        """Returns the answer to these data."""
-        self.known = not self.options.auth_file
-        """Whether no login is needed any more."""
+        """Handles that data block, and returns the response."""
+        self.authenticated = not self.options.auth_file
+        """Whether the client is authenticated, or need not be."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin to count the idle time."""
         assert isinstance(transport, asyncio.Transport)
         self.transport, self.last_use = transport, time.monotonic()
         self._watch()
@@ -155,7 +151,6 @@ class Connection(asyncio.Protocol):
                 asyncio.get_running_loop().call_later(left + 0.01, self._watch)
 
     def data_received(self, data: bytes) -> None:
-        """Answer all that is complete."""
         self.last_use = time.monotonic()
         self.received += data
         answers = []
@@ -176,35 +171,35 @@ class Connection(asyncio.Protocol):
         self.transport.write(b"".join(answers))
 
     def then(self, size: int, take: Callable[[bytes], bytes]) -> bytes:
-        """Wait for so many bytes, and answer then."""
+        """Expect a data block of `size` bytes, and pass it to `take`."""
         self.wanted, self.take = size + 2, take
         return b""
 
     def answer(self, line: bytes) -> bytes:
-        """Return the answer to a line; nothing if there is none yet."""
+        """Return the response to a command line, or nothing if a data block must follow."""
         name, *words = line.split() or [b""]
-        silent = words[-1:] == [b"noreply"]
+        noreply = words[-1:] == [b"noreply"]
         match name, words:
-            case b"set", [_, _, _, size, *_] if not self.known:
+            case b"set", [_, _, _, size, *_] if not self.authenticated:
                 return self.then(int(size), self.login)
-            case _ if not self.known:
+            case _ if not self.authenticated:
                 return b"CLIENT_ERROR unauthenticated"
             case b"get" | b"gets", [_, *_]:
                 return self.get(words, name == b"gets")
             case b"set" | b"add", [key, flags, seconds, size, *_]:
-                return self.update(name, key, int(size), silent, int(flags), int(seconds), 0)
+                return self.update(name, key, int(size), noreply, int(flags), int(seconds), 0)
             case b"cas", [key, flags, seconds, size, version, *_]:
-                return self.update(name, key, int(size), silent, int(flags), int(seconds), int(version))
+                return self.update(name, key, int(size), noreply, int(flags), int(seconds), int(version))
             case b"delete", [key, *_]:
                 found = self.cache.get(key) and self.cache.items.pop(key)
-                return b"" if silent else b"DELETED" if found else b"NOT_FOUND"
+                return b"" if noreply else b"DELETED" if found else b"NOT_FOUND"
             case b"flush_all", _:
                 self.cache.flush()
-                return b"" if silent else b"OK"
+                return b"" if noreply else b"OK"
             case b"version", _:
                 return b"VERSION " + self.options.version.encode()
             case b"stats", []:
-                found = (pair for pair in self.cache.stats() if self.number >= SINCE.get(pair[0], (0,)))
+                found = (pair for pair in self.cache.stats() if self.number >= COUNTER_INTRODUCED_IN.get(pair[0], (0,)))
                 return b"".join(b"STAT %b %b\r\n" % (k.encode(), str(v).encode()) for k, v in found) + b"END"
             case b"stats", [b"settings"]:
                 found = self.cache.settings()
@@ -218,14 +213,14 @@ class Connection(asyncio.Protocol):
         return b"ERROR"
 
     def login(self, data: bytes) -> bytes:
-        """Compare with the lines `user:password` of the file."""
+        """Check credentials against the `user:password` lines of the auth file."""
         if not data.endswith(b"\r\n"):
             return b"CLIENT_ERROR bad command line termination"
         user, space, password = data[:-2].partition(b" ")
         if not space:
             return b"CLIENT_ERROR bad authentication token format"
-        self.known = b"%b:%b" % (user, password) in Path(self.options.auth_file).read_bytes().splitlines()
-        return b"STORED" if self.known else b"CLIENT_ERROR authentication failure"
+        self.authenticated = b"%b:%b" % (user, password) in Path(self.options.auth_file).read_bytes().splitlines()
+        return b"STORED" if self.authenticated else b"CLIENT_ERROR authentication failure"
 
     def get(self, keys: list[bytes], versions: bool) -> bytes:
         found = b""
@@ -235,14 +230,12 @@ class Connection(asyncio.Protocol):
                 found += b"VALUE %b %d %d%b\r\n%b\r\n" % (key, item.flags, len(item.data), version, item.data)
         return found + b"END"
 
-    def update(self, how: bytes, key: bytes, size: int, silent: bool, flags: int, seconds: int, version: int) -> bytes:
-        """Take the data, and store them."""
-
+    def update(self, how: bytes, key: bytes, size: int, noreply: bool, flags: int, seconds: int, version: int) -> bytes:
         def store(data: bytes) -> bytes:
             if not data.endswith(b"\r\n"):
                 return b"CLIENT_ERROR bad data chunk"
-            ended = self.cache.store(how, key, Item(flags, data[:-2], version, end_of(seconds)))
-            return b"" if silent else ended
+            ended = self.cache.store(how, key, Item(flags, data[:-2], version, expiry_time(seconds)))
+            return b"" if noreply else ended
 
         if self.cache.size(key, flags, size) > self.options.item_size:
             self.cache.counters["store_too_large"] += 1
@@ -253,7 +246,7 @@ class Connection(asyncio.Protocol):
         return self.then(size, store)
 
     def dump(self) -> bytes:
-        """Return the items in a line each."""
+        """Respond to `lru_crawler metadump`."""
         if self.number < (1, 5):
             return b"CLIENT_ERROR lru crawler disabled"
         lines = [
@@ -264,7 +257,7 @@ class Connection(asyncio.Protocol):
         return b"OK\r\n" * (self.number >= (1, 6, 43)) + b"".join(lines) + b"END"
 
     def meta(self, name: bytes, words: list[bytes]) -> bytes:
-        """Answer a meta command, with the flags that leases use."""
+        """Respond to a meta command. Only the flags that leases use are supported."""
         if name == b"mn":
             return b"EN" if self.number < (1, 6) else b"MN"
         if self.number < (1, 6, 10) and name == b"ms":
@@ -272,7 +265,7 @@ class Connection(asyncio.Protocol):
         if self.number < (1, 6) and name == b"mg" and len(words) != 2:
             return b"CLIENT_ERROR incorrect number of tokens supplied"
         key, *flags = words
-        space = b" " if self.number < (1, 6, 13) else b""  # of an answer without flags
+        space = b" " if self.number < (1, 6, 13) else b""  # trails a response without flags
         if name == b"ms":
             return self.meta_set(key, int(flags[0]), flags[1:])
         item = self.cache.get(key)
@@ -292,7 +285,7 @@ class Connection(asyncio.Protocol):
         compared = int(chosen.get(b"C", 0))
 
         def store(data: bytes) -> bytes:
-            item = Item(0, data[:-2], compared, end_of(int(chosen.get(b"T", 0))))
+            item = Item(0, data[:-2], compared, expiry_time(int(chosen.get(b"T", 0))))
             ended = self.cache.store(how, key, item)
             answer = {b"STORED": b"HD", b"NOT_STORED": b"NS", b"EXISTS": b"EX", b"NOT_FOUND": b"NF"}[ended]
             version = item.version if ended == b"STORED" else compared if self.number < (1, 6, 13) else 0
@@ -302,15 +295,14 @@ class Connection(asyncio.Protocol):
         return self.then(size, store)
 
 
-def end_of(seconds: int) -> float:
-    """Return when an item expires that was given so many seconds."""
+def expiry_time(seconds: int) -> float:
+    """Convert a TTL to an expiry time."""
     if not seconds:
         return math.inf
-    return seconds + (time.time() if seconds <= MONTH else 0)
+    return seconds + (time.time() if seconds <= MAX_RELATIVE_TTL_SECONDS else 0)
 
 
 async def serve(options: argparse.Namespace) -> None:
-    """Listen for ever."""
     cache = Cache(options)
     server = await asyncio.get_running_loop().create_server(lambda: Connection(cache), options.listen, options.port)
     await server.serve_forever()

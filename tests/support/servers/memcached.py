@@ -1,8 +1,7 @@
-"""A memcached of the test's own, on a free port."""
+"""memcached servers for tests."""
 
 import contextlib
 import os
-import shutil
 import socket
 import sys
 from collections.abc import Sequence
@@ -10,62 +9,54 @@ from pathlib import Path
 from typing import Self
 
 from tests.support.processes import free_port
-from tests.support.servers.base import Served
+from tests.support.servers.base import ServerProcess, find_program
 from tests.support.waiting import SOON
 
-IMITATION = str(Path(__file__).with_name("fake_memcached.py"))
+EMULATOR = str(Path(__file__).with_name("fake_memcached.py"))
 VERSIONS = ["1.4.39", "1.5.22", "1.6.9", "1.6.12", "1.6.20", "1.6.45"]
-"""The versions of which there is an imitation."""
+"""The versions that `fake_memcached.py` emulates."""
 
 
-class Memcached(Served):
-    """It forgets everything when it is killed.
+class Memcached(ServerProcess):
+    """A memcached server. A restart loses all data.
 
-    `options` go on the command line: `-m`, `1`. `host` is the address it listens on, `within` goes before the command.
-    With a `version`, one of `VERSIONS`, it is an imitation of that version.
+    `options` are command-line arguments, `host` is the listen address, and `within` is a command prefix. With a
+    `version` from `VERSIONS`, the emulator runs instead of the real server.
     """
 
     def __init__(self, *options: str, host: str = "127.0.0.1", within: Sequence[str] = (), version: str = "") -> None:
         port, self.host = free_port(), host
         if version:
-            command = [sys.executable, IMITATION, version]
+            command = [sys.executable, EMULATOR, version]
         else:
-            program = shutil.which("memcached")
-            assert program, "the tests need memcached: install it with your package manager (apt-get install memcached)"
+            program = find_program("memcached", "memcached")
             command = [program, "-U", "0", *(["-u", "nobody"] if os.getuid() == 0 else [])]
         super().__init__(port, [*within, *command, "-l", host, "-p", str(port), *options])
 
     @property
-    def address(self) -> str:
-        """`host:port`."""
-        return f"{self.host}:{self.port}"
-
-    @property
     def url(self) -> str:
-        """What `open_register` wants."""
         return f"memcached://{self.address}"
 
     def answers(self) -> bool:
-        """Whether it says its version, or wants a login."""
         with contextlib.suppress(OSError):
             return self.ask("version").startswith(("VERSION", "CLIENT_ERROR unauthenticated"))
         return False
 
     def ask(self, command: str) -> str:
-        """Send one command on a connection of its own and return the first line of the answer."""
+        """Send a command on a new connection, and return the first line of the response."""
         with socket.create_connection((self.host, self.port), timeout=SOON) as connection:
             connection.sendall(command.encode() + b"\r\n")
             return connection.makefile("rb").readline().decode().strip()
 
     def stats(self, *what: str) -> dict[str, str]:
-        """What `stats` says, or `stats settings`."""
+        """Return the output of `stats`, or of a variant such as `stats settings`."""
         with socket.create_connection((self.host, self.port), timeout=SOON) as connection:
             connection.sendall(" ".join(["stats", *what]).encode() + b"\r\n")
             lines = iter(connection.makefile("rb").readline, b"END\r\n")
             return dict(line.decode().strip().split(" ", 2)[1:] for line in lines)
 
     def fill(self, until: str = "evictions", size: int = 1000) -> None:
-        """Write items of `size` bytes until the counter `until` of `stats` has grown."""
+        """Write items of `size` bytes until the counter named `until` increases."""
         before, item = int(self.stats()[until]), b"0 0 %d noreply\r\n%b\r\n" % (size, b"x" * size)
         with socket.create_connection((self.host, self.port), timeout=SOON) as connection:
             for batch in range(200):
@@ -75,29 +66,29 @@ class Memcached(Served):
                     pass
                 if int(self.stats()[until]) > before:
                     return
-        raise AssertionError(f"{until} does not grow")
+        raise AssertionError(f"{until} did not increase")
 
     def evict(self, key: str) -> None:
-        """Write items of the size of this one until it is gone; only with `-o no_lru_maintainer,no_lru_crawler`."""
+        """Write items of the same size until `key` is evicted. Requires `-o no_lru_maintainer,no_lru_crawler`."""
         with socket.create_connection((self.host, self.port), timeout=SOON) as connection:
-            says = connection.makefile("rb")
+            responses = connection.makefile("rb")
             connection.sendall(b"get %b\r\n" % key.encode())
-            if not (answer := says.readline()).startswith(b"VALUE"):
+            if not (answer := responses.readline()).startswith(b"VALUE"):
                 return
-            value = says.read(int(answer.split()[3]) + len(b"\r\nEND\r\n")).removesuffix(b"END\r\n")
+            value = responses.read(int(answer.split()[3]) + len(b"\r\nEND\r\n")).removesuffix(b"END\r\n")
             for batch in range(200):
                 items = (
                     b"set %b:%d:%d 0 0 %d noreply\r\n%b" % (key.encode(), batch, number, len(value) - 2, value)
                     for number in range(1000)
                 )
                 connection.sendall(b"".join(items) + b"touch %b 0\r\n" % key.encode())
-                if says.readline() == b"NOT_FOUND\r\n":
+                if responses.readline() == b"NOT_FOUND\r\n":
                     return
-        raise AssertionError(f"{key} stays")
+        raise AssertionError(f"{key} was not evicted")
 
 
 class MemcachedStores(Memcached):
-    """The first of the servers of two stores, each of which has `size` servers."""
+    """Runs two stores of `size` servers each. This object controls the first server of the first store."""
 
     def __init__(self, scheme: str = "memcached", size: int = 1, version: str = "") -> None:
         options = () if version else ("-m", "32")
@@ -116,17 +107,17 @@ class MemcachedStores(Memcached):
         return self._url_of(self._others[self._size - 1 :])
 
     def _url_of(self, servers: Sequence[Memcached]) -> str:
-        return f"{self._scheme}://{','.join(each.address for each in servers)}"
+        return f"{self._scheme}://{','.join(server.address for server in servers)}"
 
     def __enter__(self) -> Self:
         try:
-            for each in self._others:
-                each.start()
+            for server in self._others:
+                server.start()
             return super().__enter__()
         except BaseException:
             self.__exit__()
             raise
 
     def __exit__(self, *_: object) -> None:
-        for each in (self, *self._others):
-            each.stop()
+        for server in (self, *self._others):
+            server.stop()

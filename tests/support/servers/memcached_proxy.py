@@ -1,4 +1,4 @@
-"""A proxy for memcached, in this process. Its clients keep their connections while a server behind it restarts."""
+"""An in-process memcached proxy. Client connections survive a restart of a backend server."""
 
 import contextlib
 import os
@@ -15,15 +15,15 @@ from tests.support.servers.memcached import Memcached
 from tests.support.waiting import SOON
 
 LINES = (b"STORED", b"NOT_", b"EXISTS", b"DELETED", b"OK", b"VERSION", b"ERROR", b"CLIENT_ERROR", b"SERVER_ERROR")
-"""How an answer begins that is one line."""
+"""Prefixes of single-line responses."""
 
 
 class MemcachedProxy:
     """Forwards each command to the server that its key belongs to.
 
     Args:
-        servers: if there are several, the keys are spread over them.
-        says_so: whether it answers `stats` itself, as memcached's own proxy does. Otherwise it asks the first server.
+        servers: the backends. Keys are hashed across them.
+        says_so: whether to answer `stats` itself, like memcached's built-in proxy, instead of forwarding it.
     """
 
     def __init__(self, *servers: Memcached, says_so: bool = False) -> None:
@@ -51,12 +51,12 @@ class MemcachedProxy:
     def __exit__(self, *_: object) -> None:
         self._server.shutdown()
         for each in self._clients:
-            with contextlib.suppress(OSError):  # it has gone
+            with contextlib.suppress(OSError):  # already closed
                 each.shutdown(socket.SHUT_RDWR)
         self._server.server_close()
 
     def answer(self, line: bytes, more: BinaryIO, behind: "Sequence[Behind]") -> bytes:
-        """Return the answer to the command that begins with this line."""
+        """Return the response to the command that starts with `line`."""
         name, *words = line.split() or [b""]
         if name in (b"set", b"add", b"cas"):
             return _home(behind, words[0]).ask(line + more.read(int(words[3]) + 2))
@@ -85,7 +85,7 @@ class MemcachedProxy:
 
 
 class Behind:
-    """The connection for one client to one server, which is made again when the server has closed it."""
+    """One client's connection to one backend. It reconnects if the backend has closed it."""
 
     def __init__(self, server: Memcached) -> None:
         self._address = server.host, server.port
@@ -100,7 +100,7 @@ class Behind:
             made.close()
 
     def ask(self, command: bytes) -> bytes:
-        """Return the answer, or an error if the server gives none."""
+        """Return the backend's response, or SERVER_ERROR if there is none."""
         try:
             if self._connection and select.select([self._connection], [], [], 0)[0]:  # it was closed
                 self.__exit__()

@@ -1,4 +1,4 @@
-"""A proxy between a client and a server of any kind: it loses answers, delivers late, and counts what was sent."""
+"""A fault-injecting TCP proxy: it drops and delays responses, and records what clients send."""
 
 import base64
 import contextlib
@@ -14,35 +14,35 @@ from pathlib import Path
 from tests.support.processes import free_port
 from tests.support.waiting import DEADLINE, SOON, until
 
-CHUNK = 1 << 16
+CHUNK_BYTES = 1 << 16
 FIN_WAIT1 = 4
-"""The state, in `TCP_INFO`, of a connection that was closed here while the other side has not said that it knows."""
+"""The `TCP_INFO` state of a connection whose FIN has not been acknowledged yet."""
 
 
 class Proxy:
-    """Forwards connections to `127.0.0.1:port` until it is left. What it does wrong may be changed at any time.
+    """Forwards connections from `port` to `127.0.0.1:target`. Faults can be changed at any time.
 
-    With a `context` its clients have to use TLS.
+    With a `context`, clients must use TLS.
     """
 
     def __init__(self, target: int, context: ssl.SSLContext | None = None, seed: int = 0) -> None:
         self.target, self.port = target, free_port()
         self._context = context
         self.loss = 0.0
-        """The chance that an answer is lost: the server gave it, and the connection is cut in its place."""
+        """The probability that a response is dropped and its connection closed."""
         self.delay = 0.0
-        """The seconds that everything is on its way, in each direction."""
+        """One-way latency in seconds."""
         self.requests, self.answers = threading.Event(), threading.Event()
-        """What clients send, and what they are answered, is held back while these are not set, and delivered then."""
+        """Gates for each direction. Data is held back while its gate is cleared."""
         for gate in (self.requests, self.answers):
             gate.set()
         self.alter: Callable[[bytes], bytes] = bytes
-        """Returns what clients get in the place of what the server has sent."""
+        """Transforms the server's data before it is delivered."""
         self.lost = 0
         self._chance = random.Random(seed)
-        self._doomed: list[bytes] = []
+        self._drop_patterns: list[bytes] = []
         self.connections: list[bytearray] = []
-        """What was sent on each, also on those that are closed."""
+        """The bytes that clients have sent on each connection, including closed ones."""
         self._open: set[socket.socket] = set()
         self._forgotten: set[socket.socket] = set()
         self._listener: socket.socket | None = None
@@ -57,7 +57,7 @@ class Proxy:
             gate.set()
 
     def accept(self) -> None:
-        """Take connections."""
+        """Start accepting connections."""
         self._listener = socket.create_server(("127.0.0.1", self.port))
         threading.Thread(target=self._listen, args=(self._listener,), daemon=True).start()
 
@@ -72,15 +72,15 @@ class Proxy:
 
     def cut(self) -> None:
         """Cut all connections."""
-        for each in tuple(self._open):
-            self._close(each)
+        for connection in tuple(self._open):
+            self._close(connection)
 
     def hang_up(self) -> None:
-        """Close all connections, as a server closes idle ones. When this returns, the other sides have heard of it."""
+        """Close all connections as a server closes idle ones, and wait until the peers have received the FIN."""
         ours = []
-        for each in tuple(self._open):
-            with contextlib.suppress(OSError):  # it is just being closed
-                ours.append(each.dup())
+        for connection in tuple(self._open):
+            with contextlib.suppress(OSError):  # already being closed
+                ours.append(connection.dup())
         for connection in ours:
             with connection:
                 with contextlib.suppress(OSError):  # both sides have closed it
@@ -88,20 +88,20 @@ class Proxy:
                 until(lambda: state_of(connection) != FIN_WAIT1, "the other side")  # noqa: B023
 
     def forget(self) -> None:
-        """Deliver nothing more on the connections that there are, and tell nobody, as a firewall does."""
+        """Silently drop all further requests on existing connections, like a firewall that has lost its state."""
         self._forgotten |= self._open
 
     def lose_answer_to(self, data: bytes) -> None:
-        """Forward the request that has this data in it, wait for its answer, and cut the connection instead."""
-        self._doomed = forms(data)
+        """Forward the request that contains `data`, then cut the connection instead of delivering the response."""
+        self._drop_patterns = forms(data)
 
     def sent(self, data: bytes) -> int:
         """Return how often clients have sent this data to the server."""
-        return sum(bytes(each).count(form) for each in self.connections for form in forms(data))
+        return sum(bytes(connection).count(form) for connection in self.connections for form in forms(data))
 
     @contextlib.contextmanager
     def losing(self, chance: float) -> Iterator[None]:
-        """Lose so many of the answers meanwhile."""
+        """Drop responses with this probability during the block."""
         self.loss = chance
         try:
             yield
@@ -110,7 +110,7 @@ class Proxy:
 
     @contextlib.contextmanager
     def holding(self, gate: threading.Event) -> Iterator[None]:
-        """Hold `requests` or `answers` back meanwhile, and deliver them at the end."""
+        """Hold back `requests` or `answers` until the block ends."""
         gate.clear()
         try:
             yield
@@ -132,21 +132,21 @@ class Proxy:
             except OSError:
                 client.close()
                 continue
-            for each in (client, server):
-                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            for connection in (client, server):
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sent = bytearray()
             self.connections.append(sent)
             self._open |= {client, server}
-            if self._listener is not listener:  # this one came just before all were cut
+            if self._listener is not listener:  # accepted just before `refuse`
                 self._close(client)
                 self._close(server)
             for work in (self._forward, self._answer):
                 threading.Thread(target=work, args=(client, server, sent), daemon=True).start()
 
     def _forward(self, client: socket.socket, server: socket.socket, sent: bytearray) -> None:
-        """What is on its way arrives, even if the client has given up in the meantime."""
+        """Forward requests. Data in flight is delivered even if the client has disconnected."""
         with contextlib.suppress(OSError):
-            while data := client.recv(CHUNK):
+            while data := client.recv(CHUNK_BYTES):
                 time.sleep(self.delay)
                 self.requests.wait()
                 if client in self._forgotten:
@@ -158,12 +158,12 @@ class Proxy:
 
     def _answer(self, client: socket.socket, server: socket.socket, sent: bytearray) -> None:
         with contextlib.suppress(OSError):
-            while data := server.recv(CHUNK):
+            while data := server.recv(CHUNK_BYTES):
                 time.sleep(self.delay)
                 self.answers.wait()
-                doomed = any(form in sent for form in self._doomed)
-                if doomed or (self.loss and self._chance.random() < self.loss):
-                    self._doomed = [] if doomed else self._doomed
+                matches = any(form in sent for form in self._drop_patterns)
+                if matches or (self.loss and self._chance.random() < self.loss):
+                    self._drop_patterns = [] if matches else self._drop_patterns
                     self.lost += 1
                     break
                 client.sendall(self.alter(data))
@@ -178,12 +178,12 @@ class Proxy:
 
 
 def state_of(connection: socket.socket) -> int | None:
-    """Return the state of a TCP connection; None if the system does not tell (macOS)."""
+    """Return a connection's TCP state, or None where TCP_INFO is unavailable (macOS)."""
     return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] if hasattr(socket, "TCP_INFO") else None
 
 
 def forms(data: bytes) -> list[bytes]:
-    """Return how this data may look on its way: as it is, in hexadecimal digits, and in base64 within anything."""
+    """Return the possible wire encodings of `data`: raw, hex, and base64 at each of the three alignments."""
     found = [data, data.hex().encode()]
     for offset in range(3):
         encoded = base64.b64encode(b"." * offset + data)
@@ -192,7 +192,7 @@ def forms(data: bytes) -> list[bytes]:
 
 
 def certificate(folder: Path) -> tuple[Path, ssl.SSLContext]:
-    """Make a certificate for 127.0.0.1; return its file, and the context of a server that has it and wants it shown."""
+    """Create a self-signed certificate for 127.0.0.1. Return its path and a server context that requires mTLS."""
     ours, key = folder / "cert.pem", folder / "key.pem"
     command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
     command += ["-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1", "-out", str(ours), "-keyout", str(key)]

@@ -1,8 +1,7 @@
-"""A Redis of the test's own, on a free port: a store, and the broker of task queues."""
+"""A Redis server for tests, used as a store and as a task broker."""
 
 import contextlib
 import json
-import shutil
 import signal
 import tempfile
 from pathlib import Path
@@ -12,47 +11,40 @@ from redis import Redis
 from redis.exceptions import RedisError
 
 from tests.support.processes import free_port
-from tests.support.servers.base import Served
+from tests.support.servers.base import ServerProcess, find_program
 from tests.support.waiting import SOON
 
 
-class RedisServer(Served):
-    """It keeps nothing on disk, unless it is given a `folder`: then it writes everything into a log there.
+class RedisServer(ServerProcess):
+    """A server that persists nothing, unless it is given a `folder` for its append-only file.
 
-    `options` go on the command line.
+    `options` are command-line arguments.
     """
 
     def __init__(self, *options: str, folder: Path | None = None) -> None:
-        program = shutil.which("redis-server")
-        assert program, "the tests need redis-server: install it with your package manager (apt-get install redis)"
+        program = find_program("redis-server", "redis")
         port = free_port()
         self.url = f"redis://127.0.0.1:{port}/0"
         self.other_url = f"redis://127.0.0.1:{port}/1"
-        # Not `everysec`: while the disk is being synced, Redis writes nothing of what it has confirmed.
+        # Not `everysec`, which can lose acknowledged writes while an fsync is in progress.
         kept = ["--appendonly", "yes", "--appendfsync", "always"] if folder else []
-        self._folder = tempfile.TemporaryDirectory(prefix="redis-")  # never one in which somebody has left a dump
+        directory = Path(tempfile.mkdtemp(prefix="redis-"))  # empty, so that Redis cannot load a stale dump
         command = [
             program, "--port", str(port), "--bind", "127.0.0.1", "--save", "",
-            "--dir", str(folder or self._folder.name), *kept, *options,
+            "--dir", str(folder or directory), *kept, *options,
         ]  # fmt: skip
-        super().__init__(port, command)
+        super().__init__(port, command, directory)
         self.client: Any = Redis(port=port, socket_timeout=SOON, retry=None)
 
     def answers(self) -> bool:
-        """Whether it answers a ping."""
         with contextlib.suppress(RedisError):
             return bool(self.client.ping())
         return False
 
     def stop(self, how: signal.Signals = signal.SIGKILL) -> None:
-        """End it, and the client's connection."""
         self.client.close()
         super().stop(how)
 
     def tasks(self) -> list[dict[str, Any]]:
-        """The headers of all of Celery's messages that wait in the queue, oldest first."""
+        """Return the headers of the queued Celery messages, oldest first."""
         return [json.loads(message)["headers"] for message in reversed(self.client.lrange("celery", 0, -1))]
-
-    def __exit__(self, *_: object) -> None:
-        self.stop()
-        self._folder.cleanup()

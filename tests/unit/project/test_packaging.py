@@ -20,7 +20,7 @@ import politics
 from election.stores.install_hints import install_command
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
-from tests.tools.minimum import FOR_US, constraints
+from tests.tools.minimum import DEVELOPMENT_EXTRAS, constraints
 
 
 def metadata(folder: Path, **environment: str) -> email.message.Message:
@@ -75,7 +75,7 @@ def test_the_extra_that_is_promised_exists() -> None:
     """The installation page lists every user-facing extra, and the guides install them from a checkout."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     listed = (ROOT / "docs/installation.md").read_text().partition("## Extras")[2]
-    for extra in project["optional-dependencies"].keys() - FOR_US:
+    for extra in project["optional-dependencies"].keys() - DEVELOPMENT_EXTRAS:
         assert f"`{extra}`" in listed
     for extra, other in {"metrics": "monitoring", "celery": "recipes", "amqp": "rabbitmq", "jobs": "jobs"}.items():
         assert extra in project["optional-dependencies"]
@@ -95,7 +95,7 @@ def test_a_page_names_libraries_that_anybody_can_install() -> None:
 def test_a_missing_library_is_named_as_pyproject_has_it() -> None:
     """So the command works wherever we came from, and no second list of libraries gets old."""
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    for extra in extras.keys() - FOR_US:
+    for extra in extras.keys() - DEVELOPMENT_EXTRAS:
         command, _, libraries = install_command(extra).partition(" install ")
         assert command.endswith("pip")
         assert set(map(Requirement, shlex.split(libraries))) == set(map(Requirement, extras[extra]))
