@@ -1,4 +1,4 @@
-"""A stage for each test: leaving it ends every process and verifies every claim of leadership."""
+"""Stores, servers and the `Stage` fixture, which verifies all leadership claims when a test ends."""
 
 import contextlib
 import itertools
@@ -23,14 +23,14 @@ MakeStage = Callable[..., Stage]
 
 @pytest.fixture
 def old_memcached(memcached: Memcached) -> Memcached:
-    """The shared memcached, once it is old enough to vouch for leases of a second: elections are immediate."""
+    """The shared memcached, once it has been up long enough to grant one-second leases immediately."""
     until(lambda: int(memcached.stats()["uptime"]) > 5, "an older memcached")
     return memcached
 
 
 @pytest.fixture(scope="package")
-def reserve() -> Iterator[list[Memcached]]:
-    """Servers that grow old while other tests run. They evict the oldest item first, however often it is read."""
+def spare_memcached() -> Iterator[list[Memcached]]:
+    """A pool of servers that age while other tests run. They evict in write order, ignoring reads."""
     servers: list[Memcached] = []
     yield servers
     for server in servers:
@@ -38,18 +38,18 @@ def reserve() -> Iterator[list[Memcached]]:
 
 
 @pytest.fixture
-def own_memcached(reserve: list[Memcached]) -> Iterator[Memcached]:
-    """A memcached for this test alone, to be restarted, flushed, frozen or filled. Mostly it is an old one."""
-    while len(reserve) < 3:
-        reserve.append(Memcached("-m", "2", "-o", "no_lru_maintainer,no_lru_crawler").start())
-    server = reserve.pop(0)
+def own_memcached(spare_memcached: list[Memcached]) -> Iterator[Memcached]:
+    """A dedicated memcached, usually already aged, that the test may restart, flush, freeze or fill."""
+    while len(spare_memcached) < 3:
+        spare_memcached.append(Memcached("-m", "2", "-o", "no_lru_maintainer,no_lru_crawler").start())
+    server = spare_memcached.pop(0)
     yield server
     server.stop()
 
 
 @pytest.fixture
 def old_store(tmp_path: Path) -> str:
-    """An SQLite store of this test that is old enough to vouch for any lease: elections are immediate."""
+    """The URL of a new SQLite store, backdated so that it grants any lease immediately."""
     path = tmp_path / "old.db"
     with contextlib.closing(open_register(f"sqlite:///{path}")) as register:
         register.identity()
@@ -60,14 +60,14 @@ def old_store(tmp_path: Path) -> str:
 
 @pytest.fixture(scope="package")
 def rabbitmq() -> Iterator[RabbitMQ]:
-    """A RabbitMQ for the tests of the group `rabbitmq`, which one process runs."""
+    """A RabbitMQ shared by the tests in the xdist group `rabbitmq`."""
     with RabbitMQ() as server:
         yield server
 
 
 @pytest.fixture
 def make_stage(tmp_path: Path) -> Iterator[MakeStage]:
-    """Make the stage of this test; workers race for a lease of one second in a group of their own."""
+    """A `Stage` factory. By default, workers use a unique group and a one-second lease."""
     stages: list[Stage] = []
 
     def make(store: str, **options: Any) -> Stage:
@@ -86,5 +86,5 @@ def make_stage(tmp_path: Path) -> Iterator[MakeStage]:
 
 @pytest.fixture
 def stage(make_stage: MakeStage, old_memcached: Memcached) -> Stage:
-    """A stage around the shared memcached."""
+    """A `Stage` on the shared memcached."""
     return make_stage(old_memcached.url)

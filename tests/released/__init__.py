@@ -1,6 +1,6 @@
-"""What was released: programs written against it, and data stored with it, go on working.
+"""Compatibility with earlier releases: their programs still run, and their data still opens.
 
-The released packages are taken out of the repository's own history.
+The released packages are extracted from the Git history.
 """
 
 import os
@@ -13,14 +13,11 @@ from pathlib import Path
 from tests.support.processes import ROOT
 
 RELEASED = ("0b556fe", "f83f0f4", "5d01fb4")
-"""The commits that count as released, the oldest first."""
+"""The released commits, oldest first."""
 
 
 def unpack(commit: str, folder: Path, *paths: str) -> Path:
-    """Put files of a released commit into a folder, by default its three packages; return the folder.
-
-    A program uses them instead of today's with `PYTHONPATH=folder`.
-    """
+    """Extract `paths` (default: the three packages) of a commit into `folder`, and return it for use in PYTHONPATH."""
     command = ("git", "archive", commit, *(paths or ("politics", "election", "discovery")))
     archive = subprocess.run(command, cwd=ROOT, capture_output=True)
     assert archive.returncode == 0, f"{archive.stderr.decode()}These tests need the history: git fetch --unshallow"
@@ -30,7 +27,7 @@ def unpack(commit: str, folder: Path, *paths: str) -> Path:
 
 
 def run_released(commit: str, program: str, *words: str, folder: Path) -> bytes:
-    """Run the source of a program in a folder, with the packages of a released commit; return what it prints."""
+    """Run source code in `folder` against the packages of a released commit, and return its stdout."""
     env = os.environ | {"PYTHONPATH": str(unpack(commit, folder / commit))}
     command = [sys.executable, "-c", program, *words]
     return subprocess.run(command, cwd=folder, env=env, check=True, stdout=subprocess.PIPE).stdout

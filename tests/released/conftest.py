@@ -1,4 +1,4 @@
-"""What tests with processes of several versions share with the integration tests, and where the versions are."""
+"""Fixtures for tests that run several versions side by side."""
 
 import pytest
 
@@ -12,9 +12,9 @@ __all__ = ["broker", "make_beats", "make_stage", "old_memcached", "old_store", "
 
 @pytest.fixture(scope="session")
 def versions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[str, ...]]:
-    """Return, for each released version and today's, what to write before `python -m` to run it.
+    """Map each release, and "today", to a command prefix that makes `python -m` run that version.
 
-    The programs under `tests` are then those of the same version, and `member` is there for all.
+    Each version uses its own copy of `tests`. Only `member` is shared.
     """
     content = ("politics", "election", "discovery", "tests")
     folders = {commit: unpack(commit, tmp_path_factory.mktemp(commit), *content) for commit in RELEASED}

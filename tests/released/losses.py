@@ -1,4 +1,4 @@
-"""What of two descriptions of public things is less in the second. Pure."""
+"""Compare two snapshots of the public API, and report the incompatible changes."""
 
 import inspect
 import math
@@ -6,37 +6,37 @@ from collections.abc import Iterator, Mapping
 from inspect import Parameter, Signature
 
 Public = dict[str, str]
-"""Each thing that is public, and what of it has to stay: a signature, a plain value, some words, or nothing."""
+"""Maps each public item to what must be preserved: a signature, a literal, a description, or "" for mere existence."""
 
-ANYTHING = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 def losses(released: Mapping[str, str], today: Mapping[str, str]) -> list[str]:
-    """Return a line for each thing that was public and is gone, or is less or something else today. More is fine."""
+    """Return one line for each item that was removed or changed incompatibly. Additions are allowed."""
     lost = []
     for name, was in sorted(released.items()):
         now = today.get(name)
         if now is None:
             lost.append(f"{name}{was if was.startswith('(') else ''} is gone")
         elif was.startswith("("):
-            trouble = refusal(was, now) if now.startswith("(") else "it cannot be called"
-            lost += [f"{name}{was}: {trouble}; today it is {now or 'no function'}"] if trouble else []
+            problem = incompatibility(was, now) if now.startswith("(") else "it cannot be called"
+            lost += [f"{name}{was}: {problem}; it is now {now or 'not a function'}"] if problem else []
         elif was and now != was:
             lost.append(f"{name} was {was}, and is {now or 'something else'}")
     return lost
 
 
-def refusal(released: str, today: str) -> str:
-    """Return why a call that the first signature allows does something else with the second; empty if none does."""
-    old, new = read(released), read(today)
+def incompatibility(released: str, today: str) -> str:
+    """Return why a call that is valid for `released` would break with `today`, or "" if none would."""
+    old, new = parse_signature(released), parse_signature(today)
     for positional, named in calls(old):
         try:
             given = new.bind(*positional, **{name: name for name in named}).arguments
         except TypeError as exc:
             return str(exc)
         for name, value in given.items():
-            if new.parameters[name].kind not in ANYTHING and name != value and value in new.parameters:
-                return f"{value!r} is taken for {name!r}"
+            if new.parameters[name].kind not in VARIADIC and name != value and value in new.parameters:
+                return f"{value!r} is bound to {name!r}"
     for name, parameter in old.parameters.items():
         default = new.parameters[name].default if name in new.parameters else ...
         if ... not in (parameter.default, default) and parameter.default not in (default, Parameter.empty):
@@ -44,20 +44,31 @@ def refusal(released: str, today: str) -> str:
     return ""
 
 
-def read(signature: str) -> Signature:
-    """Return a signature that was written as text."""
+def parse_signature(signature: str) -> Signature:
     return inspect.signature(eval(f"lambda {signature[1:-1]}: None", {"inf": math.inf}))
 
 
 def calls(signature: Signature) -> Iterator[tuple[list[str], list[str]]]:
-    """Yield what calls may pass, by position and by name: as little as possible, everything, and all by name."""
+    """Yield representative (positional, keyword) arguments: only required ones, all, and all by keyword."""
     parameters = signature.parameters.values()
-    by_position = [each for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
-    by_name = [each for each in parameters if each.kind is each.KEYWORD_ONLY]
-    more = [f"{n} of {each.name}" for each in parameters if each.kind is each.VAR_POSITIONAL for n in ("one", "two")]
-    other = [f"other_{each.name}" for each in parameters if each.kind is each.VAR_KEYWORD]
-    needed = [[each.name for each in kind if each.default is each.empty] for kind in (by_position, by_name)]
+    by_position = [
+        parameter
+        for parameter in parameters
+        if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD)
+    ]
+    by_name = [parameter for parameter in parameters if parameter.kind is parameter.KEYWORD_ONLY]
+    more = [
+        f"{n} of {parameter.name}"
+        for parameter in parameters
+        if parameter.kind is parameter.VAR_POSITIONAL
+        for n in ("one", "two")
+    ]
+    other = [f"other_{parameter.name}" for parameter in parameters if parameter.kind is parameter.VAR_KEYWORD]
+    needed = [
+        [parameter.name for parameter in kind if parameter.default is parameter.empty]
+        for kind in (by_position, by_name)
+    ]
     yield needed[0], needed[1]
-    yield [each.name for each in by_position] + more, [each.name for each in by_name] + other
-    unnamed = [each.name for each in by_position if each.kind is each.POSITIONAL_ONLY]
-    yield unnamed, [each.name for each in (*by_position, *by_name) if each.name not in unnamed]
+    yield [parameter.name for parameter in by_position] + more, [parameter.name for parameter in by_name] + other
+    unnamed = [parameter.name for parameter in by_position if parameter.kind is parameter.POSITIONAL_ONLY]
+    yield unnamed, [parameter.name for parameter in (*by_position, *by_name) if parameter.name not in unnamed]

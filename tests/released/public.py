@@ -1,10 +1,11 @@
-"""What is public: names with signatures, commands with options, addresses, and what an installation offers.
+"""Take a snapshot of the public API: names and signatures, CLI commands, store URLs and packaging.
 
-A name is public if users are led to it: the README, a page of docs/ except the design, or an example imports, describes
-or mentions it, or the reference describes the module that exports it. An inner module to which nothing leads is not.
+A name is public if the README, a user guide or an example imports or mentions it, or if the reference documents the
+module that exports it.
 
-`public.json` has what was public in the last released version, with what `running.py` sees of programs that run. When a
-version is released, add its commit to `RELEASED`, and run `python -m tests.released.public`.
+`public.json` is the last release's snapshot, including the runtime behaviour that `running.py` observes. Strings that
+appear in it must not be reworded. After a release, add its commit to `RELEASED` and run
+`python -m tests.released.public`.
 """
 
 import ast
@@ -38,7 +39,7 @@ from tests.support.processes import ROOT
 SNAPSHOT = Path(__file__).with_name("public.json")
 PARTS = ("names", "commands", "addresses", "installation", *PROGRAMS)
 PACKAGES = ("politics", "election", "discovery")
-STORES = """
+STORE_URLS = """
 memcached://HOST:1,HOST:2?timeout=1 memcached://user:password@HOST memcached:///run/x.sock?timeout=1
 memcached://user:password@/run/x.sock memcacheds://HOST?ca=FILE&cert=FILE&key=FILE&timeout=1
 quorum+memcached://HOST:1,HOST:2,HOST:3?timeout=1 sqlite:///x.db sqlite:////run/x.db sqlite:///~/x.db memory://
@@ -50,28 +51,28 @@ etcd://user:password@HOST:1,HOST:2/x?timeout=1 etcds://HOST?ca=FILE&cert=FILE&ke
 zookeeper://user:password@HOST:1,HOST:2/x?timeout=1 zookeeper://HOST?ca=FILE&cert=FILE&key=FILE&timeout=1
 mysql://user:password@HOST:1,HOST:2/x?timeout=1&ssl=true&ca=FILE&cert=FILE&key=FILE mariadb://user@/x?socket=/run/x.sock
 """
-"""URLs with all that docs/stores.md names. They are opened, which connects to nothing."""
-OPEN = "..."
-"""A default that is no plain value."""
-UNSEEN = {
+"""URLs that cover every option in docs/stores.md. Opening a store does not connect to it."""
+NON_LITERAL = "..."
+"""Stands for a default that is not a simple literal."""
+IGNORED_METHODS = {
     *("__annotate__", "__del__", "__getattr__", "__getnewargs__", "__post_init__", "__replace__", "__setattr__"),
     *("__setstate__", *vars(object)),
 }
-"""Special methods that no program depends on by itself."""
+"""Special methods that are not part of the API."""
 ANNOTATIONS: dict[str, Any] = {}
-if sys.version_info >= (3, 14):  # they are evaluated there, and some name what only type checkers import
+if sys.version_info >= (3, 14):  # annotations may refer to TYPE_CHECKING imports
     from annotationlib import Format
 
     ANNOTATIONS = {"annotation_format": Format.FORWARDREF}
 
 
 def today(part: str, folder: Path, released: Collection[str]) -> Public:
-    """Return what is public in the packages that this process imports.
+    """Return one part of the snapshot for the packages that this process imports.
 
     Args:
         part: one of `PARTS`.
-        folder: an empty one, for programs that run.
-        released: what was public. Its names are looked for wherever they were, since old ways are in no `__all__`.
+        folder: an empty directory for the programs that are run.
+        released: the released names. They are looked up directly, because deprecated ones are not in any `__all__`.
     """
     if part == "names":
         return names(importable(released))
@@ -83,12 +84,12 @@ def today(part: str, folder: Path, released: Collection[str]) -> Public:
 
 
 def importable(released: Collection[str]) -> set[str]:
-    """Return the names that a program imports, without what they have."""
+    """Reduce snapshot keys to `module:name`, dropping class members."""
     return {":".join(re.findall(r"^([\w.]+):(\w+)", name)[0]) for name in released}
 
 
-def shown(root: Path) -> str:
-    """Return what a version shows to users: its pages, its examples, and what the reference says of each module."""
+def user_facing_text(root: Path) -> str:
+    """Return a version's user-facing text: guides, examples, and the docstrings of the modules in the reference."""
     pages = {root / "README.md", *root.glob("docs/**/*.md"), *root.glob("examples/**/*.py")}
     inner = {root / "docs" / "design.md", root / "docs" / "proof.md"}
     text = "\n".join(page.read_text() for page in sorted(pages - inner))
@@ -97,7 +98,7 @@ def shown(root: Path) -> str:
 
 
 def documented(text: str) -> set[str]:
-    """Return the names, `module:name`, that a text imports or mentions, and all of the modules that it describes."""
+    """Return each `module:name` that `text` imports or mentions, and all exports of the modules it documents."""
     found = set[str]()
     ours = rf"((?:{'|'.join(PACKAGES)})\b[\w.]*)"
     for module, imported in re.findall(rf"from {ours} import ([\w, ]+)", text):
@@ -107,36 +108,32 @@ def documented(text: str) -> set[str]:
             thing = pkgutil.resolve_name(path)
             if not inspect.ismodule(thing):
                 found.add(":".join(path.rsplit(".", 1)))
-            elif before != "`":  # it is described, and not only mentioned
+            elif before != "`":  # documented, not just mentioned
                 own = [name for name, each in vars(thing).items() if name[0] != "_" and is_from(each, path)]
                 found |= {f"{path}:{name}" for name in getattr(thing, "__all__", own)}
     return found
 
 
 def is_constructed(kind: type, text: str) -> bool:
-    """Return whether programs construct a class: its docstring says how, or a text does so, or it only has fields.
-
-    The others are what calls return.
-    """
-    told = f"{kind.__doc__}\n{kind.__init__.__doc__}"
+    """Return whether users instantiate a class, as opposed to only receiving instances."""
+    docstrings = f"{kind.__doc__}\n{kind.__init__.__doc__}"
     return (
-        re.search(r"^ *(Args|Raises):$", told, re.MULTILINE) is not None
-        or re.search(rf"\b{kind.__name__}\(", told + text) is not None
+        re.search(r"^ *(Args|Raises):$", docstrings, re.MULTILINE) is not None
+        or re.search(rf"\b{kind.__name__}\(", docstrings + text) is not None
         or issubclass(kind, tuple | Exception)
         or dataclasses.is_dataclass(kind)
     )
 
 
 def is_from(thing: object, *places: str) -> bool:
-    """Return whether it was defined in one of these modules or packages."""
+    """Return whether an object was defined in one of these modules or packages."""
     return f"{getattr(thing, '__module__', '')}.".startswith(tuple(f"{place}." for place in places))
 
 
 def names(wanted: Collection[str], text: str = "") -> Public:
-    """Return those of these names, `module:name`, that can be imported, and what the classes among them have.
+    """Describe each importable `module:name` in `wanted`, including class members.
 
-    `text`: what users are shown. With it, what need not stay is left out: how to construct what only calls return, and
-    what a class has under another name than its first.
+    If the user-facing `text` is given, omit constructors that users never call, and the members of class aliases.
     """
     found: Public = {}
     seen, public = set[type](), {name.partition(":")[2] for name in wanted}
@@ -144,7 +141,7 @@ def names(wanted: Collection[str], text: str = "") -> Public:
         with warnings.catch_warnings(action="ignore"), contextlib.suppress(ImportError, AttributeError):
             module, _, attribute = name.partition(":")
             thing = getattr(__import__(module, fromlist=[attribute]), attribute)  # which may be a module, too
-            found |= called(name, thing)
+            found |= describe(name, thing)
             if text and inspect.isclass(thing) and found[name] != "()" and not is_constructed(thing, text):
                 found[name] = ""
             if inspect.isclass(thing) and is_from(thing, *PACKAGES) and not (text and thing in seen):
@@ -159,22 +156,22 @@ def names(wanted: Collection[str], text: str = "") -> Public:
 
 
 def is_protocol(thing: object) -> bool:
-    """Return whether it says what an object of others has to offer. If it asks for more, theirs are refused."""
+    """Return whether this is a `Protocol`. Adding a member to one breaks its implementations."""
     return bool(getattr(thing, "_is_protocol", False))
 
 
 @functools.cache
 def members(kind: type) -> Public:
-    """Return the public methods and attributes of a class, and the attributes that its methods give its objects."""
+    """Return a class's public members, including the attributes that its methods assign to `self`."""
     found: Public = {}
     for base in kind.__mro__[::-1]:
         if not is_from(base, *PACKAGES):
             continue
         for name, value in vars(base).items():
-            if name[0] != "_" or (name.startswith("__") and name not in UNSEEN and inspect.isfunction(value)):
+            if name[0] != "_" or (name.startswith("__") and name not in IGNORED_METHODS and inspect.isfunction(value)):
                 thing = getattr(kind, name) if isinstance(value, staticmethod | classmethod) else value
                 found |= (
-                    {name: ""} if inspect.isclass(thing) else called(name, thing, of_object=inspect.isfunction(value))
+                    {name: ""} if inspect.isclass(thing) else describe(name, thing, is_method=inspect.isfunction(value))
                 )
         with contextlib.suppress(OSError, TypeError):  # generated classes have no source
             for node in ast.walk(ast.parse(class_source(base))):
@@ -192,14 +189,11 @@ def class_source(cls: type) -> str:
         return textwrap.dedent(inspect.getsource(vars(cls).get("__init__")))
 
 
-def called(name: str, thing: object, *, of_object: bool = False) -> Public:
-    """Return a name with the signature of a function or class of ours, or with a plain value; otherwise with nothing.
-
-    `of_object`: its first parameter is the object of which it is a method.
-    """
+def describe(name: str, thing: object, *, is_method: bool = False) -> Public:
+    """Map a name to its signature, its literal value, or "". With `is_method`, omit the `self` parameter."""
     if isinstance(thing, enum.Enum):
         thing = thing.value
-    if is_plain(thing):
+    if is_literal(thing):
         return {name: repr(thing)}
     has_signature = inspect.isroutine(thing) or hasattr(thing, "__wrapped__")
     if inspect.isclass(thing):
@@ -207,26 +201,26 @@ def called(name: str, thing: object, *, of_object: bool = False) -> Public:
     if not has_signature or not callable(thing) or not is_from(thing, *PACKAGES):
         return {name: ""}
     try:
-        parameters = [*inspect.signature(thing, **ANNOTATIONS).parameters.values()][of_object:]
-    except ValueError:  # it is written in C, as the constructor of an exception
+        parameters = [*inspect.signature(thing, **ANNOTATIONS).parameters.values()][is_method:]
+    except ValueError:  # implemented in C, like an exception's constructor
         return {name: ""}
-    signature = Signature([part for each in parameters for part in written(each, thing)])
+    signature = Signature([part for each in parameters for part in normalize(each, thing)])
     return {name: str(signature)} | ({f"{name} is awaited": ""} if inspect.iscoroutinefunction(thing) else {})
 
 
-def is_plain(value: object) -> bool:
-    """Return whether a value says all by the way it is written."""
+def is_literal(value: object) -> bool:
+    """Return whether a value is a short literal."""
     return value is None or (type(value) in (bool, int, float, str) and len(repr(value)) < 100)
 
 
-class Shown(str):
-    """A text without quotes, for the default of a parameter."""
+class Unquoted(str):
+    """A string whose repr has no quotes, for printing parameter defaults."""
 
     __repr__ = str.__str__
 
 
-def written(parameter: Parameter, function: Any) -> Iterator[Parameter]:
-    """Yield a parameter without its type, and with its default if that is plain; or those that `Unpack[...]` means."""
+def normalize(parameter: Parameter, function: Any) -> Iterator[Parameter]:
+    """Yield a parameter without its annotation or non-literal default. Expand `Unpack[...]` into keywords."""
     options = parameter.annotation
     if isinstance(options, str) and options.startswith("Unpack["):
         function = function.__init__ if inspect.isclass(function) else function
@@ -234,17 +228,17 @@ def written(parameter: Parameter, function: Any) -> Iterator[Parameter]:
     if parameter.kind is Parameter.VAR_KEYWORD and typing.get_origin(options) is typing.Unpack:
         (kind,) = typing.get_args(options)
         for name in sorted(kind.__required_keys__ | kind.__optional_keys__):
-            default = Shown(OPEN) if name in kind.__optional_keys__ else Parameter.empty
+            default = Unquoted(NON_LITERAL) if name in kind.__optional_keys__ else Parameter.empty
             yield Parameter(name, Parameter.KEYWORD_ONLY, default=default)
         return
     default = parameter.default
     if default is not Parameter.empty:
-        default = Shown(repr(default) if is_plain(default) else OPEN)
+        default = Unquoted(repr(default) if is_literal(default) else NON_LITERAL)
     yield parameter.replace(annotation=Parameter.empty, default=default)
 
 
 def commands() -> Public:
-    """Return each command with its arguments, written as those of a function, and each option as it is typed."""
+    """Describe each CLI command: its arguments as a function signature, and each of its options."""
     import typer
 
     from politics.cli import COMMANDS, app, load
@@ -256,13 +250,13 @@ def commands() -> Public:
 
 
 def options(words: str, command: Any) -> Iterator[tuple[str, str]]:
-    """Yield a command, its options, and the commands that it has."""
+    """Yield the entries for a command, its options and its subcommands."""
     arguments: list[Parameter] = []
     for each in command.params:
         parameter = inspect.signature(command.callback).parameters.get(each.name)
         if each.param_type_name == "argument":
             if each.required or each.nargs == 1:
-                default = Parameter.empty if each.required else Shown(OPEN)
+                default = Parameter.empty if each.required else Unquoted(NON_LITERAL)
                 arguments.append(Parameter(each.name, Parameter.POSITIONAL_ONLY, default=default))
             if each.nargs != 1:
                 arguments.append(Parameter(f"more_{each.name}", Parameter.VAR_POSITIONAL))
@@ -273,23 +267,23 @@ def options(words: str, command: Any) -> Iterator[tuple[str, str]]:
             yield f"{words} {option}", "" if each.is_flag else "VALUE..." if each.multiple else "VALUE"
             if parameter and isinstance(parameter.default, enum.Enum):
                 yield from ((f"{words} {option} {choice}", "") for choice in type(parameter.default))
-        if parameter and parameter.default not in (None, False) and is_plain(parameter.default):
+        if parameter and parameter.default not in (None, False) and is_literal(parameter.default):
             yield f"{words} {each.opts[-1]}, default", repr(parameter.default)
         if each.envvar:
             yield f"{words} {each.opts[-1]}, or ${each.envvar}", ""
     yield words, str(Signature(arguments))
-    if words != "politics":  # whose commands are loaded when they are used
+    if words != "politics":  # top-level commands are loaded lazily, by the caller
         for name, inner in getattr(command, "commands", {}).items():
             yield from options(f"{words} {name}", inner)
 
 
 def addresses() -> Public:
-    """Return the URLs of stores that can be opened, and where the default store is."""
+    """Return the store URLs that can be opened, and the location of the default store."""
     from election import BadStoreURL, open_register
     from politics.settings import default_store
 
     found: Public = {}
-    for url in STORES.split():
+    for url in STORE_URLS.split():
         with contextlib.suppress(BadStoreURL):
             open_register(url.replace("HOST", "127.0.0.1").replace("FILE", __file__)).close()
             found[f"store {url}"] = ""
@@ -299,15 +293,15 @@ def addresses() -> Public:
 
 
 def installation() -> Public:
-    """Return what an installed package offers to pip, the shell and pytest, and the variables that its code names."""
+    """Return the extras, scripts, entry points, environment variables and pytest fixtures."""
     import politics
 
     root = Path(politics.__file__).parents[1]
     project = tomllib.loads((root / "pyproject.toml").read_text())["project"]
     code = "".join(path.read_text() for package in PACKAGES for path in (root / package).rglob("*.py"))
     command = [sys.executable, "-m", "pytest", "--fixtures"]
-    told = subprocess.run(command, cwd=root / "politics", capture_output=True, text=True, check=True).stdout
-    fixtures = told.partition("fixtures defined from politics.")[2].partition("\n---")[0]
+    output = subprocess.run(command, cwd=root / "politics", capture_output=True, text=True, check=True).stdout
+    fixtures = output.partition("fixtures defined from politics.")[2].partition("\n---")[0]
     return {
         "Python": project["requires-python"],
         **{f"extra {name}": "" for name in project["optional-dependencies"]},
@@ -319,12 +313,9 @@ def installation() -> Public:
 
 
 def write(root: Path) -> None:
-    """Write what is public in the version that this process imports, which is in the folder `root`.
-
-    What was public before stays so, although old ways are in no `__all__`.
-    """
+    """Write the snapshot of the imported version, whose files are in `root`. Previously public names stay public."""
     before = json.loads(SNAPSHOT.read_text())["names"]
-    text = shown(root)
+    text = user_facing_text(root)
     found = {"names": names(documented(text) | importable(before), text)}
     for part in PARTS[1:]:
         with tempfile.TemporaryDirectory() as folder:
@@ -333,7 +324,7 @@ def write(root: Path) -> None:
 
 
 def main() -> None:
-    """Describe the last released version, in a process that imports it in the place of today's."""
+    """Take the snapshot in a subprocess that imports the last release instead of the working tree."""
     with tempfile.TemporaryDirectory() as folder:
         unpack(RELEASED[-1], Path(folder), *PACKAGES, "README.md", "docs", "examples", "pyproject.toml")
         paths = {"PYTHONPATH": f"{folder}{os.pathsep}{ROOT}", "PYTHONSAFEPATH": "1", "POLITICS_INTERFACES": "127.0.0.1"}

@@ -1,4 +1,7 @@
-"""What programs that run show: exit statuses, the keys of `--json`, events, the fields of log lines, and metrics."""
+"""Observe runtime behaviour for the API snapshot: exit statuses, JSON keys, events, log fields and metrics.
+
+The command lines, labels and scenario names here are keys in `public.json`, so they must not be reworded.
+"""
 
 import contextlib
 import functools
@@ -19,16 +22,16 @@ from tests.support.processes import Process, running
 from tests.support.waiting import until
 
 HOST = "127.0.0.1"
-HOSTS = re.compile(r":\d|\.\d")
-"""Where a key is no word but the name of a process or a machine."""
-KINDS = {
+HOST_KEY = re.compile(r":\d|\.\d")
+"""Matches JSON keys that are process or host names, which vary between runs."""
+JSON_TYPES = {
     bool: "true or false", int: "a number", float: "a number", str: "a text", list: "a list", dict: "an object",
     type(None): "",
 }  # fmt: skip
-LOOKS = 30
-"""How often a command is run until it has shown everything."""
-SILENT = "memcached:///nobody.sock"
-"""A store that does not answer."""
+MAX_STATUS_POLLS = 30
+"""How often to run `politics status` while waiting for every worker to appear."""
+UNREACHABLE_STORE = "memcached:///nobody.sock"
+"""An unreachable store."""
 FILES = {
     "app.py": """
 import sys, threading
@@ -96,12 +99,12 @@ from politics.jobs import Jobs, JobWorker
 
 logging.basicConfig(level="INFO")
 kind, end = sys.argv[1:]
-ttl = 1 if end in ("fails", "exits") else 10  # so that it soon tries again
+ttl = 1 if end in ("fails", "exits") else 10  # a short TTL shortens the backoff
 options = {"group": kind + end, "grace": 0.1 if end == "is given up" else 10, "lease_ttl": ttl}
 asked = threading.Event()
 
 def work(lost=asked):
-    sys.stdout.write("begun\\n")  # at once, so that no line of the log gets between
+    sys.stdout.write("begun\\n")  # a single write, so that no log line gets in between
     if end == "fails":
         raise ValueError("on purpose")
     if end == "exits":
@@ -142,7 +145,7 @@ elif kind == "feed":
     with feed(kind + end, [1], lease_ttl=ttl):
         work()
 elif kind == "JobWorker":
-    asked.set()  # since jobs are not asked to stop
+    asked.set()  # queued jobs get no stop request
     jobs = Jobs(os.environ["POLITICS_JOBS"])
     jobs.task(work, retries=1, backoff=0.1, queue=end).later()
     JobWorker(jobs, [end], grace=options["grace"]).run()
@@ -162,14 +165,14 @@ with feed("letters", ["Dear customer"]) as offered:
 
 
 class Stage:
-    """A folder with programs and with a store that is old enough to elect at once, and all that is seen of them."""
+    """A directory with sample programs and a store that is old enough to elect immediately. Collects `seen`."""
 
     def __init__(self, folder: Path) -> None:
         from election import open_register
 
         self.folder, self.seen = folder, dict[str, str]()
-        self.places: dict[str, str] = {}
-        """What takes the place of a word in commands, since it differs from run to run."""
+        self.placeholders: dict[str, str] = {}
+        """Substitutions for the placeholders in command lines, whose values vary between runs."""
         self.store = f"sqlite:///{folder}/store.db"
         self.environment = {
             "POLITICS_STORE": self.store,
@@ -185,19 +188,19 @@ class Stage:
             db.execute("UPDATE store SET born = born - 10000")
 
     def run(self, line: str, **environment: str) -> Any:
-        """Run `politics` with these words, in this process, and note the exit status; note and return its JSON."""
-        ended = commands.politics(*self._words(line), cwd=self.folder, **self.environment | environment)
+        """Run a `politics` command in-process. Record its exit status and JSON keys, and return the JSON."""
+        result = commands.politics(*self._words(line), cwd=self.folder, **self.environment | environment)
         given = "".join(f"{name}={value} " for name, value in environment.items())
-        self._note(f"{given}politics {line}", ended.status)
-        if "--json" not in line or not ended.out:
+        self._note(f"{given}politics {line}", result.status)
+        if "--json" not in line or not result.out:
             return None
-        found = json.loads(ended.out)
-        self.see(f"politics {line}: ", found)
+        found = json.loads(result.out)
+        self.record_json(f"politics {line}: ", found)
         return found
 
     @contextlib.contextmanager
     def start(self, line: str, end: signal.Signals | None = signal.SIGTERM, why: str = "") -> Iterator[Process]:
-        """Do so in a process of its own, which gets this signal after the block."""
+        """Run a `politics` command in a subprocess. After the block, send it `end` and record its exit status."""
         words = [self.folder / word if word.partition(":")[0] in FILES else word for word in self._words(line)]
         with running(sys.executable, "-m", "politics", *words, env=self.environment) as process:
             yield process
@@ -206,15 +209,15 @@ class Stage:
             self._note(f"politics {line}, {why or (end.name if end else 'alone')}", process.result()[0])
 
     def _words(self, line: str) -> list[str]:
-        return [self.places.get(word, word) for word in shlex.split(line)]
+        return [self.placeholders.get(word, word) for word in shlex.split(line)]
 
-    def see(self, what: str, value: Any) -> None:
-        """Note the keys of JSON. What was null before may be something now, and the other way round."""
+    def record_json(self, what: str, value: Any) -> None:
+        """Record the keys and types of a JSON value. null is compatible with any type."""
         for path, kind in keys(what, value):
             self.seen[path] = kind or self.seen.get(path, "")
 
     def read(self, *leases: str) -> None:
-        """Note what is in the records of these leases."""
+        """Record the fields of these leases."""
         from election import open_register
 
         with contextlib.closing(open_register(self.store)) as register:
@@ -222,7 +225,7 @@ class Stage:
                 self.record(name, register.read(name).data)
 
     def record(self, lease: str, data: bytes) -> None:
-        """Note the fields of a record, which other versions read, and how long the lease is."""
+        """Record the TTL and the field names of a lease record, which other versions must be able to read."""
         record = json.loads(data)
         names = *record, *(f"note.{name}" for name in record.get("note", ()))
         self.seen |= {f"record of {lease}, {name}": "" for name in names}
@@ -233,20 +236,20 @@ class Stage:
 
 
 def keys(where: str, value: Any) -> Iterator[tuple[str, str]]:
-    """Yield the path to each value that JSON has, with the kind of the value; of null nothing is known."""
+    """Yield the path and type of each value in a JSON document. The type of null is empty."""
     if isinstance(value, dict):
         for name, each in value.items():
-            yield from keys(f"{where}.{'HOST' if HOSTS.search(name) else name}", each)
+            yield from keys(f"{where}.{'HOST' if HOST_KEY.search(name) else name}", each)
     elif isinstance(value, list):
         for each in value:
             yield from keys(f"{where}[]", each)
-    yield where, KINDS[type(value)]
+    yield where, JSON_TYPES[type(value)]
 
 
 def metrics(port: str) -> dict[str, str]:
-    """Return what a process serves at `/metrics`: the kind of each metric, its labels, and the results it tells."""
-    with urllib.request.urlopen(f"http://{HOST}:{port}/metrics") as answer:
-        text = answer.read().decode()
+    """Return each metric's type and labels from `/metrics`, and the values of its `result` label."""
+    with urllib.request.urlopen(f"http://{HOST}:{port}/metrics") as response:
+        text = response.read().decode()
     kinds = dict(re.findall(r"^# TYPE (\S+(?<!_created)) (\S+)$", text, re.MULTILINE))
     found = {f"metric {name}": kind for name, kind in kinds.items()}
     for name, labels in re.findall(r"^(\w+)\{(.*)\}", text, re.MULTILINE):
@@ -257,41 +260,41 @@ def metrics(port: str) -> dict[str, str]:
 
 
 def workers(stage: Stage) -> None:
-    """See workers of each kind in `politics status`, in the log and in the metrics."""
+    """Observe each type of worker through `politics status`, the log and the metrics."""
     targets = " ".join(f"app.py:{name}" for name in ("Slots", "Ticks", "Buckets", "Shards"))
     with (
         running(sys.executable, stage.folder / "letters.py", env=stage.environment),
         stage.start(f"run {targets} --log-json --log-level debug --metrics-port 0") as process,
     ):
         port = re.findall(r"metrics on port (\d+)", process.line("metrics on port"))
-        look = "status slots ticks buckets shards letters broken --json"
-        for _ in range(LOOKS):
-            shown = str(stage.run(look))
+        status_command = "status slots ticks buckets shards letters broken --json"
+        for _ in range(MAX_STATUS_POLLS):
+            shown = str(stage.run(status_command))
             if [shown.count(text) for text in ("'led'", "'members': [{", "'hands': {'")] == [4, 4, 2]:
                 break
         stage.read("letters", "shards/0")
-        stage.run("trigger ticks")  # which succeeds
-        stage.run("trigger ticks --wait 60")  # which fails
-        stage.run(look)
+        stage.run("trigger ticks")  # the first run succeeds
+        stage.run("trigger ticks --wait 60")  # the second run fails
+        stage.run(status_command)
         for path in ("/healthz", "/leader", "/leader/slots"):
-            with urllib.request.urlopen(f"http://{HOST}:{port[0]}{path}") as answer:
-                stage.seen[f"GET {path}"] = str(answer.status)
+            with urllib.request.urlopen(f"http://{HOST}:{port[0]}{path}") as response:
+                stage.seen[f"GET {path}"] = str(response.status)
         for line in ("pause slots", "resume slots", "resign slots", "doctor --json"):
             stage.run(line)
-        del stage.seen["politics doctor --json: exit status"]  # it depends on this machine
+        del stage.seen["politics doctor --json: exit status"]  # depends on the host
         stage.seen |= metrics(port[0])
     for line in process.lines:
         if line.startswith("{"):
-            told = json.loads(line)
-            stage.see("log line: ", told)
-            if (name := told.get("logger")) in ("politics", "election"):
+            entry = json.loads(line)
+            stage.record_json("log line: ", entry)
+            if (name := entry.get("logger")) in ("politics", "election"):
                 stage.seen[f"logger {name}"] = ""
     with stage.start("run app.py:Deaf") as process:
         process.line("begun")
 
 
 def mistakes(stage: Stage) -> None:
-    """See how commands end that find nothing, or nothing that makes sense, and those that say no more than a word."""
+    """Observe the exit statuses for invalid input, missing objects and trivial commands."""
     for line in (
         "--version", "nonsense", "next '0 3 * * *' --json", "next nonsense",
         "run app.py:Leaver --on-failover rerun", "run app.py:Leaver --on-error retry", "run app.py:Nobody",
@@ -305,16 +308,16 @@ def mistakes(stage: Stage) -> None:
         stage.run(line)
     stage.run("run app.py:Leaver", POLITICS_HEARTBEAT="0")
     stage.run("status", POLITICS_STORE="nonsense")
-    stage.run(f"status --store {SILENT}", POLITICS_INTERFACES="203.0.113.1")  # nobody is heard there
+    stage.run(f"status --store {UNREACHABLE_STORE}", POLITICS_INTERFACES="203.0.113.1")  # no peers on this interface
     stage.run("jobs stats", POLITICS_JOBS="")
 
 
 def locks(stage: Stage) -> None:
-    """See how `politics lock` and `politics share` end, and what a command finds in its environment."""
+    """Observe the exit statuses of `politics lock` and `politics share`, and the locked command's environment."""
     for line in (
         "lock free -- sh -c 'exit 7'", "lock free -- sh -c 'kill -9 $$'", "lock free -- no-such-command",
         "lock free -- /", "lock daily --once-per 1d -- true", "lock daily --once-per 1d -- false",
-        "lock free --ttl 0 -- true", "lock free", f"lock free --wait 0 --store {SILENT} -- true",
+        "lock free --ttl 0 -- true", "lock free", f"lock free --wait 0 --store {UNREACHABLE_STORE} -- true",
     ):  # fmt: skip
         stage.run(line)
     stage.read("daily")
@@ -331,7 +334,7 @@ def locks(stage: Stage) -> None:
 
 
 def jobs(stage: Stage) -> None:
-    """See `politics work`, its metrics, and `politics jobs`."""
+    """Observe `politics work`, its metrics, and `politics jobs`."""
     from politics.jobs import Jobs
 
     with contextlib.closing(Jobs(stage.environment["POLITICS_JOBS"])) as found:
@@ -353,7 +356,7 @@ def jobs(stage: Stage) -> None:
 
 
 def endings(stage: Stage) -> None:
-    """See how a program ends whose work is stopped, fails, exits, does not stop in time, or has no store."""
+    """Observe the exit status when a job is stopped, fails, exits, overruns its grace period or has no store."""
     for end in ("is stopped", "fails", "exits", "is given up", "finds no store"):
         missing = dict.fromkeys(("POLITICS_STORE", "POLITICS_JOBS"), "sqlite:////dev/null/no.db")
         environment = stage.environment | (missing if end == "finds no store" else {})
@@ -362,31 +365,27 @@ def endings(stage: Stage) -> None:
             kinds = re.findall(r'kind == "(\w+)"', FILES["work.py"])
             started = [block.enter_context(running(*program, kind, end, env=environment)) for kind in kinds]
             for kind, process in zip(kinds, started, strict=True):
-                often = 2 if end in ("fails", "exits") else 1  # a process that such work does not end begins it again
-                until(functools.partial(has_shown, process, often), f"{kind} whose work {end}")
+                count = 2 if end in ("fails", "exits") else 1  # a surviving process runs the job again
+                until(functools.partial(started_or_exited, process, count), f"{kind} whose work {end}")
                 process.popen.terminate()
                 stage._note(f"{kind} whose work {end}", process.result()[0])
 
 
-def has_shown(process: Process, often: int) -> bool:
-    """Return whether its work has begun so often, or it has ended."""
-    return process.popen.poll() is not None or process.lines.count("begun") >= often
+def started_or_exited(process: Process, count: int) -> bool:
+    """Return whether the process has exited or has started its job `count` times."""
+    return process.popen.poll() is not None or process.lines.count("begun") >= count
 
 
 class Stock:
-    """A service."""
-
     def count(self, what: str) -> dict[str, str]:
-        """Answer."""
         return {"what": what}
 
     def fail(self) -> None:
-        """Raise an error."""
         raise ValueError("on purpose")
 
 
 def beat(stage: Stage) -> None:
-    """See the settings of the scheduler for Celery, each by the refusal of nonsense."""
+    """Observe the Celery scheduler's settings. A setting exists if an invalid value for it is rejected."""
     from celery import Celery
 
     from election import ElectionError
@@ -404,21 +403,21 @@ def beat(stage: Stage) -> None:
         app.conf.update({"politics_store": stage.store, name: nonsense})
         try:
             LeaderScheduler(app, lazy=True).close()
-            told = "ready"
+            outcome = "ready"
         except (ElectionError, ImportError):
-            told = "refused"
-        stage.seen[f"Celery with nonsense for {name}"] = told
+            outcome = "refused"
+        stage.seen[f"Celery with nonsense for {name}"] = outcome
 
 
 def services(stage: Stage) -> None:
-    """See the commands that find and use services."""
+    """Observe the service discovery commands."""
     from discovery import Registry, RingServer
 
-    app = f"released{secrets.token_hex(6)}"  # others may run this at the same time, on the same network
+    app = f"released{secrets.token_hex(6)}"  # concurrent test runs share the network
     with RingServer(port=0, host=HOST, announce=False) as server:
-        stage.places["RING"] = f"{HOST}:{server.port}"
-        with Registry(app, interfaces=[HOST], ring=stage.places["RING"]) as registry:
-            stage.places["URL"] = url = registry.register("Stock", Stock(), "What there is")
+        stage.placeholders["RING"] = f"{HOST}:{server.port}"
+        with Registry(app, interfaces=[HOST], ring=stage.placeholders["RING"]) as registry:
+            stage.placeholders["URL"] = url = registry.register("Stock", Stock(), "What there is")
             until(lambda: len(server.space) == 1)
             until(lambda: stage.run("services --ring RING --json"))
             for line in (
@@ -433,14 +432,17 @@ def services(stage: Stage) -> None:
     with Registry(app, interfaces=[HOST]) as registry:
         url = registry.register("Stock", Stock(), "What there is")
         with stage.start("services --watch --json") as process:
-            stage.see("politics services --watch --json: ", json.loads(process.line(url)))
-    for line, said in (("ring --port 0 --host 127.0.0.1", "ring on port"), ("dashboard --port 0", "dashboard on")):
+            stage.record_json("politics services --watch --json: ", json.loads(process.line(url)))
+    for line, ready_line in (
+        ("ring --port 0 --host 127.0.0.1", "ring on port"),
+        ("dashboard --port 0", "dashboard on"),
+    ):
         with stage.start(line) as process:
-            process.line(said)
+            process.line(ready_line)
 
 
 def events(stage: Stage) -> None:
-    """See the fields of events and records, in a rehearsal: workers succeed, fail, lose the store, miss their time."""
+    """Observe event and record fields in a rehearsal where jobs succeed, fail, lose the store and miss ticks."""
     from politics import StaticQueueWorker, TokenWorker
     from politics.testing import Rehearsal
 
@@ -479,12 +481,12 @@ def events(stage: Stage) -> None:
             test.two_workers(kind, on_event=note)
         test.clock.advance(200)
         test.store.cut()
-        test.clock.advance(200)  # meanwhile slots and ticks pass unused
+        test.clock.advance(200)  # iterations and ticks are missed
         test.store.heal()
         test.clock.advance(200)
         test.store.cut()
         test.clock.advance(60)
-        test.store.flush()  # so that nobody knows which tick was begun
+        test.store.flush()  # loses the record of the last started tick
         test.store.heal()
         test.clock.advance(200)
 
@@ -492,4 +494,4 @@ def events(stage: Stage) -> None:
 PROGRAMS: dict[str, Callable[[Stage], None]] = {
     part.__name__: part for part in (workers, mistakes, locks, jobs, endings, beat, services, events)
 }
-"""Each part of what is seen."""
+"""The scenarios, by their key in `public.json`."""

@@ -1,4 +1,4 @@
-"""What released versions have stored is opened by today's, and all of it is there."""
+"""Data stored by earlier releases opens intact."""
 
 import contextlib
 import dataclasses
@@ -39,39 +39,36 @@ from tests.support.commands import politics
 from tests.support.waiting import DEADLINE, until
 
 DATA = Path(__file__).parent / "data"
-BORN = "1797000000.000000000"
-"""A moment before all that is in the files was written."""
+CREATED_AT = "1797000000.000000000"
+"""A file creation time earlier than all the sample data."""
 TTL = 10.0
-"""Longer than a busy machine needs. The leases in the files are of half a second."""
+"""Long enough for a busy host. The sample leases have a TTL of half a second."""
 
-both = pytest.mark.parametrize("place", RELEASED, indirect=True)
+every_release = pytest.mark.parametrize("samples", RELEASED, indirect=True)
 
 
 @pytest.fixture(params=RELEASED[1:])
-def place(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder with the files of a released version, by default of each one after the first.
+def samples(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A copy of a release's samples. By default, runs for each release except the first.
 
-    They are copies, and a copy of a store is another store, as a restored backup is. So this one gets the age and the
-    name of what it was made of.
+    A copied store counts as a new store, like a restored backup, so the copy is patched to look like the original.
     """
     folder = tmp_path / "data"
     shutil.copytree(DATA / request.param, folder)
-    monkeypatch.setattr("election.stores.sqlite.register._birth_time", lambda _path: BORN)
+    monkeypatch.setattr("election.stores.sqlite.register._birth_time", lambda _path: CREATED_AT)
     stat = (folder / "leases.db").stat()
     with contextlib.closing(sqlite3.connect(folder / "leases.db", isolation_level=None)) as db:
         if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'generation'").fetchone():
-            db.execute("UPDATE generation SET file = ?", (f"{stat.st_dev}:{stat.st_ino}:{BORN}",))
+            db.execute("UPDATE generation SET file = ?", (f"{stat.st_dev}:{stat.st_ino}:{CREATED_AT}",))
     return folder
 
 
 @pytest.fixture
-def store(place: Path) -> str:
-    """The URL of the store there."""
-    return f"sqlite:///{place}/leases.db"
+def store(samples: Path) -> str:
+    return f"sqlite:///{samples}/leases.db"
 
 
 def record_of(store: str, name: str) -> Record:
-    """What is in the store."""
     with contextlib.closing(open_register(store)) as register:
         record = look(register, name)
     assert record is not None
@@ -79,15 +76,13 @@ def record_of(store: str, name: str) -> Record:
 
 
 class Run(NamedTuple):
-    """What a worker was called with."""
-
     iteration: int
     takeover: bool
     fence: int
 
 
 def first_run(store: str, group: str, **options: Any) -> Run:
-    """Let a worker of today begin; return what it does first."""
+    """Start a worker, and return the term of its first run."""
     runs = queue.SimpleQueue[Run]()
     with contextlib.closing(open_register(store)) as register:
         worker = TokenWorker(group=group, lease_ttl=TTL, store=register, announce=False, **options)
@@ -98,37 +93,36 @@ def first_run(store: str, group: str, **options: Any) -> Run:
             worker.stop()
 
 
-@both
-def test_a_slot_that_is_done_is_not_run_again(store: str) -> None:
-    """The next one is run, also where a slot is skipped that an earlier leader may have begun."""
+@every_release
+def test_finished_iteration_is_not_rerun(store: str) -> None:
     before = record_of(store, "done")
     run = first_run(store, "done", iteration_length=2.0, on_failover="skip")
     assert (run.iteration, run.takeover, run.fence > before.fence) == (2, False, True)
 
 
-@both
-def test_a_slot_that_was_interrupted_is_run_again(store: str) -> None:
-    """Its work is told that somebody has begun it."""
+@every_release
+def test_interrupted_iteration_is_rerun_as_a_takeover(store: str) -> None:
     before = record_of(store, "interrupted")
     run = first_run(store, "interrupted", iteration_length=2.0)
     assert (run.iteration, run.takeover, run.fence > before.fence) == (1, True, True)
 
 
-@both
-def test_fences_go_on_growing(place: Path) -> None:
-    """In a file and in a table, a smaller fence than the largest that was there is refused."""
+@every_release
+def test_fence_guard_rejects_tokens_below_the_stored_one(samples: Path) -> None:
     guard, largest = FenceGuard("ledger"), 1764000000000
-    with contextlib.closing(sqlite3.connect(place / "fences.db")) as connection:
+    with contextlib.closing(sqlite3.connect(samples / "fences.db")) as connection:
         guard.prepare(connection)
         for fence in (largest - 1, largest, largest + 1):
             with pytest.raises(StaleFence) if fence < largest else contextlib.nullcontext():
                 guard.check(connection, fence)
-            with pytest.raises(StaleFence) if fence < largest else contextlib.nullcontext(), guard.locked(place, fence):
+            with (
+                pytest.raises(StaleFence) if fence < largest else contextlib.nullcontext(),
+                guard.locked(samples, fence),
+            ):
                 pass
 
 
-def test_a_command_that_has_run_is_not_run_again(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not before its period is over, less a tenth."""
+def test_once_per_skips_the_command_until_90_percent_of_the_period(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     ran = record_of(store, "once").at_ms
     for day, status in ((24, 77), (27, 0)):
         monkeypatch.setattr("politics.cli.lock.wall_ms", lambda day=day: ran + day * 86_400_000)
@@ -136,12 +130,11 @@ def test_a_command_that_has_run_is_not_run_again(store: str, monkeypatch: pytest
 
 
 @pytest.mark.parametrize(
-    ("place", "name"),
+    ("samples", "name"),
     [(RELEASED[0], "backup"), *itertools.product(RELEASED[1:], ("lock", "once", "price list", "permits/0"))],
-    indirect=["place"],
+    indirect=["samples"],
 )
-def test_a_lock_can_be_had(store: str, name: str) -> None:
-    """Whoever had it has given it back, or has died. The next fence is larger."""
+def test_released_or_abandoned_lock_is_acquired_with_a_larger_fence(store: str, name: str) -> None:
     before = record_of(store, name)
     lock: Lock = Semaphore("permits", 1, store=store, ttl=TTL) if "/" in name else Lock(name, store=store, ttl=TTL)
     if name == "price list":
@@ -150,8 +143,7 @@ def test_a_lock_can_be_had(store: str, name: str) -> None:
         assert (term.name, term.fence > before.fence) == (name, True)
 
 
-def test_a_pause_lasts(store: str) -> None:
-    """A group that an operator has paused skips its slots until it is resumed."""
+def test_paused_group_stays_paused_until_resumed(store: str) -> None:
     events, runs = queue.SimpleQueue[Event](), queue.SimpleQueue[int]()
     options: Any = {"iteration_length": 0.5, "lease_ttl": TTL, "store": store, "announce": False}
     worker = TokenWorker(group="paused", on_event=events.put, **options)
@@ -165,13 +157,11 @@ def test_a_pause_lasts(store: str) -> None:
         worker.stop()
 
 
-def test_an_order_to_run_at_once_is_carried_out(store: str) -> None:
-    """By the next leader, although no tick is due."""
+def test_pending_trigger_runs_although_no_tick_is_due(store: str) -> None:
     assert first_run(store, "triggered", schedule="0 0 29 2 *", catch_up="skip")
 
 
-def test_a_request_to_resign_was_for_the_leader_that_has_died(store: str) -> None:
-    """Its successor leads on."""
+def test_resign_request_for_a_dead_leader_does_not_affect_its_successor(store: str) -> None:
     assert record_of(store, "asked").asked
     with (
         contextlib.closing(open_register(store)) as register,
@@ -181,40 +171,36 @@ def test_a_request_to_resign_was_for_the_leader_that_has_died(store: str) -> Non
         assert not term.lost.is_set()
 
 
-def test_a_schedule_goes_on(store: str) -> None:
-    """What came due since the last tick is made up for at once, and that one is not run again."""
-    begun, last, runs = datetime.now(UTC), record_of(store, "shop/bill").note["tick"], queue.SimpleQueue[Term]()
+def test_scheduler_catches_up_from_the_last_tick(store: str) -> None:
+    started_at, last, runs = datetime.now(UTC), record_of(store, "shop/bill").note["tick"], queue.SimpleQueue[Term]()
     shop = Scheduler("shop", lease_ttl=TTL, store=store)
     shop.every(60, name="bill")(runs.put)
     with shop:
         term = runs.get(timeout=DEADLINE)
     assert term.tick is not None
-    assert last / 1000 < term.tick.timestamp() < begun.timestamp()
+    assert last / 1000 < term.tick.timestamp() < started_at.timestamp()
 
 
-def test_a_feed_goes_on(store: str, place: Path) -> None:
-    """Whoever works on it gets the lines that are not done."""
+def test_feed_resumes_at_the_first_unfinished_line(store: str, samples: Path) -> None:
     options: Any = {"store": store, "lease_ttl": TTL}
-    with feed("clicks", lines(place / "clicks.txt", 1), **options):
+    with feed("clicks", lines(samples / "clicks.txt", 1), **options):
         found = [line for some in items("clicks", **options) for line in some]
     assert found == [f"click {number}" for number in range(8, 20)]
 
 
-def test_buckets_that_are_done_are_not_dealt_again(store: str) -> None:
-    """In the slot that was interrupted only the others are."""
+def test_interrupted_iteration_assigns_only_unfinished_buckets(store: str) -> None:
     done = queue.SimpleQueue[tuple[int, int]]()
 
     class Analyzer(StaticQueueWorker):
         def perform(self, bucket: int, term: Term) -> None:
             done.put((term.iteration, bucket))
 
-    made = Analyzer(group="buckets", buckets=6, iteration_length=2.0, lease_ttl=TTL, store=store, announce=False)
-    with made:
+    instance = Analyzer(group="buckets", buckets=6, iteration_length=2.0, lease_ttl=TTL, store=store, announce=False)
+    with instance:
         assert [done.get(timeout=DEADLINE) for _ in range(4)] == [(1, 3), (1, 4), (1, 5), (2, 0)]
 
 
-def test_shards_are_owned_again(store: str) -> None:
-    """All of them, by whoever comes."""
+def test_all_shards_are_taken_over(store: str) -> None:
 
     class Letters(ShardWorker):
         def perform(self, shard: int, term: Term) -> None:
@@ -224,9 +210,8 @@ def test_shards_are_owned_again(store: str) -> None:
         until(lambda: worker.owned == (0, 1, 2))
 
 
-def test_a_celery_beat_goes_on(store: str) -> None:
-    """It makes up for what came due since the last task, and keeps the rhythm that began with the first one."""
-    since, begun, ticks = record_of(store, "shop.beat").note["since_us"], time.time(), list[float]()
+def test_celery_beat_catches_up_and_keeps_its_phase(store: str) -> None:
+    since, started_at, ticks = record_of(store, "shop.beat").note["since_us"], time.time(), list[float]()
     app = Celery("shop", broker="memory://")
     schedule = {"bill": {"task": "bill", "schedule": 1.0}}
     app.conf.update(politics_store=store, politics_lease_ttl=TTL, beat_schedule=schedule, task_default_queue="released")
@@ -240,11 +225,10 @@ def test_a_celery_beat_goes_on(store: str) -> None:
             return any(round(tick * 1e6) % 1_000_000 == since % 1_000_000 for tick in ticks)
 
         until(in_rhythm)
-    assert ticks[0] < begun
+    assert ticks[0] < started_at
 
 
-def test_apscheduler_goes_on(store: str) -> None:
-    """What it has run is not run again, and what came due since then is."""
+def test_apscheduler_runs_only_jobs_due_since_the_last_submission(store: str) -> None:
     submitted = datetime.fromtimestamp(record_of(store, "apscheduler").note["submitted_ms"] / 1000, UTC)
     runs, scheduler = queue.SimpleQueue[str](), BackgroundScheduler()
     run_on_leader(scheduler, "apscheduler", store=store, lease_ttl=TTL)
@@ -253,20 +237,18 @@ def test_apscheduler_goes_on(store: str) -> None:
         scheduler.add_job(runs.put, "date", [name], run_date=when, misfire_grace_time=None)
     scheduler.start()
     assert runs.get(timeout=DEADLINE) == "since"
-    until(lambda: not scheduler.get_jobs())  # it forgets a job after that has begun, and must not be closed before
+    until(lambda: not scheduler.get_jobs())  # it removes a job after starting it, which must precede shutdown
     scheduler.shutdown()
     assert runs.empty()
 
 
 @pytest.fixture
-def jobs(place: Path) -> Iterator[Jobs]:
-    """The jobs there."""
-    with contextlib.closing(Jobs(f"sqlite:///{place}/jobs.db")) as made:
-        yield made
+def jobs(samples: Path) -> Iterator[Jobs]:
+    with contextlib.closing(Jobs(f"sqlite:///{samples}/jobs.db")) as instance:
+        yield instance
 
 
-def test_tasks_are_done_and_results_are_kept(jobs: Jobs) -> None:
-    """Functions and methods that were called earlier."""
+def test_queued_calls_run_and_stored_results_are_readable(jobs: Jobs) -> None:
 
     @jobs.task
     def add(one: int, two: int) -> int:
@@ -289,8 +271,7 @@ def test_tasks_are_done_and_results_are_kept(jobs: Jobs) -> None:
         assert [jobs.receipt(job).result(DEADLINE) for job in (2, 3, 11)] == [7, "AnnAnn", "billed Ann"]
 
 
-def test_a_tick_that_has_put_its_job_puts_no_other(jobs: Jobs, store: str) -> None:
-    """Neither if it is run again, nor if a leader wakes up with an earlier one."""
+def test_repeated_or_stale_tick_enqueues_no_second_job(jobs: Jobs, store: str) -> None:
     bill, tick = jobs.task(name="bill")(print), record_of(store, "shop/bill").note["tick"]
 
     def put(tick: int) -> int:
@@ -303,9 +284,8 @@ def test_a_tick_that_has_put_its_job_puts_no_other(jobs: Jobs, store: str) -> No
     assert put(tick + 1000) == 12
 
 
-def test_queues_are_as_they_were(jobs: Jobs, place: Path) -> None:
-    """Jobs in each state are there, and are done in their order; a queue that was paused still is."""
-    database = f"sqlite:///{place}/jobs.db"
+def test_queues_keep_job_states_order_and_pauses(jobs: Jobs, samples: Path) -> None:
+    database = f"sqlite:///{samples}/jobs.db"
     with Queue(database, "letters", lease=TTL) as letters:
         assert letters.put("another", key="Ann") == 9
         done = list[tuple[Any, int]]()

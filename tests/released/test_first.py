@@ -1,6 +1,6 @@
-"""What the first released version offered, and today's does not, is known, with the reason.
+"""Every incompatibility with the first release is listed, with a reason.
 
-`first.json` has the names and commands of `0b556fe`, as `names` and `options` of `public.py` describe them.
+`first.json` is the snapshot of the names and commands of `0b556fe`, in the format of `public.py`.
 """
 
 import json
@@ -12,23 +12,22 @@ from tests.released.public import commands, importable, names
 
 FIRST = Path(__file__).with_name("first.json")
 KNOWN = {
-    r"discovery\.(client:Call|encoding:|remotespace:Board|shelf:|wire:)": "the inside of a protocol that is gone",
-    r"discovery:(Entry|EventStream|Request|ServiceProxy|Watch)\(": "programs are given these, and make none",
-    r"(election|politics):Term\(": "the same",
-    r"discovery:(Entry\.held|EventStream\.number) ": "the inside of a tuple space",
-    r"discovery:Client\.(connect_timeout|lost|max_message|server|tls) ": "arguments that a client kept in sight",
-    r"discovery:Client\.lend\(": "its first argument has another name, which is for the library",
-    r"discovery:Registry\.(borrow|find|lookup)\(": "a number in the second place is taken for what it was",
-    r"discovery(\.registration)?:Registration\(": "`retry` was every pause between two tries, and is the longest",
-    r"election:Event\(.*'reason' is taken for 'tick'": "f83f0f4 has put other fields before the last",
-    r"election:Record\(.*'note' is taken for 'forgotten'": "the same",
-    r"election:Register is what programs write": "a store that lacks the younger methods is given them",
+    r"discovery\.(client:Call|encoding:|remotespace:Board|shelf:|wire:)": "internals of a removed protocol",
+    r"discovery:(Entry|EventStream|Request|ServiceProxy|Watch)\(": "users never construct these",
+    r"(election|politics):Term\(": "users never construct these",
+    r"discovery:(Entry\.held|EventStream\.number) ": "tuple space internals",
+    r"discovery:Client\.(connect_timeout|lost|max_message|server|tls) ": "constructor arguments kept as attributes",
+    r"discovery:Client\.lend\(": "its first argument, which only the library passes, was renamed",
+    r"discovery:Registry\.(borrow|find|lookup)\(": "a number as the second argument keeps its old meaning",
+    r"discovery(\.registration)?:Registration\(": "`retry` was the fixed delay, and is now the maximum",
+    r"election:Event\(.*'reason' is bound to 'tick'": "f83f0f4 inserted fields before the last one",
+    r"election:Record\(.*'note' is bound to 'forgotten'": "f83f0f4 inserted fields before the last one",
+    r"election:Register is what programs write": "stores that lack the newer methods get defaults",
 }
-"""The beginnings of lines of `losses`, each with why it is no break, or why it cannot be mended."""
+"""Patterns for the output of `losses`, each with the reason why the change is harmless or cannot be undone."""
 
 
-def test_what_the_first_version_offered_is_there() -> None:
-    """Each name, argument and option; a reason that explains nothing any more has to go."""
+def test_differences_from_the_first_release_are_exactly_the_known_ones() -> None:
     released = json.loads(FIRST.read_text())
     lost = losses(released["names"], names(importable(released["names"])))
     lost += losses(released["commands"], commands())

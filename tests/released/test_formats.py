@@ -14,15 +14,15 @@ from election import Candidate, LeasePolicy, look, open_register
 from politics import feed, items, rows
 from politics.jobs import Jobs, NoResult, Queue
 from politics.peers import peer
-from tests.released.test_data import TTL, place, store
+from tests.released.test_data import TTL, samples, store
 from tests.released.test_together import Idle
 from tests.support.commands import politics
 from tests.support.servers.mysql import MySQLServer
 from tests.support.waiting import DEADLINE, SOON, until
 
-__all__ = ["place", "store"]
+__all__ = ["samples", "store"]
 
-pytestmark = pytest.mark.parametrize("place", ["5d01fb4"], indirect=True)
+pytestmark = pytest.mark.parametrize("samples", ["5d01fb4"], indirect=True)
 
 
 def check_leases(url):
@@ -45,12 +45,12 @@ def check_jobs(url):
             assert job.data == {"due": date(2030, 1, 2), "total": Decimal("9.99")}
 
 
-def test_typed_job_data(place):
-    check_jobs(f"sqlite:///{place}/invoices.db")
+def test_typed_job_data(samples):
+    check_jobs(f"sqlite:///{samples}/invoices.db")
 
 
 def check_announcements(url):
-    """They can be parsed, and a running worker deletes them, since their process is gone."""
+    """Check that they parse, and that a running worker deletes them because their process is gone."""
     with contextlib.closing(open_register(url)) as register:
         ids = read_roster(register.read(ROSTER).data).revisions
         sheets = [read_sheet(register.read(sheet_key(each)).data) for each in ids]
@@ -62,18 +62,18 @@ def check_announcements(url):
             until(lambda: not any(register.read_many([key(each) for each in ids for key in (sheet_key, pulse_key)])))
 
 
-def test_mysql_tables_and_announcements(place, monkeypatch):
+def test_mysql_tables_and_announcements(samples, monkeypatch):
     monkeypatch.setenv("POLITICS_HEARTBEAT", "0.5")
     with MySQLServer() as server:
-        for statement in (place / "mysql.sql").read_text().splitlines():
+        for statement in (samples / "mysql.sql").read_text().splitlines():
             server.sql(statement)
         check_leases(server.url)
         check_jobs(server.url)
         check_announcements(server.url)
 
 
-def test_memcached_epoch_and_name_index(place, own_memcached):
-    sample, url = json.loads((place / "memcached.json").read_text()), f"{own_memcached.url}?timeout={SOON:g}"
+def test_memcached_epoch_and_name_index(samples, own_memcached):
+    sample, url = json.loads((samples / "memcached.json").read_text()), f"{own_memcached.url}?timeout={SOON:g}"
     for key, item in sample.items():
         own_memcached.ask(f"set {key} {item['flags']} 0 {len(item['data'])}\r\n{item['data']}")
     with contextlib.closing(open_register(url)) as register:
@@ -92,8 +92,8 @@ def test_dead_lettered_feed_item_can_be_retried(store):
         assert list(items(offered)) == [3]
 
 
-def test_feed_of_rows_resumes(store, place):
+def test_feed_of_rows_resumes(store, samples):
     query = "SELECT id FROM orders WHERE id > ? ORDER BY id LIMIT ?"
-    source = rows(lambda: sqlite3.connect(place / "orders.db"), query, 2)
+    source = rows(lambda: sqlite3.connect(samples / "orders.db"), query, 2)
     with feed("orders", source, store=store, lease_ttl=TTL) as offered:
         assert [row[0] for batch in items(offered) for row in batch] == [5, 6, 7, 8, 9, 10]

@@ -1,6 +1,6 @@
-"""Programs that were written for a released version run on today's packages: its examples, and the code on its pages.
+"""The examples and documentation snippets of each release run on the current packages.
 
-The version's own tests run them. They and the programs are taken out of the history, and find the packages of today.
+Each release's own tests run them. Both are extracted from the Git history.
 """
 
 import ast
@@ -28,35 +28,35 @@ RUN = {
     "f83f0f4": [PAGES, *(f"integration/test_{about}examples" for about in ("", "recipe_", "book_"))],
     "5d01fb4": [PAGES, *(f"integration/test_{about}examples" for about in ("queue_", "ring_", "tuple_"))],
 }
-"""Those of a version's tests that run its programs."""
+"""The test files of each release that run its examples and snippets."""
 
-LEFT_OUT = (
-    # It has to kill a program before that is done: a busy machine is too late. Another test pauses the same program.
+EXCLUDED_TESTS = (
+    # Must kill a program before it finishes, which a busy host can miss. Another test pauses the same program.
     "test_a_report_whose_writer_is_killed_is_written_once_by_the_next",
 )
 
-MORE = {"has no public method '\\1'": "has no public method '\\1'.*"}
+LONGER_ERRORS = {"has no public method '\\1'": "has no public method '\\1'.*"}
 
-TODAY = {
+TEST_PATCHES = {
     "0b556fe": {
-        # The network protocol is another one, and so is the form of an address.
+        # The network protocol and its address format have changed.
         r"<Proxy PYRO:[\w-]{20,}@127\.0\.0\.1:\d+>": r"<Proxy remote://127\.0\.0\.1:\d+/[\w-]{20,}>",
         "PYRO:HW:notes@127.0.0.1:": "/HW:notes",
         "PYRO:": "remote://",
-        # Three errors say more.
-        **MORE,
+        # Three error messages have changed.
+        **LONGER_ERRORS,
         "no ring on port N of localhost, 127.0.0.1, localhost:M": (
             "Found no ring at localhost:N, 127.0.0.1:N, localhost:M"
         ),
         "\"the call fails: __main__.User is not known here, so there is no 'greeting': decorate it with by_value\"": (
             '__import__("unittest.mock").mock.ANY'
         ),
-        # A busy machine needs longer, or ends a program before it has said everything.
+        # A busy host needs longer timeouts.
         "DEADLINE = 10.0": "DEADLINE = 60.0",
         "PATIENCE = 20.0": "PATIENCE = 60.0",
         "timeout=20)": "timeout=60)",
         '"NIGHTLY_PACE": "0.3"': '"NIGHTLY_PACE": "1"',
-        # Two threads of this program print at once, so that two texts may share a line.
+        # Two threads print concurrently, so their messages may share a line.
         '{line.partition(" ")[0] for line in example("ringydingy/logger")} == {"<Registration", "INFO", "Logger"}': (
             're.search("INFO process .* Logger is on ", " ".join(example("ringydingy/logger")))'
         ),
@@ -66,7 +66,7 @@ TODAY = {
         ),
     },
     "f83f0f4": {
-        **MORE,
+        **LONGER_ERRORS,
         "__main__.User is not known here, so there is no 'greeting': decorate it": (
             "Cannot read 'greeting': __main__.User"
         ),
@@ -75,7 +75,7 @@ TODAY = {
     },
     "5d01fb4": {"closed: no ring at": "closed: Found no ring at"},
 }
-"""What is written in a version's tests, and what they have to expect today."""
+"""Replacements that adapt each release's tests to current output."""
 
 STARTUP_TIMEOUTS = {
     "timeout=5)": "timeout=30)",
@@ -85,11 +85,11 @@ STARTUP_TIMEOUTS = {
 
 
 def unpack_programs(commit: str, folder: Path) -> None:
-    """Put a version's programs and their tests into a folder. This machine takes the place of all that they name."""
+    """Extract and patch a release's examples, docs and tests. Private addresses are replaced by loopback."""
     unpack(commit, folder, "tests", "examples", "docs", "README.md", "CHANGELOG.md", "pyproject.toml")
     for path in (*folder.rglob("*.py"), *folder.rglob("*.md")):
         text = re.sub(r"\b10\.0\.0\.[1-9]\d*\b", "127.0.0.1", path.read_text())
-        for then, today in TODAY[commit].items() if path.is_relative_to(folder / "tests") else ():
+        for then, today in TEST_PATCHES[commit].items() if path.is_relative_to(folder / "tests") else ():
             text = text.replace(then, today)
         if commit == "0b556fe" and path.is_relative_to(folder / "examples"):
             for short, generous in STARTUP_TIMEOUTS.items():
@@ -100,9 +100,9 @@ def unpack_programs(commit: str, folder: Path) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("commit", "tests"), [(commit, tests) for commit in RUN for tests in RUN[commit]])
 def test_released_programs_run(commit: str, tests: str, tmp_path: Path) -> None:
-    """They do what they did. Python warns of what has a new name, and that is all."""
+    """Deprecation warnings are allowed."""
     unpack_programs(commit, tmp_path)
-    wanted = "python_on_a_page or the_readme_works" if tests == PAGES else f"not {' and not '.join(LEFT_OUT)}"
+    wanted = "python_on_a_page or the_readme_works" if tests == PAGES else f"not {' and not '.join(EXCLUDED_TESTS)}"
     command = (sys.executable, "-m", "pytest", "-W", "ignore::DeprecationWarning", f"tests/{tests}.py", "-k", wanted)
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -135,8 +135,7 @@ def test_every_released_example_is_run(tmp_path: Path) -> None:
     assert missing == [], "these examples have changed: add the released tests that run them to RUN"
 
 
-def test_what_was_exported_is_found_where_it_was(tmp_path: Path) -> None:
-    """In its package, and in the module that it came from."""
+def test_first_release_exports_import_from_their_original_modules(tmp_path: Path) -> None:
     unpack(RELEASED[0], tmp_path)
     missing = []
     for file in ("politics/__init__", "election/__init__", "discovery/__init__", "discovery/remote"):
@@ -148,7 +147,7 @@ def test_what_was_exported_is_found_where_it_was(tmp_path: Path) -> None:
     assert missing == []
 
 
-USES = {
+OTHER_USAGE = {
     "a renewer for tests": """
 from election import Candidate
 from election.keeper import Keeper
@@ -163,7 +162,7 @@ keeper.renew_due()
 clock.advance(8)
 assert term.valid
 """,
-    "metrics in a program of its own": """
+    "metrics without a worker": """
 import urllib.request
 from election import Event, Kind
 from politics.metrics import Metrics, serve
@@ -174,12 +173,12 @@ for served in (serve(metrics, 0, lambda: True), serve(metrics, port=0, healthy=l
     with served as port, urllib.request.urlopen(f"http://127.0.0.1:{port}/leader") as answer:
         assert answer.read() == b"leading\\n"
 """,
-    "types of arguments, and neighbours of a class": """
+    "names imported from internal modules": """
 from discovery.template import Fields
 from discovery.waiting import Kind
 from politics.token_worker import Event, LeadershipLost, Term, TokenWorker, Work
 """,
-    "a candidate that says itself when it tries": """
+    "a candidate that overrides attempt": """
 from election import Candidate, NotElected, open_register
 
 class Patient(Candidate):
@@ -193,20 +192,20 @@ patient = Patient(open_register("memory://patient"), "billing")
 with patient.campaign(timeout=60):
     assert patient.tries == 4
 """,
-    "the time limit of a client": """
+    "the timeout of a client": """
 from discovery import Client
 
 assert Client(timeout=3.0).timeout == 3.0
 """,
-    "arguments that are chosen by the signature": """
+    "arguments filtered by signature": """
 import inspect
 from politics import TokenWorker
 
-settings = {"group": "mailer", "lease_ttl": 5.0, "store": "memory://", "smtp": "10.0.0.5"}
+settings = {"group": "mailer", "lease_ttl": 5.0, "store": "memory://", "smtp": "smtp.example.com"}
 known = inspect.signature(TokenWorker).parameters
 assert TokenWorker(**{name: value for name, value in settings.items() if name in known}).lease_ttl == 5.0
 """,
-    "a worker that calls itself with other settings": """
+    "a worker that copies itself": """
 import copy
 from politics import TokenWorker
 
@@ -222,7 +221,7 @@ class Mailer(TokenWorker):
 Mailer(lease_ttl=0.5).process()
 assert Mailer.sent == ["ann", "bob"]
 """,
-    "a worker that stops something else": """
+    "a worker with an unrelated stop method": """
 from politics import TokenWorker
 
 class Machines(TokenWorker):
@@ -238,7 +237,7 @@ class Machines(TokenWorker):
 Machines(lease_ttl=0.5).process()
 assert Machines.stopped == ["lathe"]
 """,
-    "a test that lets time pass": """
+    "a test that patches the clock": """
 from unittest.mock import patch
 from election import Candidate, open_register
 from election.clock import SystemClock
@@ -269,12 +268,11 @@ else:
     raise AssertionError
 """,
 }
-"""What no example shows, and programs did: it was in docstrings and signatures."""
+"""Usage that released docstrings and signatures allowed, but that no example shows."""
 
 
-@pytest.mark.parametrize("program", USES.values(), ids=USES)
-def test_what_no_example_shows_works(program: str) -> None:
-    """Old ways lead to a warning at most."""
+@pytest.mark.parametrize("program", OTHER_USAGE.values(), ids=OTHER_USAGE)
+def test_usage_without_an_example_still_works(program: str) -> None:
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         exec(program, {"__name__": "program"})
 
@@ -290,8 +288,7 @@ sys.stdout.buffer.write(pickle.dumps(things))
 """
 
 
-def test_what_was_pickled_is_loaded(tmp_path: Path) -> None:
-    """Its classes are found, though they have moved."""
+def test_old_pickles_of_moved_classes_load(tmp_path: Path) -> None:
     pickled = run_released(RELEASED[0], PICKLE, folder=tmp_path)
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         event, service, renewer, url, address, error = pickle.loads(pickled)
@@ -303,6 +300,6 @@ def test_what_was_pickled_is_loaded(tmp_path: Path) -> None:
 
 
 def has(module: str, name: str) -> bool:
-    """Return whether a module has a name, be it with a warning."""
+    """Return whether a module has a name, even a deprecated one."""
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         return hasattr(importlib.import_module(module), name)

@@ -1,4 +1,4 @@
-"""Nothing that was public in the last released version is gone, or does less."""
+"""The last release's public API is intact."""
 
 import json
 import logging
@@ -11,30 +11,29 @@ from tests.released.losses import losses
 from tests.released.public import PARTS, SNAPSHOT, today
 
 ADVICE = """
-A program that uses this would break, and so would an old process that reads such a record. Let the old way go on, with
-a DeprecationWarning that names the new one. If it has to go, take it out of tests/released/public.json in the same
-commit, and say why. See CONTRIBUTING.md."""
+This breaks programs that use it, or old processes that read the record. Keep it working, with a DeprecationWarning that
+names its replacement. If it must go, remove it from tests/released/public.json in the same commit, and explain why.
+See CONTRIBUTING.md."""
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_what_was_public_is_there(part: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Each name, argument, option, exit status, metric, event and key of JSON that programs may use."""
+def test_public_api_is_intact(part: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     released = json.loads(SNAPSHOT.read_text())[part]
-    with caplog.at_level(logging.CRITICAL, "politics"):  # programs fail on purpose, which would hide what is lost
+    with caplog.at_level(logging.CRITICAL, "politics"):  # deliberate failures would drown the report
         lost = losses(released, today(part, tmp_path, released))
     if lost:
-        pytest.fail("\n".join([f"less than in {RELEASED[-1]}:", *lost, ADVICE]), pytrace=False)
+        pytest.fail("\n".join([f"Incompatible with {RELEASED[-1]}:", *lost, ADVICE]), pytrace=False)
 
 
 @pytest.mark.parametrize(
-    ("released", "today", "said"),
+    ("released", "today", "reason"),
     [
         ("(name, *, keep=1)", "(name)", "unexpected keyword argument 'keep'"),
         ("(name, *, keep=1)", "(name, *, hold=1)", "unexpected keyword argument 'keep'"),
         ("(name, timeout=1)", "(name, *, timeout=1)", "too many positional arguments"),
         ("(name, timeout=1)", "(name, timeout)", "missing a required argument: 'timeout'"),
         ("(name)", "(name, *, secret)", "missing a required"),
-        ("(name, url)", "(url, name)", "'name' is taken for 'url'"),
+        ("(name, url)", "(url, name)", "'name' is bound to 'url'"),
         ("(name)", "(name, /)", "'name'"),
         ("(*names)", "(name=1)", "too many positional arguments"),
         ("(**options)", "()", "unexpected keyword argument"),
@@ -42,11 +41,10 @@ def test_what_was_public_is_there(part: str, tmp_path: Path, caplog: pytest.LogC
         ("(name)", "", "it cannot be called"),
     ],
 )
-def test_a_call_that_would_fail_is_noticed(released: str, today: str, said: str) -> None:
-    """The line has the old signature, what is wrong, and the new signature."""
+def test_incompatible_signature_is_reported(released: str, today: str, reason: str) -> None:
     (line,) = losses({"politics:lead": released}, {"politics:lead": today})
     assert line.startswith(f"politics:lead{released}: ")
-    assert said in line
+    assert reason in line
 
 
 @pytest.mark.parametrize(
@@ -62,8 +60,7 @@ def test_a_call_that_would_fail_is_noticed(released: str, today: str, said: str)
         ("()", "(*names, ttl=inf, **options)"),
     ],
 )
-def test_more_is_fine(released: str, today: str) -> None:
-    """New parameters with defaults, and those that take old ways, break no call."""
+def test_compatible_signature_is_accepted(released: str, today: str) -> None:
     assert losses({"politics:lead": released}, {"politics:lead": today, "politics:new": "()"}) == []
 
 
@@ -79,7 +76,6 @@ def test_more_is_fine(released: str, today: str) -> None:
         ("election.events:EventKind.ELECTED", "'elected'", "'won'"),
     ],
 )
-def test_other_losses_are_noticed(name: str, was: str, now: str | None) -> None:
-    """What is gone, and what says something else."""
+def test_removed_or_changed_value_is_reported(name: str, was: str, now: str | None) -> None:
     (line,) = losses({name: was}, {} if now is None else {name: now})
     assert line == (f"{name} is gone" if now is None else f"{name} was {was}, and is {now}")

@@ -1,4 +1,4 @@
-"""Released versions and today's side by side, as in an upgrade without downtime: each process runs its own packages."""
+"""Rolling upgrades: processes of released versions and of the current one run side by side."""
 
 import contextlib
 import itertools
@@ -36,14 +36,14 @@ from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, SOON, until
 
 Versions = dict[str, tuple[str, ...]]
-"""For each version the words before `python -m` that make it run: see the fixture."""
+"""Maps each version to its command prefix; see the `versions` fixture."""
 PROCESSES = 2
-"""How many run at once."""
+"""How many workers run concurrently."""
 
 
 @pytest.fixture
-def dice() -> random.Random:
-    """Who is killed or stopped, and when. A failure prints the seed; what comes of it is also up to the machine."""
+def rng() -> random.Random:
+    """Chooses which process to stop, how and when. A failure prints the seed, but timing also affects the run."""
     seed = int(os.environ.get("TOGETHER_SEED", random.randrange(10**6)))
     print(f"TOGETHER_SEED={seed}")
     return random.Random(seed)
@@ -51,33 +51,31 @@ def dice() -> random.Random:
 
 @pytest.fixture
 def recent(versions: Versions) -> Versions:
-    """The last released one and today's. The first one had only workers, services and `politics lock`."""
+    """The last release and the current version. The first release had only workers, services and locks."""
     return dict([*versions.items()][-2:])
 
 
-def test_each_version_is_itself(versions: Versions) -> None:
-    """What the other tests call a version runs the packages of that version, and no others."""
+def test_each_version_imports_its_own_packages(versions: Versions) -> None:
     found = []
-    for words in versions.values():
-        with running(*words, sys.executable, "-c", "import politics, election; print(politics, election)") as process:
+    for prefix in versions.values():
+        with running(*prefix, sys.executable, "-c", "import politics, election; print(politics, election)") as process:
             found.append(process.result()[1])
-    folders = [words[1].removeprefix("--chdir=") for words in versions.values()]
+    folders = [prefix[1].removeprefix("--chdir=") for prefix in versions.values()]
     assert [text.count(f"'{folder}/") for text, folder in zip(found, folders, strict=True)] == [2] * len(folders)
 
 
-def replace_all(stage: Stage, versions: Versions, dice: random.Random, work: str = "slot") -> list[Member]:
-    """Replace all processes, one after the other, by those of the next version, and in the end by the first again.
+def rolling_upgrade(stage: Stage, versions: Versions, rng: random.Random, work: str = "slot") -> list[Member]:
+    """Roll all processes through each version and back to the first, and return the survivors.
 
-    They are killed or stopped at random moments. Of each version one has begun `work` before the next one comes. Those
-    that are left are returned.
+    Each is killed or terminated at a random time. Every version logs the event `work` before the next one starts.
     """
     alive: list[Member] = []
     for version in (*versions, next(iter(versions))):
-        former, alive = dice.sample(alive, len(alive)), []
+        former, alive = rng.sample(alive, len(alive)), []
         for place in range(PROCESSES):
             if former:
-                threading.Event().wait(dice.random())  # the pace of what happens to them
-                former[place].send(dice.choice([signal.SIGKILL, signal.SIGTERM]))
+                threading.Event().wait(rng.random())
+                former[place].send(rng.choice([signal.SIGKILL, signal.SIGTERM]))
             alive += stage.start(within=versions[version])
         names = {process.name for process in alive}
         until(lambda names=names: any(event["who"] in names for event in stage.events(work)), f"work of {version}")
@@ -85,19 +83,18 @@ def replace_all(stage: Stage, versions: Versions, dice: random.Random, work: str
 
 
 @pytest.mark.parametrize(("store", "on_failover"), [("old_memcached", "rerun"), ("old_store", "skip")])
-def test_one_worker_leads(
+def test_one_worker_leads_and_only_interrupted_iterations_repeat(
     request: pytest.FixtureRequest,
     make_stage: MakeStage,
     versions: Versions,
-    dice: random.Random,
+    rng: random.Random,
     store: str,
     on_failover: str,
 ) -> None:
-    """Never two at a time, and no slot twice unless it was interrupted and is to be run again."""
     found = request.getfixturevalue(store)
     options = {"program": "member", "announce": False, "on_failover": on_failover, "lease_ttl": 2.0}
     stage = make_stage(getattr(found, "url", found), iteration_length=0.2, seconds=0.1, **options)
-    replace_all(stage, versions, dice)
+    rolling_upgrade(stage, versions, rng)
     stage.end()
     stage.verify()
     latest: dict[str, int] = {}
@@ -108,33 +105,35 @@ def test_one_worker_leads(
             assert number not in done
             assert number not in begun or (event["takeover"] and on_failover == "rerun")
             begun.add(number)
-        elif "the slot is over" in event.get("text", ""):  # with its work, which the record says by now
+        elif "the slot is over" in event.get("text", ""):  # by now the record marks the iteration as done
             done.add(latest.get(event["who"], 0))
 
 
-def test_each_tick_is_run_once(make_stage: MakeStage, old_store: str, recent: Versions, dice: random.Random) -> None:
-    """A cron expression for each second: none is lost, and none is run twice unless it was interrupted."""
+def test_no_tick_is_lost_and_only_interrupted_ticks_repeat(
+    make_stage: MakeStage, old_store: str, recent: Versions, rng: random.Random
+) -> None:
     stage = make_ticking(make_stage, old_store, announce=False)
-    replace_all(stage, recent, dice)
+    rolling_upgrade(stage, recent, rng)
     stage.end()
     check_each_second(stage)
 
 
-def test_the_jobs_of_a_tick_are_put_once(tmp_path: Path, recent: Versions) -> None:
-    """Each version dies when it has put the job of the same tick, and the next one finds it there."""
+def test_tick_enqueues_its_job_once(tmp_path: Path, recent: Versions) -> None:
+    """Each version is killed right after it enqueues the job of the same tick."""
     database = f"sqlite:///{tmp_path}/jobs.db"
-    for words in (*recent.values(), *recent.values()):
+    for prefix in (*recent.values(), *recent.values()):
         command = (sys.executable, "-m", "tests.jobs.planner", f"sqlite:///{tmp_path}/leases.db", database)
-        with running(*words, *command) as planner:
+        with running(*prefix, *command) as planner:
             assert planner.result()[0] == -signal.SIGKILL
     with contextlib.closing(Jobs(database)) as jobs:
         assert jobs.queue("default").size() == 1
 
 
-def test_each_task_of_celery_beat_is_sent_once(make_beats: MakeBeats, old_store: str, recent: Versions) -> None:
-    """One beat sends. When it is killed that of the other version goes on: it misses none, and repeats one at most."""
+def test_celery_beat_failover_misses_no_task_and_repeats_at_most_one(
+    make_beats: MakeBeats, old_store: str, recent: Versions
+) -> None:
     beats = make_beats(old_store)
-    versions = {beats.start(within=words): words for words in recent.values()}
+    versions = {beats.start(within=prefix): prefix for prefix in recent.values()}
     for _ in range(3):
         victim = beats.sender()
         beats.wait_for_more()
@@ -146,13 +145,12 @@ def test_each_task_of_celery_beat_is_sent_once(make_beats: MakeBeats, old_store:
     beats.verify(doubles=beats.changes())
 
 
-def test_each_shard_has_one_owner(
-    make_stage: MakeStage, old_memcached: Memcached, recent: Versions, dice: random.Random
+def test_shards_have_one_owner_and_end_up_balanced(
+    make_stage: MakeStage, old_memcached: Memcached, recent: Versions, rng: random.Random
 ) -> None:
-    """Members of both versions share out the shards, and those that are left have an even part each."""
     options = {"program": "tests.support.programs.shard_worker", "shards": 12, "announce": False, "lease_ttl": 2.0}
     stage = make_stage(old_memcached.url, **options)
-    left = replace_all(stage, recent, dice, work="owns")
+    left = rolling_upgrade(stage, recent, rng, work="owns")
     with contextlib.closing(open_register(f"{old_memcached.url}?timeout={SOON}")) as register:
         members = Members(stage, register)
         members.alive = left
@@ -161,8 +159,9 @@ def test_each_shard_has_one_owner(
     assert len(members.verify()) == stage.options["shards"]
 
 
-def test_each_bucket_is_dealt_to_one(make_stage: MakeStage, old_memcached: Memcached, recent: Versions) -> None:
-    """Either version deals the buckets of a slot to both: all are done, and none by two at a time."""
+def test_either_version_assigns_each_bucket_to_one_worker(
+    make_stage: MakeStage, old_memcached: Memcached, recent: Versions
+) -> None:
     options = {
         "program": "tests.support.programs.bucket_worker",
         "buckets": 8,
@@ -178,17 +177,17 @@ def test_each_bucket_is_dealt_to_one(make_stage: MakeStage, old_memcached: Memca
             workers.setdefault(each["slot"], set()).add(each["who"])
         return alive in workers.values()
 
-    alive = {process.name: words for words in recent.values() for process in stage.start(within=words)}
+    alive = {process.name: prefix for prefix in recent.values() for process in stage.start(within=prefix)}
     leader, _ = stage.elected()
     for _ in recent:
-        until(lambda: shared({*alive}), "a slot in which both work")
+        until(lambda: shared({*alive}), "an iteration that both versions work on")
         killed = leader.send(signal.SIGKILL)
         leader.wait()
-        stage.diary.tell(leader.name, "exit")  # from now on others may have its bucket
-        words = alive.pop(leader.name)
-        leader, _ = stage.elected(after=killed)  # it is of the other version
-        alive.update({process.name: words for process in stage.start(within=words)})
-    until(lambda: shared({*alive}), "a slot in which both work")
+        stage.diary.tell(leader.name, "exit")  # ends its claim on its bucket
+        prefix = alive.pop(leader.name)
+        leader, _ = stage.elected(after=killed)  # runs the other version
+        alive.update({process.name: prefix for process in stage.start(within=prefix)})
+    until(lambda: shared({*alive}), "an iteration that both versions work on")
     stage.end()
     stage.verify()
     *slots, _ = sorted(workers)
@@ -196,8 +195,7 @@ def test_each_bucket_is_dealt_to_one(make_stage: MakeStage, old_memcached: Memca
     assert done >= {*itertools.product(slots, range(8))}
 
 
-def test_an_item_is_not_lost(tmp_path: Path, old_store: str, recent: Versions) -> None:
-    """Either version deals the items of a feed to both. When the process that deals them is killed, another goes on."""
+def test_feed_loses_no_item_when_the_feeder_is_killed(tmp_path: Path, old_store: str, recent: Versions) -> None:
     diary = tmp_path / "diary"
     diary.touch()
     options = json.dumps({"count": 10**9, "pause": 0.005, "store": old_store, "ttl": 1.0})
@@ -230,19 +228,21 @@ def test_an_item_is_not_lost(tmp_path: Path, old_store: str, recent: Versions) -
 
 
 @pytest.mark.parametrize("kinds", [["Lock"], ["read", "write"]], ids=["Lock", "ReadWriteLock"])
-def test_a_lock_is_one_for_all(tmp_path: Path, old_memcached: Memcached, recent: Versions, kinds: list[str]) -> None:
-    """Readers of both versions are together, and nobody is with a writer. One of each dies while it holds the lock."""
+def test_locks_exclude_across_versions(
+    tmp_path: Path, old_memcached: Memcached, recent: Versions, kinds: list[str]
+) -> None:
+    """Readers overlap, and writers do not. One holder of each version is killed."""
     diary = tmp_path / "diary"
     diary.touch()
     program = (sys.executable, "-m", "tests.support.programs.locker", diary, old_memcached.url)
     with contextlib.ExitStack() as stack:
         others = set()
-        for words in recent.values():
-            others |= {stack.enter_context(running(*words, *program, kind)).popen.pid for kind in kinds}
-            killed = stack.enter_context(running(*words, *program, kinds[-1], 2)).popen
+        for prefix in recent.values():
+            others |= {stack.enter_context(running(*prefix, *program, kind)).popen.pid for kind in kinds}
+            killed = stack.enter_context(running(*prefix, *program, kinds[-1], 2)).popen
             assert killed.wait(DEADLINE) == -signal.SIGKILL
         died = max(end for _, end, who, *_ in sections(diary) if who == killed.pid)
-        until(lambda: {who for begin, _, who, *_ in sections(diary) if begin > died} == others, "everybody else")
+        until(lambda: {who for begin, _, who, *_ in sections(diary) if begin > died} == others, "all other processes")
         most = len(recent) if "read" in kinds else 1
         until(lambda: most_together(sections(diary)) >= most, "the readers of both versions together")
     done = sections(diary)
@@ -253,22 +253,21 @@ def test_a_lock_is_one_for_all(tmp_path: Path, old_memcached: Memcached, recent:
 
 
 COMMAND = "from politics.cli import main; main()"
-"""What the command `politics` has always done."""
+"""Runs the CLI in every version."""
 
 
-def test_the_command_line_locks_for_all(old_store: str, versions: Versions) -> None:
-    """`politics lock` of a released version and today's exclude each other; `--once-per` counts the runs of both."""
+def test_lock_command_and_once_per_work_across_versions(old_store: str, versions: Versions) -> None:
     *released, _ = versions.items()
     given = ("--store", old_store, "--wait", "0")
 
-    def started(words: tuple[str, ...], *lock: str) -> contextlib.AbstractContextManager[Process]:
-        return running(*words, sys.executable, "-c", COMMAND, "lock", *lock)
+    def started(prefix: tuple[str, ...], *lock: str) -> contextlib.AbstractContextManager[Process]:
+        return running(*prefix, sys.executable, "-c", COMMAND, "lock", *lock)
 
-    for version, words in released:
-        with started(words, version, *given, "--", "sh", "-c", "echo held; exec sleep 600") as holder:
+    for version, prefix in released:
+        with started(prefix, version, *given, "--", "sh", "-c", "echo held; exec sleep 600") as holder:
             holder.line("held")
             assert politics("lock", version, *given, "--", "true").status == 75
-        with Lock("x", store=old_store), started(words, "x", *given, "--", "true") as refused:
+        with Lock("x", store=old_store), started(prefix, "x", *given, "--", "true") as refused:
             assert refused.result()[0] == 75
     daily = (*given, "--once-per", "1d", "--", "true")
     latest = released[-1][1]
@@ -279,24 +278,22 @@ def test_the_command_line_locks_for_all(old_store: str, versions: Versions) -> N
         assert second.result()[0] == 77
 
 
-def test_a_lease_has_one_place_under_any_name(old_memcached: Memcached, versions: Versions) -> None:
-    """memcached allows few characters in a key. What one version writes for a name the other finds."""
+def test_special_characters_map_to_the_same_memcached_key(old_memcached: Memcached, versions: Versions) -> None:
     *released, _ = versions.values()
     url = f"{old_memcached.url}?timeout={SOON:g}"
     with contextlib.closing(open_register(url)) as register:
-        for number, words in enumerate(released):
+        for number, prefix in enumerate(released):
             for name in (f"{number}: 100 % ~ of/the #ledger?", f"{number}{'é' * 39}", f"{number}{'漢' * 26}"):
-                command = (*words, sys.executable, "-c", COMMAND, "lock", name, "--store", url, "--", "true")
+                command = (*prefix, sys.executable, "-c", COMMAND, "lock", name, "--store", url, "--", "true")
                 with running(*command) as locked:
                     assert locked.result()[0] == 0
                 assert look(register, name)
 
 
 @pytest.mark.parametrize("released", RELEASED)
-def test_a_leader_is_asked_by_another_version(
+def test_resign_works_across_versions(
     make_stage: MakeStage, old_memcached: Memcached, versions: Versions, released: str
 ) -> None:
-    """`politics resign` of today makes a leader of a released version hand over, and the other way round."""
     stage = make_stage(old_memcached.url, program="member", announce=False, lease_ttl=3.0)
     old, new = ((*versions[version], sys.executable, "-c", COMMAND) for version in (released, "today"))
     for leading, asking in ((released, new), ("today", old)):
@@ -308,7 +305,7 @@ def test_a_leader_is_asked_by_another_version(
         assert stage.wait("slot", group=group, after=led["t"])["fence"] > led["fence"]
 
 
-NEIGHBOUR = """
+OLD_PEER = """
 import sys
 from discovery import Registry
 from politics import TokenWorker
@@ -325,52 +322,44 @@ print(echo.say("hello"), *echo.each("abc"), flush=True)
 TokenWorker(group=group, store=store).start(lambda term: None)
 registry.serve_forever()
 """
-"""Calls a service, offers one, and is a member of a group."""
+"""Calls a service, registers one, and joins a group."""
 
 
 class Idle(TokenWorker):
-    """A member of a group."""
-
     def perform(self, term: Term) -> None:
-        """Do nothing."""
+        pass
 
 
 class Echo:
-    """A service."""
-
     def say(self, text: str) -> str:
-        """Return it twice."""
         return f"{text} {text}"
 
     def each(self, text: str) -> Iterator[str]:
-        """Yield its letters."""
         yield from text
 
 
-def test_services_and_members_are_heard(old_store: str, recent: Versions) -> None:
-    """Each version finds and calls the services of the other, and `peers()` has the members of both."""
-    group = f"group{secrets.token_hex(6)}"  # all tests of a machine share its loopback
+def test_services_and_peers_are_discovered_across_versions(old_store: str, recent: Versions) -> None:
+    group = f"group{secrets.token_hex(6)}"  # concurrent tests share loopback
     with Registry(f"new{group}", interfaces=["127.0.0.1"]) as registry:
         registry.register("Echo", Echo())
-        with running(*next(iter(recent.values())), sys.executable, "-c", NEIGHBOUR, group, old_store) as old:
+        with running(*next(iter(recent.values())), sys.executable, "-c", OLD_PEER, group, old_store) as old:
             old.line("hello hello a b c")
             echo = registry.lookup(f"distributed://old{group}/Echo", timeout=DEADLINE)
             assert echo.say("good") == "good good"
-            for value in (datetime(2026, 7, 1, tzinfo=ZoneInfo("Europe/Berlin")), ip_address("10.0.0.1")):
-                assert echo.same(value) == value  # the other version has no such values, and passes them on
+            for value in (datetime(2026, 7, 1, tzinfo=ZoneInfo("Europe/Berlin")), ip_address("192.0.2.1")):
+                assert echo.same(value) == value  # the old version passes unknown types through
             with Idle(group=group, store=old_store) as worker:
                 assert [peer.pid for peer in until(worker.peers, "the other member")] == [old.popen.pid]
 
 
-PUT = """
+ENQUEUE_TASKS = """
 from tests.jobs.app import tell
 print({receipt.result(60) for receipt in [tell.later("x") for _ in range(20)]})
 """
-"""Has twenty tasks done, and says by which processes."""
+"""Enqueues twenty tasks, and prints the PIDs that ran them."""
 
 
-def test_a_task_is_done_by_either(tmp_path: Path, recent: Versions) -> None:
-    """Whichever version has put it; and what a killed worker of one leaves, the other does again."""
+def test_either_version_runs_and_retries_the_tasks_of_the_other(tmp_path: Path, recent: Versions) -> None:
     diary = tmp_path / "diary"
     diary.touch()
     env = {"JOBS": f"sqlite:///{tmp_path}/jobs.db", "DIARY": str(diary), "LEASE": "2"}
@@ -382,11 +371,11 @@ def test_a_task_is_done_by_either(tmp_path: Path, recent: Versions) -> None:
             return jobs.receipt(jobs.queue("default").put({"task": task, "args": []}))
 
         interrupted = later("rest")
-        for attempt, words in enumerate((old, new, old), 1):
-            with running(*words, *work, env=env) as worker:
-                until(lambda attempt=attempt: diary.read_text().count("rest") == attempt, "the task that takes long")
-                if words is new:
-                    with running(*old, sys.executable, "-c", PUT, env=env) as putting:
+        for attempt, prefix in enumerate((old, new, old), 1):
+            with running(*prefix, *work, env=env) as worker:
+                until(lambda attempt=attempt: diary.read_text().count("rest") == attempt, "the long task to start")
+                if prefix is new:
+                    with running(*old, sys.executable, "-c", ENQUEUE_TASKS, env=env) as putting:
                         assert putting.result() == (0, f"{{{worker.popen.pid}}}")
                 else:
                     assert later("whoami").result(DEADLINE) == worker.popen.pid

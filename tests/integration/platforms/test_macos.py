@@ -1,4 +1,4 @@
-"""Our packages on a Mac, imitated: see `tests/support/other_platforms.py`. No test has run on a Mac itself."""
+"""Behaviour on simulated macOS; see `tests/support/other_platforms.py`. These tests do not run on a real Mac."""
 
 import os
 import re
@@ -12,7 +12,6 @@ from tests.support.processes import ROOT
 
 
 def on_a_mac(program: str, folder: Path) -> str:
-    """Run a program as on a Mac, and return what it prints."""
     return run_elsewhere("darwin", program, folder).strip()
 
 
@@ -26,8 +25,8 @@ print(SystemClock().now(), uptime(), now())
 """
 
 
-def test_leases_are_timed_by_a_clock_that_nobody_can_set(tmp_path: Path) -> None:
-    """It counts while the Mac sleeps, too, and CLOCK_MONOTONIC jumps for a moment when the wall clock is set."""
+def test_leases_use_the_raw_monotonic_clock(tmp_path: Path) -> None:
+    """It keeps running during sleep, whereas CLOCK_MONOTONIC briefly jumps when the wall clock is set."""
     assert on_a_mac(CLOCKS, tmp_path) == "7.0 7.0 7.0"
 
 
@@ -52,8 +51,8 @@ with Queue("sqlite:///jobs.db") as queue:
 
 
 @pytest.mark.parametrize(("refuses", "call"), [(False, "51"), (True, "'fsync'")])
-def test_fences_and_jobs_survive_a_power_cut(tmp_path: Path, refuses: bool, call: str) -> None:
-    """On a Mac fsync() leaves data in the memory of the disk; F_FULLFSYNC does not, but not every drive knows it."""
+def test_fences_and_jobs_use_full_fsync_where_supported(tmp_path: Path, refuses: bool, call: str) -> None:
+    """On macOS, fsync() leaves data in the drive's cache. F_FULLFSYNC flushes it, but not on every drive."""
     assert on_a_mac(SYNC.replace("REFUSES", str(refuses)), tmp_path) == f"[{call}, {call}]\n{{{call}}}"
 
 
@@ -80,8 +79,8 @@ ask("postgresql://127.0.0.1:1/db")
 """
 
 
-def test_kerberos_is_not_asked_for_encryption_unless_you_say_so(tmp_path: Path) -> None:
-    """On a Mac that can crash a forked process, such as a worker of Celery or gunicorn."""
+def test_gss_encryption_is_off_unless_requested(tmp_path: Path) -> None:
+    """On macOS, Kerberos can crash a forked process, such as a Celery or gunicorn worker."""
     assert on_a_mac(POSTGRESQL, tmp_path).splitlines() == ["disable"] * 2 + ["as you say"] * 4
 
 
@@ -93,13 +92,13 @@ print(choose_store())
 sys.argv = ["politics", "status", "mailer"]
 try:
     runpy.run_module("politics", run_name="__main__")
-except SystemExit:  # nobody leads
+except SystemExit:  # there is no leader
     pass
 """
 
 
-def test_the_address_of_the_default_store_can_be_pasted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There is a space in it, "Application Support". A shell gets the whole of what we print."""
+def test_default_store_url_is_quoted_for_the_shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its path contains a space, in "Application Support"."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("POLITICS_STORE", raising=False)
     printed = on_a_mac(DEFAULT_STORE, tmp_path)
@@ -121,7 +120,7 @@ for finding in check_host(probe.measure_host()):
     print(finding.text, finding.remedy)
 for path in ("/Users/ada/politics.db", "/Volumes/my data/politics.db", "/Volumes/nas/politics.db"):
     print(probe._filesystem(Path(path)))
-network_probe.PROBE_GROUPS[4] = "127.0.0.1"  # of which no socket can become a member, as if the Mac forbade it
+network_probe.PROBE_GROUPS[4] = "127.0.0.1"  # joining fails, as if macOS denied access
 print(*(finding.remedy for finding in check_network(network_probe.measure_network())))
 """
 MOUNT = """#!/bin/sh
@@ -134,13 +133,14 @@ END
 """
 
 
-def test_the_doctor_finds_what_a_mac_tells(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its clock, its interfaces, where its drives are, and that macOS may keep a program from the local network."""
+def test_doctor_reports_the_clock_filesystems_and_network_permission(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "mount").write_text(MOUNT)
     (tmp_path / "mount").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    *said, home, volume, nas, remedies = on_a_mac(DOCTOR, tmp_path).splitlines()
-    assert "leases are timed by CLOCK_MONOTONIC_RAW, which keeps running during suspend" in said[0]
+    *output, home, volume, nas, remedies = on_a_mac(DOCTOR, tmp_path).splitlines()
+    assert "leases are timed by CLOCK_MONOTONIC_RAW, which keeps running during suspend" in output[0]
     assert (home, volume, nas) == ("apfs", "smbfs", "nfs")
     assert "System Settings > Privacy & Security > Local Network" in remedies
 
@@ -158,16 +158,15 @@ with Beacon(["127.0.0.1"], period=0.1) as beacon:
 """
 
 
-def test_an_app_that_may_not_use_the_local_network_is_told(tmp_path: Path) -> None:
-    """macOS then says "No route to host". That is logged, and so is where to allow it."""
-    said = on_a_mac(FORBIDDEN, tmp_path)
-    assert "No route to host" in said
-    assert "System Settings > Privacy & Security > Local Network" in said
+def test_denied_local_network_access_is_logged_with_the_fix(tmp_path: Path) -> None:
+    output = on_a_mac(FORBIDDEN, tmp_path)
+    assert "No route to host" in output
+    assert "System Settings > Privacy & Security > Local Network" in output
 
 
 KEEPALIVE = """
 import socket
-socket.TCP_KEEPALIVE = 4  # the number that Linux has for TCP_KEEPIDLE
+socket.TCP_KEEPALIVE = 4  # the value of TCP_KEEPIDLE on Linux
 from discovery.remote.protocol import Role
 from discovery.remote.framing import MessageSocket
 with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as line:
@@ -176,8 +175,7 @@ with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(
 """
 
 
-def test_a_machine_that_has_vanished_is_noticed(tmp_path: Path) -> None:
-    """A silent connection is tried after five seconds, and not after two hours."""
+def test_tcp_keepalive_starts_after_five_seconds(tmp_path: Path) -> None:
     assert on_a_mac(KEEPALIVE, tmp_path) == "5"
 
 
@@ -188,8 +186,8 @@ runpy.run_module("politics", run_name="__main__")
 """
 
 
-def test_a_command_runs_under_a_lock(tmp_path: Path) -> None:
-    """The process that watches its lease goes by the same clock."""
+def test_lock_command_runs(tmp_path: Path) -> None:
+    """Its watchdog process must use the same clock."""
     assert on_a_mac(LOCK, tmp_path) == "reported"
 
 
@@ -209,14 +207,14 @@ for device in (16777230, 16777234):
 """
 
 
-def test_a_store_is_the_same_after_a_restart(tmp_path: Path) -> None:
-    """A Mac numbers its drives anew when it starts. That makes no copy of a file."""
+def test_store_identity_survives_a_changed_device_number(tmp_path: Path) -> None:
+    """macOS renumbers its drives at boot, which must not look like a copied file."""
     before, after = on_a_mac(RESTART, tmp_path).splitlines()
     assert before == after
 
 
-def test_make_demo_runs_a_module() -> None:
-    """Python finds it in the current folder. A Mac may hide what is in .venv, and with it the way to the checkout."""
+def test_make_demo_runs_the_module_from_the_checkout() -> None:
+    """macOS may mark files in .venv as hidden, which makes Python ignore the editable install's .pth file."""
     command = ("make", "--dry-run", "--no-print-directory", "demo")
-    told = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    assert told.splitlines()[-1].startswith(".venv/bin/python -m politics demo")
+    output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    assert output.splitlines()[-1].startswith(".venv/bin/python -m politics demo")

@@ -1,4 +1,4 @@
-"""Windows, for a first try. It is imitated: nothing here has run on Windows. See tests/support/other_platforms.py."""
+"""Behaviour on simulated Windows; see `tests/support/other_platforms.py`. These tests do not run on real Windows."""
 
 import re
 import sys
@@ -18,7 +18,7 @@ from tests.support.servers.redis import RedisServer
 from tests.support.waiting import DEADLINE
 
 CTRL_BREAK = 21
-"""The number of SIGBREAK."""
+"""The value of SIGBREAK."""
 
 WORKER = """
 import os, sys
@@ -56,29 +56,26 @@ print("done")
 
 @pytest.fixture(scope="module")
 def redis() -> Iterator[RedisServer]:
-    """A Redis for the tests here."""
     with RedisServer() as server:
         yield server
 
 
 @pytest.fixture(scope="module")
 def postgresql() -> Iterator[PostgreSQLServer]:
-    """A PostgreSQL for the tests here."""
     with PostgreSQLServer() as server:
         yield server
 
 
 @pytest.fixture(params=["sqlite", "memcached", "redis", "postgresql"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """The URL of a store of each kind that works on Windows."""
+    """The URL of each type of store that is supported on Windows."""
     if request.param == "sqlite":
         return f"sqlite:///{tmp_path}/leases.db"
     server: Memcached | RedisServer | PostgreSQLServer = request.getfixturevalue(request.param)
     return server.url
 
 
-def test_a_worker_takes_over(store: str, tmp_path: Path) -> None:
-    """Of two workers one works. When it is killed, the other one does, and Ctrl-Break lets it hand over and end."""
+def test_worker_takes_over_and_stops_on_ctrl_break(store: str, tmp_path: Path) -> None:
     (program := tmp_path / "mailer.py").write_text(WORKER)
     env = elsewhere("win32")
     with running(sys.executable, program, store, env=env) as first:
@@ -91,36 +88,34 @@ def test_a_worker_takes_over(store: str, tmp_path: Path) -> None:
             assert second.result()[0] == 0
 
 
-def test_a_lock_and_a_scheduler(store: str, tmp_path: Path) -> None:
-    """A `with` block holds a lock, and a scheduler runs its jobs."""
+def test_lock_and_scheduler_work(store: str, tmp_path: Path) -> None:
     done = run_elsewhere("win32", f"import sys; sys.argv.append({store!r})\n{LOCK_AND_SCHEDULER}", tmp_path)
     assert done == "done\n"
 
 
-def test_a_store_is_the_same_for_each_python(tmp_path: Path) -> None:
-    """Python 3.12 and later give a drive a longer number than 3.11 does. That makes no copy of a file."""
+def test_store_identity_survives_a_changed_device_number(tmp_path: Path) -> None:
+    """Python 3.12 reports longer device numbers than 3.11, which must not look like a copied file."""
     short, long = run_elsewhere("win32", RESTART, tmp_path).splitlines()
     assert short == long
 
 
 @pytest.mark.parametrize("package", ["politics", "election", "discovery"])
-def test_all_can_be_imported(package: str, tmp_path: Path) -> None:
-    """What needs another system says so when it is used, and not when it is imported."""
+def test_every_export_can_be_imported(package: str, tmp_path: Path) -> None:
     program = f"import {package}\nfor name in {package}.__all__: getattr({package}, name)"
     run_elsewhere("win32", program, tmp_path)
 
 
 def politics(*words: str, folder: Path, **env: str) -> tuple[int, str]:
-    """Run a command as on Windows; return its exit status, and all that it said, in one line."""
-    # An address that no interface has: the doctor would judge the workers of other tests.
+    """Run a command on simulated Windows. Return its exit status, and its output as one line."""
+    # No interface has this address, so the doctor cannot discover the workers of other tests.
     alone = {"POLITICS_STORE": f"sqlite:///{folder}/leases.db", "POLITICS_INTERFACES": "127.0.0.9", "COLUMNS": "200"}
     with running(sys.executable, "-m", "politics", *words, env=elsewhere("win32") | alone | env) as command:
-        status, said = command.result(2 * DEADLINE)
-    return status, " ".join(said.split())
+        status, output = command.result(2 * DEADLINE)
+    return status, " ".join(output.split())
 
 
 @pytest.mark.parametrize(
-    ("command", "status", "says"),
+    ("command", "status", "expected"),
     [
         ("status billing", 0, "billing"),
         ("next @daily", 0, "00:00:00"),
@@ -132,29 +127,27 @@ def politics(*words: str, folder: Path, **env: str) -> tuple[int, str]:
         ("work app:jobs --processes 2", 2, "needs Linux or macOS"),
     ],
 )
-def test_a_command_works_or_says_what_to_do_instead(command: str, status: int, says: str, tmp_path: Path) -> None:
-    """Most commands do what they do elsewhere. The others end with one sentence."""
-    ended, said = politics(*command.split(), folder=tmp_path)
-    assert (ended, says in said) == (status, True), said
-    assert "Traceback" not in said
+def test_command_works_or_suggests_an_alternative(command: str, status: int, expected: str, tmp_path: Path) -> None:
+    ended, output = politics(*command.split(), folder=tmp_path)
+    assert (ended, expected in output) == (status, True), output
+    assert "Traceback" not in output
 
 
-def test_the_doctor_does_not_judge_permissions(tmp_path: Path) -> None:
-    """Windows has none of these. Python says there that everybody may write each file."""
+def test_doctor_ignores_file_modes(tmp_path: Path) -> None:
+    """On Windows, Python reports every file as world-writable."""
     (store := tmp_path / "leases.db").touch()
     store.chmod(0o666)
-    status, said = politics("doctor", folder=tmp_path)
-    assert (status, "leases.db: is writable" in said, "chmod" in said) == (0, True, False), said
+    status, output = politics("doctor", folder=tmp_path)
+    assert (status, "leases.db: is writable" in output, "chmod" in output) == (0, True, False), output
 
 
-def test_a_console_that_lacks_a_sign(tmp_path: Path) -> None:
-    """A name that the encoding of a console does not know is shown, and ends no command."""
-    status, said = politics("status", "snow ☃", folder=tmp_path, PYTHONIOENCODING="cp1252")
-    assert (status, r"snow \u2603" in said) == (0, True), said
+def test_unencodable_characters_are_escaped(tmp_path: Path) -> None:
+    status, output = politics("status", "snow ☃", folder=tmp_path, PYTHONIOENCODING="cp1252")
+    assert (status, r"snow \u2603" in output) == (0, True), output
 
 
-def test_ctrl_c_ends_a_long_wait(tmp_path: Path) -> None:
-    """On Windows nothing interrupts a wait for an event, so the main thread waits again and again, and not for long."""
+def test_long_waits_are_sliced_so_that_ctrl_c_works(tmp_path: Path) -> None:
+    """On Windows, Ctrl-C cannot interrupt `Event.wait`."""
     program = """
 from election.clock import SystemClock
 
@@ -172,7 +165,7 @@ print(max(Event.waits))
 
 
 @pytest.mark.parametrize(
-    ("program", "says"),
+    ("program", "expected"),
     [
         ("election.FenceGuard('a').locked('.', 1).__enter__()", "keep the number in a database, with check()"),
         ("election.open_register('quorum+memcached://a,b,c')", "on Windows name one memcached"),
@@ -180,17 +173,16 @@ print(max(Event.waits))
         ("election.open_register('redis+unix:///run/redis.sock')", "name host and port"),
     ],
 )
-def test_what_windows_lacks_is_said_when_it_is_used(program: str, says: str, tmp_path: Path) -> None:
-    """In one sentence, which names what to do instead."""
+def test_unsupported_feature_suggests_an_alternative(program: str, expected: str, tmp_path: Path) -> None:
     tried = f"import election\ntry: {program}\nexcept election.ElectionError as exc: print(exc)"
-    assert says in run_elsewhere("win32", tried, tmp_path)
+    assert expected in run_elsewhere("win32", tried, tmp_path)
 
 
-def test_the_dashboard_is_no_blank_page(tmp_path: Path) -> None:
-    """Other programs may have told Windows that scripts are plain text, which a browser does not run."""
+def test_dashboard_ignores_the_system_mime_type_for_scripts(tmp_path: Path) -> None:
+    """The Windows registry may map `.js` to text/plain, which browsers do not run."""
     program = """
 import mimetypes, urllib.request
-mimetypes.add_type("text/plain", ".js")  # as Python reads it in the registry
+mimetypes.add_type("text/plain", ".js")  # as if read from the registry
 from politics.ops.dashboard.app import Dashboard
 from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.server import serving
@@ -201,8 +193,8 @@ with serving(Dashboard(PageParts()), "127.0.0.1", 0) as port:
     assert run_elsewhere("win32", program, tmp_path) == "text/javascript\n"
 
 
-def test_a_server_notices_at_once_that_a_client_has_gone(tmp_path: Path) -> None:
-    """Windows has `select` alone, which does not see what is watched since its wait began."""
+def test_listener_detects_a_disconnect_immediately(tmp_path: Path) -> None:
+    """Windows has only `select`, which ignores sockets that are registered during a wait."""
     program = """
 import socket, threading
 from discovery.remote.listener import Listener
@@ -221,23 +213,21 @@ listener.close()
     run_elsewhere("win32", program, tmp_path)
 
 
-def test_a_command_that_installs_a_library_can_be_pasted(tmp_path: Path) -> None:
-    """The shell of Windows knows double quotes, and takes what follows a `>` outside them for a file."""
+def test_install_hint_uses_double_quotes(tmp_path: Path) -> None:
+    """cmd.exe ignores single quotes, so it would treat `>` as a redirection."""
     program = "from election.stores.install_hints import install_command\nprint(install_command('redis'))"
     assert re.fullmatch(r'.*pip install "redis>=[\d.]+"\n', run_elsewhere("win32", program, tmp_path))
 
 
 @pytest.mark.parametrize("style", [str, PureWindowsPath.as_posix])
-def test_a_path_of_windows_is_a_store(style: Callable[[PureWindowsPath], str]) -> None:
-    """After three slashes, with either kind of slash in it. Without them the error has the right URL."""
+def test_windows_path_works_in_a_url_and_a_bare_path_suggests_the_url(style: Callable[[PureWindowsPath], str]) -> None:
     path = style(PureWindowsPath(r"C:\Users\Ada Smith\leases.db"))
     assert Path(open_register(f"sqlite:///{path}").path).relative_to(Path.cwd()) == Path(path)
     with pytest.raises(BadStoreURL, match=re.escape(f"sqlite:///{path}")):
         open_register(path)
 
 
-def test_the_default_store(tmp_path: Path) -> None:
-    """It lies where programs of a user keep their data on Windows."""
+def test_default_store_is_in_local_app_data(tmp_path: Path) -> None:
     program = "from election.stores.default_store import default_store\nprint(default_store())"
     data = r"C:\Users\Ada\AppData\Local"
     env = {"LOCALAPPDATA": data, "WIN_PD_OVERRIDE_LOCAL_APPDATA": data, "POLITICS_STORE": ""}

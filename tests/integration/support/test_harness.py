@@ -1,4 +1,4 @@
-"""The diary's verifier sees what must never happen."""
+"""`Stage.verify` detects violations of mutual exclusion and of fencing token order."""
 
 from pathlib import Path
 
@@ -16,8 +16,9 @@ from tests.support.harness import Stage
         ([("a", 1.0, 2.0, 5), ("b", 2.1, 3.0, 5)], "one fence, several leaders"),
     ],
 )
-def test_claims_that_must_not_be(tmp_path: Path, lines: list[tuple[str, float, float, int]], fault: str) -> None:
-    """Two at one time, a fence that shrinks, one fence for two; and nothing where all is well."""
+def test_verify_rejects_only_invalid_claims(
+    tmp_path: Path, lines: list[tuple[str, float, float, int]], fault: str
+) -> None:
     stage = Stage(tmp_path)
     for who, since, until, fence in lines:
         stage.diary.tell(who, "claim", t=since, until=until, fence=fence, group="pork")

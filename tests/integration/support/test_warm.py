@@ -1,4 +1,4 @@
-"""A warm interpreter runs a program as a new one does."""
+"""The fork server is indistinguishable from a new interpreter."""
 
 import subprocess
 import sys
@@ -25,8 +25,7 @@ print(sys.stdout.encoding, sys.stdout.line_buffering, sys.stderr.errors, file=sy
     "end", ["", "sys.exit(3)", "sys.exit('text')", "1 / 0", "os._exit(4)", "os.kill(os.getpid(), 15)", "os.abort()"]
 )
 @pytest.mark.parametrize("how", ["code", "module", "script"])
-def test_a_program_cannot_tell(how: str, end: str, tmp_path: Path) -> None:
-    """Its arguments, paths, environment, streams, signals, threads and exit status are what a new interpreter has."""
+def test_warm_program_has_the_same_environment_output_and_exit_status(how: str, end: str, tmp_path: Path) -> None:
     code = f"PROGRAM = 1{PROGRAM}{end}"
     (tmp_path / "program.py").write_text(code)
     words = {"code": ["-c", code], "module": ["-m", "program"], "script": ["program.py"]}[how]

@@ -1,1 +1,1 @@
-"""What released versions have stored. `python -m tests.released.data` writes it again."""
+"""Samples of the data that each release stored. `python -m tests.released.data` regenerates them."""

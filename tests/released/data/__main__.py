@@ -1,7 +1,7 @@
 """Regenerate the samples of the given releases (default: all) by running their `write.py` on the released packages.
 
-This is hardly ever needed: what is here is what users have. A format that a later release writes gets a folder of its
-own. The programs need the libraries of their time, such as Pyro5 and pymemcache.
+This is rarely needed, because the samples stand for data that users already have. Add a new directory for each new
+format. The scripts need the dependencies of their release, such as Pyro5.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""What the documentation says of commands, code and files is so."""
+"""The documentation matches the commands, code and files that it describes."""
 
 import re
 import sys
@@ -23,42 +23,39 @@ COMMANDS: dict[str, Any] = {name: cli.load(name) for name in cli.COMMANDS}
 
 
 def name_of(page: Path) -> str:
-    """A page's path in the project."""
     return str(page.relative_to(ROOT))
 
 
 def blocks(page: Path) -> Iterator[str]:
-    """The Python code on a page."""
+    """Yield the Python code blocks of a page."""
     yield from re.findall(r"^```python\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
 
 
 def section(command: str) -> str:
-    """What docs/cli.md says under the heading of a command."""
+    """Return a command's section of docs/cli.md."""
     found = re.search(rf"^## politics {command}\b.*?(?=^## |\Z)", (ROOT / "docs/cli.md").read_text(), re.M | re.S)
     assert found, f"docs/cli.md has no heading '## politics {command}'"
     return found[0]
 
 
 def parameters(command: str) -> list[Any]:
-    """The arguments and options of a command, and of the commands that it has."""
+    """Return the arguments and options of a command and its subcommands."""
     found = COMMANDS[command]
     return [parameter for each in (found, *getattr(found, "commands", {}).values()) for parameter in each.params]
 
 
 def options(command: str) -> set[str]:
-    """The options of a command, as typed."""
     return {option for parameter in parameters(command) for option in parameter.opts if option.startswith("--")}
 
 
-def test_no_command_ends_in_a_comment() -> None:
-    """On macOS a shell into which you paste one takes the comment for arguments: zsh knows comments in files only."""
+def test_no_shell_command_has_a_trailing_comment() -> None:
+    """Interactive zsh, the default shell on macOS, would pass the comment as arguments."""
     command = re.compile(r"^ {4}(?:\$ )?(?:politics|make|pip|python3?|celery|memcached|sqlite3|export) .* # .*", re.M)
     assert {name_of(page): found for page in PAGES if (found := command.findall(page.read_text()))} == {}
 
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_option_and_argument_is_documented(command: str) -> None:
-    """The section of a command names each of its options and arguments."""
     text = section(command)
     missing = [option for option in options(command) - {"--help"} if f"`{option}" not in text]
     arguments = [p.metavar.strip("[].") for p in parameters(command) if p.param_type_name == "argument"]
@@ -69,47 +66,42 @@ def test_every_option_and_argument_is_documented(command: str) -> None:
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_documented_option_exists(command: str) -> None:
-    """The tables of a command's section name no option that it does not have."""
     cells = re.findall(r"^\| (`--.*?) \|", section(command), re.MULTILINE)
     assert {option for cell in cells for option in re.findall(r"--[a-z-]+", cell)} <= options(command)
 
 
-def test_every_documented_command_exists() -> None:
-    """docs/cli.md has one heading for each command, and no other."""
+def test_cli_page_has_exactly_one_heading_per_command() -> None:
     headings = re.findall(r"^## politics ([\w-]+)", (ROOT / "docs/cli.md").read_text(), re.MULTILINE)
     assert sorted(headings) == sorted(COMMANDS)
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_help_has_a_text_for_everything(command: str) -> None:
-    """Each command and each of its parameters says what it is for."""
-    told = COMMANDS[command].help.split("\n\n")[0]
-    assert told == cli.COMMANDS[command][1], (
-        "the docstring begins with the text in `COMMANDS` of politics/cli/__init__.py"
+def test_every_command_and_parameter_has_help(command: str) -> None:
+    in_help = COMMANDS[command].help.split("\n\n")[0]
+    assert in_help == cli.COMMANDS[command][1], (
+        "the docstring must start with the text in `COMMANDS` of politics/cli/__init__.py"
     )
     assert [parameter.name for parameter in parameters(command) if not parameter.help] == [], "give these a `help`"
 
 
 @pytest.mark.parametrize("command", [name for name in COMMANDS if "| exit status |" in section(name)])
-def test_help_has_each_exit_status(command: str) -> None:
-    """The list at the end of a command's help has the statuses that docs/cli.md has."""
+def test_help_lists_the_documented_exit_statuses(command: str) -> None:
     table = section(command).partition("| exit status |")[2]
     documented = re.findall(r"^\| ([\dn, ]+) \|", table, re.MULTILINE)
-    told = re.findall(r"^  (\d+|n) ", COMMANDS[command].epilog, re.MULTILINE)
-    assert sorted(told) == sorted(status for cell in documented for status in cell.split(", "))
+    in_help = re.findall(r"^  (\d+|n) ", COMMANDS[command].epilog, re.MULTILINE)
+    assert sorted(in_help) == sorted(status for cell in documented for status in cell.split(", "))
 
 
-def test_a_command_for_cron_names_its_store() -> None:
-    """Without one, a line that is copied to several machines runs on each of them."""
+def test_cron_examples_specify_a_store() -> None:
+    """With the default store, a crontab line that is copied to several hosts would run on each of them."""
     texts = [*PAGES, *ROOT.glob("politics/**/*.py"), *ROOT.glob("examples/**/*.py")]
     lines = [line for path in texts for line in path.read_text().splitlines()]
-    meant = [line for line in lines if re.search(r"politics lock .*--(once-per|hold) .* -- ", line)]
-    assert len(meant) >= 3
-    assert [line for line in meant if not re.search(r" --(servers|store) ", line)] == []
+    cron_lines = [line for line in lines if re.search(r"politics lock .*--(once-per|hold) .* -- ", line)]
+    assert len(cron_lines) >= 3
+    assert [line for line in cron_lines if not re.search(r" --(servers|store) ", line)] == []
 
 
 def test_every_environment_variable_is_documented() -> None:
-    """docs/cli.md names each variable that the packages read."""
     code = "".join(path.read_text() for package in ("politics", "election") for path in ROOT.glob(f"{package}/**/*.py"))
     variables = set(re.findall(r"environ(?:\.get\(|\[)[\"'](\w+)", code))
     assert "POLITICS_STORE" in variables
@@ -117,23 +109,20 @@ def test_every_environment_variable_is_documented() -> None:
     assert [variable for variable in variables if f"`{variable}`" not in text] == []
 
 
-def test_every_event_is_documented() -> None:
-    """docs/monitoring.md has one row for each kind of event, and for nothing else."""
+def test_monitoring_page_lists_exactly_the_event_kinds() -> None:
     table = (ROOT / "docs/monitoring.md").read_text().partition("| event | fields")[2].partition("\n\n")[0]
     named = [name for row in table.splitlines() for name in re.findall(r"`(\w+)`", row.split("|")[1])]
     assert len(named) == len({*named})
     assert {*named} ^ {*map(str, EventKind)} == set(), "these are only in the table, or only in EventKind"
 
 
-def test_every_field_of_the_record_is_in_the_design() -> None:
-    """docs/design.md has a row for each field that is written into a cell, and for nothing else."""
+def test_design_page_lists_exactly_the_record_fields() -> None:
     table = (ROOT / "docs/design.md").read_text().partition("## The record")[2].partition("## ")[0]
     named = {name for row in re.findall(r"^\| (`.*?) \|", table, re.M) for name in re.findall(r"`(\w+)`", row)}
     assert named ^ {"v", *_FIELD_TYPES} == set(), "these are only in the table, or only in election/record.py"
 
 
-def test_every_setting_of_a_worker_is_documented() -> None:
-    """The pages on daemons and schedules name each option of a `TokenWorker`."""
+def test_every_worker_option_is_documented() -> None:
     text = "".join((ROOT / page).read_text() for page in ("docs/token-worker.md", "docs/schedules.md"))
     rows = "".join(re.findall(r"^\| (`.*?) \|", text, re.M))
     missing = [name for name in WorkerOptions.__annotations__ if not re.search(rf"`{name}\b", rows)]
@@ -144,15 +133,15 @@ RUNNER = """
 import glob, runpy, sys
 for name in list(sys.modules):
     if name.partition(".")[0] in ("politics", "election", "discovery"):
-        del sys.modules[name]  # a page has to import what it uses
+        del sys.modules[name]  # a snippet must import what it uses
 for block in sorted(glob.glob("*")):
     runpy.run_path(block, run_name="documentation")
 """
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if any(blocks(page))], ids=name_of)
-def test_python_on_a_page_runs(page: Path, tmp_path: Path) -> None:
-    """Each block runs as it stands, in a module of its own; what it starts under `__main__` is not started."""
+def test_python_snippets_run(page: Path, tmp_path: Path) -> None:
+    """Each block runs as a separate module. Code under `if __name__ == "__main__"` is skipped."""
     for number, code in enumerate(blocks(page), 1):
         (tmp_path / f"block {number:03}.py").write_text(code)
     command = [sys.executable, "-c", RUNNER]
@@ -161,14 +150,12 @@ def test_python_on_a_page_runs(page: Path, tmp_path: Path) -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """The anchors of a page's headings."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 @pytest.mark.parametrize("page", [*PAGES, ATTACKS], ids=name_of)
-def test_relative_links_lead_somewhere(page: Path) -> None:
-    """Each linked file exists, and each linked heading."""
+def test_relative_links_and_anchors_exist(page: Path) -> None:
     dead = []
     for link in re.findall(r"\]\(([^)\s]+)\)", page.read_text()):
         path, _, anchor = link.partition("#")
@@ -178,8 +165,7 @@ def test_relative_links_lead_somewhere(page: Path) -> None:
     assert dead == []
 
 
-def test_every_page_can_be_found() -> None:
-    """Every page is in the site's navigation, and the README lists every section."""
+def test_every_page_is_in_the_navigation_and_every_section_in_the_readme() -> None:
     site, readme = (ROOT / "mkdocs.yml").read_text(), (ROOT / "README.md").read_text()
     assert [page for page in map(name_of, PAGES) if page not in site.split()] == []
     sections = re.findall(r"^  - ([A-Z][\w ]+):$", site, re.MULTILINE)
@@ -187,14 +173,12 @@ def test_every_page_can_be_found() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
-def test_make_targets_on_a_page_exist(page: Path) -> None:
-    """Each `make` command that a page shows is a target of the Makefile."""
+def test_documented_make_targets_exist(page: Path) -> None:
     targets = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     assert set(re.findall(r"^ {4}make ([a-z]+)", page.read_text(), re.MULTILINE)) <= targets
 
 
-def test_the_layout_in_the_design_exists() -> None:
-    """docs/design.md lists no file that is not there."""
+def test_files_in_the_design_layout_exist() -> None:
     text = (ROOT / "docs/design.md").read_text().split("## Layout")[1].split("## ")[0]
     package, listed = "", []
     for indent, name in re.findall(r"^ {4}(  )?([\w.]+(?:/|\.py)) ", text.replace("/\n", "/ \n"), re.MULTILINE):
@@ -205,20 +189,18 @@ def test_the_layout_in_the_design_exists() -> None:
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=name_of)
-def test_every_example_is_run_and_listed(example: Path) -> None:
-    """A test runs each example, and the list of examples links it."""
+def test_every_example_is_tested_and_listed(example: Path) -> None:
     assert any(runs(example, path.read_text()) for path in ROOT.glob("tests/integration/examples/test_*examples.py"))
     assert f"]({example.relative_to(ROOT / 'examples')})" in (ROOT / "examples/README.md").read_text()
 
 
 def runs(example: Path, test: str) -> bool:
-    """Whether the text of a test names the example, with its folder or beside it."""
+    """Return whether a test's source mentions the example and its directory."""
     folder, name = example.parent.name, rf'"{example.stem}(\.py)?"'
     return f'"{folder}/{example.stem}"' in test or (f'"{folder}"' in test and re.search(name, test) is not None)
 
 
-def test_each_test_that_the_list_of_attacks_names_exists() -> None:
-    """What tests/security/README.md says to be tested is."""
+def test_tests_named_in_the_security_readme_exist() -> None:
     named = set(re.findall(r"`(test_\w+)`", ATTACKS.read_text()))
     tests = "".join(path.read_text() for path in ROOT.glob("tests/**/test_*.py"))
     assert len(named) > 20

@@ -1,4 +1,4 @@
-"""The names that users import: all there, in order, explained, one root error per package, and imported late."""
+"""Exported names are complete, sorted, documented and lazily imported, and each package has one root exception."""
 
 import ast
 import importlib
@@ -32,22 +32,18 @@ PACKAGES = [
 
 @pytest.fixture(params=PACKAGES)
 def package(request: pytest.FixtureRequest) -> ModuleType:
-    """Each of the public packages."""
     return importlib.import_module(request.param)
 
 
-def test_election_is_public() -> None:
-    """This test sees the packages that it is about."""
+def test_public_packages_are_detected() -> None:
     assert {"election", "election.testing"} <= set(PACKAGES)
 
 
-def test_all_is_sorted(package: ModuleType) -> None:
-    """`__all__` names each thing once, in alphabetical order, what is in capitals first."""
+def test_all_is_sorted_and_unique(package: ModuleType) -> None:
     assert package.__all__ == sorted(set(package.__all__), key=lambda name: (not name.isupper(), name))
 
 
-def test_all_is_complete(package: ModuleType) -> None:
-    """`__all__` names everything public that the package's own file imports or defines, and only what is there."""
+def test_all_lists_exactly_the_public_names(package: ModuleType) -> None:
     assert all(hasattr(package, name) for name in package.__all__)
     if not (package.__file__ or "").endswith("__init__.py"):
         return
@@ -70,15 +66,14 @@ def is_alias(node: ast.stmt) -> bool:
 
 
 def imports(tree: ast.Module) -> Iterator[ast.stmt]:
-    """The statements of a module, and those that only a type checker sees."""
+    """Yield a module's top-level statements, including those under `TYPE_CHECKING`."""
     for node in tree.body:
         checking = isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"
         yield from node.body if isinstance(node, ast.If) and checking else [node]
 
 
 @pytest.mark.parametrize("lazy", [discovery, election, politics], ids=lambda package: package.__name__)
-def test_lazy_names_are_those_that_type_checkers_see(lazy: ModuleType) -> None:
-    """The package finds each name where its block for type checkers says, keeps it, and lists it."""
+def test_lazy_names_match_the_type_checking_imports(lazy: ModuleType) -> None:
     tree = ast.parse(Path(lazy.__file__ or "").read_text())
     seen = {
         alias.name: node.module
@@ -95,8 +90,7 @@ def test_lazy_names_are_those_that_type_checkers_see(lazy: ModuleType) -> None:
         _ = lazy.nothing
 
 
-def test_modules_need_no_import_of_their_own() -> None:
-    """`import election` is enough for `election.errors`, whatever has been imported before."""
+def test_submodules_are_reachable_as_attributes() -> None:
     subprocess.run([sys.executable, "-c", "import election; election.errors.BadPolicy"], check=True, timeout=DEADLINE)
 
 
@@ -149,15 +143,13 @@ HEAVY = ["discovery.beacon", "discovery.registry", "zeroconf", "rich", "typer", 
         ),
     ],
 )
-def test_imports_are_light(code: str, unwanted: list[str]) -> None:
-    """What a program does not use is not imported: `politics` alone imports nothing of `discovery`."""
+def test_unused_modules_are_not_imported(code: str, unwanted: list[str]) -> None:
     script = f"{code}\nimport json, sys; print(json.dumps(list(sys.modules)))"
     run = subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, text=True, timeout=DEADLINE)
     assert not set(unwanted) & set(json.loads(run.stdout.splitlines()[-1]))
 
 
-def test_everything_is_explained(package: ModuleType) -> None:
-    """Everything that is exported says what it is for, and so does each public method of a class."""
+def test_every_export_and_public_method_has_a_docstring(package: ModuleType) -> None:
     modules = (ROOT / package.__name__.partition(".")[0]).rglob("*.py")
     code = "".join(path.read_text() for path in modules)
     for name in package.__all__:
@@ -172,15 +164,13 @@ def test_everything_is_explained(package: ModuleType) -> None:
                     assert value.__doc__, f"{name}.{member}"
 
 
-def test_everything_is_in_the_reference(package: ModuleType) -> None:
-    """A page is made of the package and so shows whatever it exports, or says where each name is described."""
+def test_every_export_is_in_the_reference(package: ModuleType) -> None:
     pages = [path.read_text() for path in ROOT.glob("docs/reference/*.md")]
     (page,) = [page for page in pages if f"::: {package.__name__}" in page.splitlines()]
     assert "members: false" not in page or [name for name in package.__all__ if f"`{name}`" not in page] == []
 
 
 def test_no_two_public_classes_share_a_name() -> None:
-    """The name of a public class says which class is meant, without its module."""
     homes: dict[str, list[str]] = {}
     for package in ("election", "discovery", "politics"):
         for path in sorted((ROOT / package).rglob("*.py")):
@@ -191,8 +181,7 @@ def test_no_two_public_classes_share_a_name() -> None:
 
 
 @pytest.mark.parametrize("name", ["election", "politics", "discovery"])
-def test_one_root_error(name: str) -> None:
-    """All errors of a package have one root in it, which is a plain Exception."""
+def test_package_has_one_exported_root_exception(name: str) -> None:
     try:
         errors = importlib.import_module(f"{name}.errors")
     except ModuleNotFoundError:

@@ -1,4 +1,4 @@
-"""What is built for a package index: complete metadata, and a README whose links lead somewhere."""
+"""The wheel's metadata, the extras and the installation instructions are consistent."""
 
 import email
 import email.message
@@ -24,7 +24,7 @@ from tests.tools.minimum import DEVELOPMENT_EXTRAS, constraints
 
 
 def metadata(folder: Path, **environment: str) -> email.message.Message:
-    """Build a wheel into a folder; what it says of itself."""
+    """Build a wheel into `folder`, check its contents, and return its metadata."""
     command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder)]
     built = subprocess.run(
         command, cwd=ROOT, env=os.environ | environment, capture_output=True, text=True, timeout=DEADLINE
@@ -39,40 +39,36 @@ def metadata(folder: Path, **environment: str) -> email.message.Message:
         return email.message_from_bytes(files.read(f"politics-{politics.__version__}.dist-info/METADATA"))
 
 
-def links(described: email.message.Message) -> list[str]:
-    """The targets of the links in the description."""
-    return re.findall(r"\]\(([^)]*)\)", described.get_payload())
+def links(message: email.message.Message) -> list[str]:
+    """Return the link targets in the long description."""
+    return re.findall(r"\]\(([^)]*)\)", message.get_payload())
 
 
-def test_without_an_address_nothing_is_linked(tmp_path: Path) -> None:
-    """No link is dead, since files are named and not linked; no URL is made up."""
-    described = metadata(tmp_path, POLITICS_URL="")
-    assert links(described) == []
-    assert "docs/leases.md" in described.get_payload()
-    assert described.get_all("Project-URL") is None
-    assert described["Version"] == politics.__version__
+def test_description_has_no_links_without_a_project_url(tmp_path: Path) -> None:
+    message = metadata(tmp_path, POLITICS_URL="")
+    assert links(message) == []
+    assert "docs/leases.md" in message.get_payload()
+    assert message.get_all("Project-URL") is None
+    assert message["Version"] == politics.__version__
 
 
-def test_with_an_address_each_link_is_whole(tmp_path: Path) -> None:
-    """Each leads to a file of the project under that address, and so do the project's URLs."""
-    base = "https://example.org/politics/tree/main"
-    described = metadata(tmp_path, POLITICS_URL=f"{base}/")
-    found = [*links(described), *(text.partition(", ")[2] for text in described.get_all("Project-URL") or [])]
+def test_links_point_to_project_files_under_the_project_url(tmp_path: Path) -> None:
+    base = "https://example.com/politics/tree/main"
+    message = metadata(tmp_path, POLITICS_URL=f"{base}/")
+    found = [*links(message), *(text.partition(", ")[2] for text in message.get_all("Project-URL") or [])]
     assert len(found) > 10
     for link in found:
         assert link.startswith(base)
         assert (ROOT / link.removeprefix(base).lstrip("/").partition("#")[0]).exists()
 
 
-def test_each_dependency_has_a_lowest_version() -> None:
-    """`make minimum` installs exactly these."""
+def test_every_dependency_has_a_lower_bound() -> None:
     pinned = list(constraints())
     assert {line.partition("==")[0] for line in pinned} >= {"typer", "redis", "starlette", "uvicorn"}
     assert all(re.fullmatch(r"[\w-]+==\d+(\.\d+)*", line) for line in pinned)
 
 
-def test_the_extra_that_is_promised_exists() -> None:
-    """The installation page lists every user-facing extra, and the guides install them from a checkout."""
+def test_extras_are_documented_and_installed_from_a_checkout() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     listed = (ROOT / "docs/installation.md").read_text().partition("## Extras")[2]
     for extra in project["optional-dependencies"].keys() - DEVELOPMENT_EXTRAS:
@@ -84,16 +80,15 @@ def test_the_extra_that_is_promised_exists() -> None:
         assert not re.search(r"pip install '?politics(?!\[[\w,]+\] @ git\+)", page.read_text()), page
 
 
-def test_a_page_names_libraries_that_anybody_can_install() -> None:
-    """Most of those who read it have no checkout of the project."""
+def test_guides_list_the_libraries_of_extras() -> None:
+    """Most readers have no checkout to install an extra from."""
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     assert shlex.join(["pip", "install", *extras["dashboard"]]) in (ROOT / "docs/dashboard.md").read_text()
     (celery,) = extras["celery"]
     assert f"pip install '{celery.replace('>', '[redis]>')}'" in (ROOT / "docs/recipes.md").read_text()
 
 
-def test_a_missing_library_is_named_as_pyproject_has_it() -> None:
-    """So the command works wherever we came from, and no second list of libraries gets old."""
+def test_install_hint_matches_pyproject() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     for extra in extras.keys() - DEVELOPMENT_EXTRAS:
         command, _, libraries = install_command(extra).partition(" install ")
@@ -101,8 +96,8 @@ def test_a_missing_library_is_named_as_pyproject_has_it() -> None:
         assert set(map(Requirement, shlex.split(libraries))) == set(map(Requirement, extras[extra]))
 
 
-def test_a_library_is_installed_where_we_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """cron runs us from an environment that is not activated, and uv makes environments without pip."""
+def test_install_hint_targets_the_running_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """cron does not activate the environment, and uv creates environments without pip."""
     own = Path(sys.executable).parent
     found = []
     for path, module in (own, "pip"), (tmp_path, "pip"), (tmp_path, ""):
@@ -118,8 +113,7 @@ def test_a_library_is_installed_where_we_are(tmp_path: Path, monkeypatch: pytest
     ]
 
 
-def test_a_checkout_that_was_never_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By its path, since nobody works in its folder."""
+def test_install_hint_uses_the_absolute_path_of_an_uninstalled_checkout(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def unknown(_: str) -> None:
         raise importlib.metadata.PackageNotFoundError
@@ -129,6 +123,5 @@ def test_a_checkout_that_was_never_installed_is_named(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("target", ["check", "docs", "minimum", "pythons", "release", "test"])
-def test_continuous_integration_runs_it(target: str) -> None:
-    """The checks, the lowest versions, the package as its users install it, and every test."""
+def test_ci_runs_the_make_target(target: str) -> None:
     assert re.search(rf"^make {target}\b", (ROOT / ".ci/run").read_text(), re.MULTILINE)
