@@ -2,7 +2,7 @@
 
     python -m member DIARY NAME '{"store": "memcached://…", "group": "pork", "seconds": 0.2}'
 
-It uses only the first release's API. The log format is that of `tests.support.programs.token_worker`.
+It uses only the first release's API, and the same log format as `tests.support.programs.token_worker`.
 """
 
 import json

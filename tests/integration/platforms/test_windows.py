@@ -167,10 +167,10 @@ print(max(Event.waits))
 @pytest.mark.parametrize(
     ("program", "expected"),
     [
-        ("election.FenceGuard('a').locked('.', 1).__enter__()", "keep the number in a database, with check()"),
-        ("election.open_register('quorum+memcached://a,b,c')", "on Windows name one memcached"),
-        ("election.open_register('memcached:///run/memcached.sock')", "name host and port"),
-        ("election.open_register('redis+unix:///run/redis.sock')", "name host and port"),
+        ("election.FenceGuard('a').locked('.', 1).__enter__()", "check()"),
+        ("election.open_register('quorum+memcached://a,b,c')", "single memcached"),
+        ("election.open_register('memcached:///run/memcached.sock')", "host:port"),
+        ("election.open_register('redis+unix:///run/redis.sock')", "host:port"),
     ],
 )
 def test_unsupported_feature_suggests_an_alternative(program: str, expected: str, tmp_path: Path) -> None:
