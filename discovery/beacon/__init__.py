@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import cast
 
 from discovery.addresses import configured_interfaces, is_ip_address
-from discovery.beacon.dnssd import service_type
+from discovery.beacon.dnssd import local_hostname, service_type
 from discovery.beacon.engine import Engine, LocalAnnouncement
 from discovery.beacon.format import MAX_PROPERTIES_BYTES, SERVICE_TYPE, Change, Sighting, pack, parse, txt_header
 from discovery.beacon.network import multicast_errors
@@ -177,6 +177,7 @@ class Beacon:
         properties: Mapping[str, str] | None = None,
         *,
         addresses: Sequence[str] = (),
+        hostname: str = "",
     ) -> Announcement:
         """Publish an ordinary DNS-SD service until it is withdrawn or the beacon closes.
 
@@ -186,6 +187,7 @@ class Beacon:
             port: the port the service listens on.
             properties: the TXT record.
             addresses: the service's IP addresses. By default each interface advertises its own.
+            hostname: a `.local` name that resolves to these addresses. It is not checked for conflicts.
 
         Raises:
             BadAnnouncement: an argument is invalid.
@@ -197,7 +199,8 @@ class Beacon:
         if not all(map(is_ip_address, addresses)):
             raise BadAnnouncement(f"addresses must be a list of IP addresses, not {addresses!r}")
         unscoped = tuple(address.partition("%")[0] for address in addresses)
-        return self._add(LocalAnnouncement(new_name("dnssd"), name, port, pack(properties or {}), qualified, unscoped))
+        packed, host = pack(properties or {}), hostname and local_hostname(hostname)
+        return self._add(LocalAnnouncement(new_name("dnssd"), name, port, packed, qualified, unscoped, host))
 
     def browse(
         self, kind: str, callback: Callable[[Change, Sighting], object], *, hurry: bool = True

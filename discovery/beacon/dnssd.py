@@ -58,6 +58,15 @@ def service_type(text: str) -> str:
     return f"{match[1]}.local."
 
 
+def local_hostname(text: str) -> str:
+    """Return a host name such as `Billing.local` as `billing.local.`, or raise `BadAnnouncement`."""
+    if not isinstance(text, str) or not re.fullmatch(r"(?ai)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.local\.?", text):
+        raise BadAnnouncement(
+            f"Invalid host name {text!r}. Pass hostname='NAME.local', with up to 63 letters, digits and hyphens"
+        )
+    return f"{text.lower().removesuffix('.')}."
+
+
 def browse(
     type_: str, timeout: Duration = BROWSE_SECONDS, interfaces: Sequence[str] | None = None
 ) -> list[DnsSdService]:

@@ -59,6 +59,7 @@ class LocalAnnouncement:
         packed: its encoded properties.
         type: its DNS-SD type. Under any type but `SERVICE_TYPE`, the TXT record holds only the properties.
         addresses: where the service runs, if not on this host.
+        hostname: the name of those addresses, instead of a generated one.
         instance_name: its DNS-SD instance name.
         revision: the number of its last update.
         sent: whether it has ever been sent.
@@ -70,6 +71,7 @@ class LocalAnnouncement:
     packed: bytes
     type: str = SERVICE_TYPE
     addresses: tuple[str, ...] = ()
+    hostname: str = ""
     instance_name: str = ""
     revision: int = 0
     sent: bool = False
@@ -273,7 +275,7 @@ class Engine:
         text = local.packed or b"\0"  # a TXT record is never empty: RFC 6763, section 6.1
         if local.type == SERVICE_TYPE:
             text = txt_header(local.name, self.network.addresses, self.pace, local.revision) + local.packed
-        host = f"{local.name}.local." if local.addresses else self.host[1]
+        host = local.hostname or (f"{local.name}.local." if local.addresses else self.host[1])
         return ServiceRecords(
             local.type, local.instance_name, host, local.port, text, record_ttl_seconds(self.pace), local.addresses
         )

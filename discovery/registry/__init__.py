@@ -11,13 +11,15 @@ from discovery.registry.loan import Loan
 from discovery.registry.offer import Provider, Service
 from discovery.registry.registry import Registry
 from discovery.registry.url import ServiceURL
-from discovery.registry.view import ServiceChange, Watch
+from discovery.registry.watch import ProviderChange, ProviderWatch, ServiceChange, Watch
 
 __all__ = [
     "Distributed",
     "DnsSdService",
     "Loan",
     "Provider",
+    "ProviderChange",
+    "ProviderWatch",
     "Registry",
     "Service",
     "ServiceChange",

@@ -10,7 +10,8 @@ from discovery.registry.finder import Finder
 from discovery.registry.loan import DEFAULT_TTL_SECONDS, Loan
 from discovery.registry.offer import Provider, Service
 from discovery.registry.url import ServiceQuery
-from discovery.registry.view import ServiceView, Watch
+from discovery.registry.view import ServiceView
+from discovery.registry.watch import ProviderWatch, Watch
 from discovery.tuples.template import Fields
 from election.durations import Duration, total_seconds
 
@@ -71,12 +72,12 @@ class ServiceConsumer:
         return self.start()._finder.find(ServiceQuery.from_name(name), name, timeout)
 
     def services(self, template: Fields = (None, None, None, None)) -> list[Service]:
-        """Return the known services in alphabetical order, including those on loan.
+        """Return the known services in alphabetical order, including those on loan but not unhealthy ones.
 
         A registry that has just started takes up to a second to discover them all.
         """
         self.start()
-        return sorted(known.service for known in self._view.offers(template))
+        return sorted(known.service for known in self._view.offers(template) if not known.unhealthy)
 
     def providers(self, url: str | None = None) -> list[Provider]:
         """Return the known providers with their metadata and state, including those that are on loan or unhealthy.
@@ -95,6 +96,11 @@ class ServiceConsumer:
         """Return a stream of `added`, `changed` and `removed` events, starting with the known services."""
         self.start()
         return self._view.watch(template)
+
+    def watch_providers(self, template: Fields = (None, None, None, None)) -> ProviderWatch:
+        """Like `watch`, but each event carries a `Provider`, and unhealthy providers are included."""
+        self.start()
+        return self._view.follow(ProviderWatch, template)
 
     @overload
     def borrow(self, url: str, *, ttl: Duration = DEFAULT_TTL_SECONDS, timeout: Duration | None = 0.0) -> Loan[Any]: ...

@@ -8,11 +8,36 @@ from functools import partial
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
-from discovery.beacon import Announcement, Beacon
-from discovery.beacon.dnssd import service_type
-from discovery.errors import BadAnnouncement, DiscoveryError
+from discovery.beacon import Announcement, Beacon, pack
+from discovery.beacon.dnssd import local_hostname, service_type
+from discovery.errors import BadAnnouncement, DiscoveryError, MulticastUnavailable
 
 DEFAULT_PORTS = {"http": 80, "https": 443, "ws": 80, "wss": 443}
+LEADER_TYPE = "_politics-lead._tcp"
+"""The type of a service that only exists to publish a leader's host name."""
+
+
+class StandardRecords:
+    """The DNS-SD records of one service. They are withdrawn while it is unhealthy. Thread-safe."""
+
+    def __init__(self, publish: Callable[[], Announcement]) -> None:
+        self._publish, self._lock, self._closed = publish, threading.Lock(), False
+        self._announcement: Announcement | None = None
+
+    def set_visible(self, visible: bool) -> None:
+        """Publish or withdraw the records. After `close`, they stay withdrawn."""
+        with self._lock:
+            if visible and not self._closed:
+                with contextlib.suppress(MulticastUnavailable):  # the registry is closing
+                    self._announcement = self._announcement or self._publish()
+            elif self._announcement:
+                self._announcement.withdraw()
+                self._announcement = None
+
+    def close(self) -> None:
+        """Withdraw the records permanently."""
+        self._closed = True
+        self.set_visible(False)
 
 
 class StandardPublisher:
@@ -21,21 +46,28 @@ class StandardPublisher:
     def __init__(self, interfaces: Sequence[str] | None) -> None:
         self._beacon, self._starting, self._closed = Beacon(interfaces), threading.Lock(), False
 
-    def prepare(self, type_: str, name: str, url: str) -> Callable[[], Announcement]:
-        """Validate a service and return a function that publishes it.
+    def prepare(self, name: str, url: str, type_: str | None, hostname: bool | str) -> StandardRecords | None:
+        """Validate a service and return its unpublished records, or None if it has neither a type nor a host name.
 
         Raises:
-            BadAnnouncement: the type is invalid, or the URL has no usable host and port.
+            BadAnnouncement: the type or the host name is invalid, or the URL has no usable host and port.
             MulticastUnavailable: this host has no multicast.
         """
-        service_type(type_)
+        if type_ is None and not hostname:
+            return None
+        type_ = service_type(LEADER_TYPE if type_ is None else type_)
+        alias = local_hostname(f"{name}-leader.local" if hostname is True else hostname) if hostname else ""
         host, port, path = _endpoint(url)
         addresses = _addresses(host)
         with self._starting:
             if self._closed:
                 raise DiscoveryError("The registry is closed")
             self._beacon.start()
-        return partial(self._beacon.publish, type_, name, port, {"path": path} if path else {}, addresses=addresses)
+        properties = {"path": path} if path else {}
+        pack(properties)  # fail now, not when an unhealthy service recovers
+        return StandardRecords(
+            partial(self._beacon.publish, type_, name, port, properties, addresses=addresses, hostname=alias)
+        )
 
     def close(self) -> None:
         """Withdraw every published service."""
@@ -50,7 +82,7 @@ def _endpoint(url: str) -> tuple[str, int, str]:
         parts = urlsplit(url if "://" in url else f"//{url}")
         if parts.hostname and (port := parts.port or DEFAULT_PORTS.get(parts.scheme)):
             return parts.hostname, port, parts.path
-    raise BadAnnouncement("service_type needs a url with a host and a port, e.g. http://192.0.2.7:8080/")
+    raise BadAnnouncement("service_type and hostname need a url with a host and a port, e.g. http://192.0.2.7:8080/")
 
 
 def _addresses(host: str) -> list[str]:

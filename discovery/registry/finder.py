@@ -98,6 +98,8 @@ class Finder:
         That is the case if `maybe_executed` is False or the server has no such object. After any other error, a retry
         could run the call twice.
         """
+        if replacement := self.view.replacement(proxy._wanted, str(proxy._address)):
+            proxy._address = remote_address(replacement.url) or proxy._address
         tried: set[Address] = set()
         while True:
             address = proxy._address

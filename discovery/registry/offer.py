@@ -27,6 +27,8 @@ SIGNATURE_RESERVE_BYTES = 80
 """Space that the extra addresses must leave for the signature."""
 SIGNATURE_REFRESH_SECONDS = 60.0
 METADATA_PREFIX = "m."
+MAX_REASON_BYTES = 100
+"""The reason why a health check fails is truncated to this size."""
 
 
 class Service(NamedTuple):

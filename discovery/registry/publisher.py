@@ -18,7 +18,7 @@ from typing import Any
 from discovery import beacon
 from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry.loan import Lendable, LoanQueue
-from discovery.registry.offer import ANNOUNCEMENT_KIND, SIGNATURE_REFRESH_SECONDS, Offer, Service
+from discovery.registry.offer import ANNOUNCEMENT_KIND, MAX_REASON_BYTES, SIGNATURE_REFRESH_SECONDS, Offer, Service
 from discovery.registry.transport import Transport
 from discovery.registry.url import Metadata, ServiceURL
 from discovery.registry.view import ServiceView
@@ -100,8 +100,16 @@ class Publisher:
         expires: Expiry,
         shared: bool,
         metadata: Metadata = (),
-    ) -> None:
-        """Claim a name and publish a service. See `Registry.register`."""
+        *,
+        unhealthy: str | None = None,
+        fence: int = 0,
+    ) -> Offer:
+        """Claim a name, publish a service and return its offer. See `Registry.register`.
+
+        `unhealthy` is the result of the first health check, or None if the service has no check.
+        """
+        if (previous := self.offers.get(service_url.service)) and 0 < previous.fence < fence:
+            self.withdraw(previous)  # re-elected before the end of the previous term was noticed
         with self._claim(service_url):
             self._discover_providers(service_url, shared)
             if not shared or any(other.unique for other in self._view.providers(service_url)):
@@ -111,9 +119,9 @@ class Publisher:
                 and self._contested in self.announced
                 and self._view.count(service_url.app) <= len(self.offers)
             )
-            mine = self._publish(
-                service_url, target, endpoint, description, skip_wait=skip_wait, unique=not shared, metadata=metadata
-            )
+            draft = Offer("", Service(*service_url, endpoint or "", description), "", unique=not shared)
+            draft = replace(draft, metadata=metadata, unhealthy=unhealthy or "", fence=fence)
+            mine = self._publish(draft, target, skip_wait=skip_wait, has_check=unhealthy is not None)
             try:
                 if skip_wait:
                     with self._lock:
@@ -133,19 +141,47 @@ class Publisher:
                 if expires is not None:
                     self._expire(mine, expires)
             except BaseException:
-                self._remove(mine)
+                self.withdraw(mine)
                 raise
+            return mine
 
     def remove(self, name: str) -> bool:
         """Withdraw a service. Return whether it was offered."""
         mine = self.offers.get(name)
-        return mine is not None and self._remove(mine)
+        return mine is not None and self.withdraw(mine)
 
-    def when_removed(self, name: str, cleanup: Callable[[], object]) -> None:
-        """Call `cleanup` when a service is withdrawn for any reason, or immediately if it is already gone."""
+    def withdraw(self, mine: Offer) -> bool:
+        """Withdraw an offer, but not a later one with the same service name. Return whether it was offered."""
+        name = mine.service.service
         with self._lock:
-            if name in self.offers:
-                self._cleanups[name] = cleanup
+            if not self._is_offered(mine):
+                return False
+            self.loans._remove(name)
+            with self._announcing:
+                del self.offers[name]
+                self.announced.discard(mine.name)
+                self._transport.withdraw(mine.name)
+                self._view.drop(mine.name)
+            address = self._served.pop(name, None)
+            self._unique.discard(name)
+            cleanup = self._cleanups.pop(name, None)
+        if cleanup is not None:
+            cleanup()
+        if address is not None:
+            self._server.unserve_address(address)
+        return True
+
+    def set_health(self, mine: Offer, reason: str) -> None:
+        """Announce why an offer is unhealthy, or that it is healthy if `reason` is empty."""
+        with self._announcing:
+            if self._is_offered(mine) and (offer := self.offers[mine.service.service]).unhealthy != reason:
+                self._announce(replace(offer.changed(offer.on_loan), unhealthy=reason))
+
+    def when_removed(self, mine: Offer, cleanup: Callable[[], object]) -> None:
+        """Call `cleanup` when an offer is withdrawn for any reason, or immediately if it is already gone."""
+        with self._lock:
+            if self._is_offered(mine):
+                self._cleanups[mine.service.service] = cleanup
                 return
         cleanup()
 
@@ -170,7 +206,7 @@ class Publisher:
             if self._expiring is not None:
                 self._expiring.close()
         for mine in offers:
-            self._remove(mine)
+            self.withdraw(mine)
 
     @contextlib.contextmanager
     def _claim(self, service_url: ServiceURL) -> Iterator[None]:
@@ -211,34 +247,28 @@ class Publisher:
                     "register it with shared=True in every provider"
                 )
 
-    def _publish(
-        self,
-        service_url: ServiceURL,
-        target: Any,
-        endpoint: str | None,
-        description: str,
-        *,
-        skip_wait: bool,
-        unique: bool,
-        metadata: Metadata,
-    ) -> Offer:
+    def _publish(self, draft: Offer, target: Any, *, skip_wait: bool, has_check: bool) -> Offer:
+        """Serve `target`, complete `draft` with a name and addresses, and announce it."""
+        service_url, endpoint = ServiceURL(*draft.service[:2]), draft.service.url
         with self._lock:
             if self._closed.is_set():
                 raise _closed_error(service_url)
             self._server.start()
             address = None if target is None else Address.parse(self._server.serve(target))
             lender = str(self._server.lend(self.loans, keep=inf))
-            service = Service(service_url.app, service_url.service, endpoint or str(address), description)
+            service = draft.service._replace(url=endpoint or str(address))
             name = beacon.new_name(ANNOUNCEMENT_KIND)
             if skip_wait:
                 name = f"{ANNOUNCEMENT_KIND}-0000{name[-12:]}"
-            mine = self._latest = Offer(name, service, lender, unique=unique, metadata=metadata)
+            mine = self._latest = replace(draft, name=name, service=service, lender=lender)
             self._served[service_url.service] = address
             lent = endpoint if target is None else target
             self.loans._add(  # before announcing, since a borrower may call immediately
                 Lendable(service_url.service, lent, address, lambda on_loan: self._change(service_url.service, on_loan))
             )
             try:
+                if has_check:  # a failure must always fit in the announcement
+                    beacon.pack(replace(mine, unhealthy="-" * MAX_REASON_BYTES).properties(self._secret, time.time()))
                 with self._announcing:
                     self._announce(mine)
             except DiscoveryError:
@@ -273,26 +303,6 @@ class Publisher:
         offer = self.offers.get(mine.service.service)
         return offer is not None and offer.name == mine.name
 
-    def _remove(self, mine: Offer) -> bool:
-        name = mine.service.service
-        with self._lock:
-            if not self._is_offered(mine):
-                return False
-            self.loans._remove(name)
-            with self._announcing:
-                del self.offers[name]
-                self.announced.discard(mine.name)
-                self._transport.withdraw(mine.name)
-                self._view.drop(mine.name)
-            address = self._served.pop(name, None)
-            self._unique.discard(name)
-            cleanup = self._cleanups.pop(name, None)
-        if cleanup is not None:
-            cleanup()
-        if address is not None:
-            self._server.unserve_address(address)
-        return True
-
     def _expire(self, mine: Offer, expires: Expiry) -> None:
         with self._lock:
             if self._closed.is_set():
@@ -311,7 +321,7 @@ class Publisher:
                 offer = self.offers.get(name)
                 if offer is not None and offer.name == announced:
                     with _logged(f"cannot withdraw expired service {name}"):
-                        self._remove(offer)
+                        self.withdraw(offer)
 
     def _rivals(self) -> set[tuple[ServiceURL, str]]:
         """Return (service URL, other provider's URL) for each unshared service that has a second provider.

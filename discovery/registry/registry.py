@@ -18,6 +18,7 @@ import socket
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from discovery import beacon
@@ -28,12 +29,15 @@ from discovery.registry import offer
 from discovery.registry.consumer import ServiceConsumer
 from discovery.registry.dnssd import StandardPublisher
 from discovery.registry.finder import Finder
+from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS, Check, HealthMonitor
+from discovery.registry.leadership import Leadership, check_leadership
 from discovery.registry.offer import InvalidOffer
 from discovery.registry.publisher import Publisher
 from discovery.registry.ring_transport import RingTransport
 from discovery.registry.settings import check_endpoint, reject_unexpanded, signing_secret
 from discovery.registry.shutdown import close_at_exit, drain_calls
 from discovery.registry.transport import MulticastTransport, Properties, Transport
+from discovery.registry.upkeep import keep_up
 from discovery.registry.url import ServiceURL, check_metadata, check_name
 from discovery.registry.view import ServiceView
 from discovery.remote.client import Client
@@ -190,6 +194,11 @@ class Registry(ServiceConsumer):
         shared: bool = False,
         service_type: str | None = None,
         metadata: Mapping[str, str] | None = None,
+        check: Check | None = None,
+        check_interval: Duration = CHECK_INTERVAL_SECONDS,
+        check_timeout: Duration = CHECK_TIMEOUT_SECONDS,
+        term: Leadership | None = None,
+        hostname: bool | str = False,
     ) -> str:
         """Register a service and return its `distributed://` URL. Other processes see it within milliseconds.
 
@@ -208,12 +217,22 @@ class Registry(ServiceConsumer):
             service_type: also publish `url` over mDNS under this DNS-SD type, such as `_http._tcp`, for standard
                 clients. The record has the URL's host, port and path, and is not signed.
             metadata: up to 400 bytes of strings that lookups can filter by, as in `distributed://shop/Api?version=2`.
+            check: a health check. Lookups skip the service while it fails. A function fails by raising or by returning
+                a false value other than None. An HTTP URL, or a path on `url`, needs a 2xx or 3xx status.
+                `tcp://host:port` needs a connection. `register` waits for the first result.
+            check_interval: seconds between health checks.
+            check_timeout: seconds after which a health check counts as failed.
+            term: register as the leader, until `term.lost` is set. Among the providers that pass a term, lookups use
+                the one with the highest `term.fence`.
+            hostname: with `term` and `url`, also publish the host of `url` over mDNS as `NAME-leader.local`, or under
+                the given `.local` name.
 
         Raises:
             ServiceTaken: another process has registered this app and name, and one of the two is not `shared`.
             BadURL: the name is invalid, or the name or `url` is empty or contains an unexpanded variable.
             BadAnnouncement: the announcement or `metadata` is too large or invalid; or `service_type` is invalid, or
                 is used with a `url` that has no host and port.
+            LeadershipLost: `term` has already ended.
             DiscoveryError: the registry was closed.
         """
         if (target is None) == (url is None):
@@ -225,20 +244,24 @@ class Registry(ServiceConsumer):
             check_endpoint(url, name)
         elif service_type is not None:
             raise TypeError(f"{name}: service_type needs url=, because standard clients cannot call a Python object")
+        check_leadership(term, hostname, url)
+        monitor = None if check is None else HealthMonitor(name, url, check, check_interval, check_timeout)
         self.start()
-        publish = None if service_type is None else self._standard.prepare(service_type, name, url or "")
+        records = self._standard.prepare(name, url or "", service_type, hostname)
+        add = partial(self._publisher.add, service_url, target, url, description, expires, shared or bool(term), pairs)
         try:
-            self._publisher.add(service_url, target, url, description, expires, shared, pairs)
-        except ServiceTaken:
-            if not self._finder.evict_dead(service_url):
-                raise
-            self._publisher.add(service_url, target, url, description, expires, shared, pairs)
-        if publish is not None:
+            add = partial(add, unhealthy=monitor.start() if monitor else None, fence=term.fence if term else 0)
             try:
-                self._publisher.when_removed(service_url.service, publish().withdraw)
-            except BaseException:
-                self._publisher.remove(service_url.service)
-                raise
+                mine = add()
+            except ServiceTaken:
+                if not self._finder.evict_dead(service_url):
+                    raise
+                mine = add()
+            keep_up(self._publisher, mine, monitor, term, records)
+        except BaseException:
+            if monitor:
+                monitor.stop()
+            raise
         return str(service_url)
 
     def unregister(self, name: str) -> None:

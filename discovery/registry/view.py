@@ -15,23 +15,20 @@ import logging
 import random
 import threading
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import count
 from operator import attrgetter
-from typing import Literal, NamedTuple
+from typing import Any, TypeVar
 
 from discovery.errors import BadTemplate, RequestCanceled, RequestExpired, ServiceNotFound, ServiceOnLoan
 from discovery.registry.offer import Offer, Service
 from discovery.registry.url import ServiceQuery
+from discovery.registry.watch import OfferWatch, Watch
 from discovery.tuples.entry import seconds_or_forever
-from discovery.tuples.stream import BoundedStream
 from discovery.tuples.template import Fields, Template
 from election.durations import Duration
 
 log = logging.getLogger("discovery")
-MAX_QUEUED_CHANGES = 10_000
-"""A watch drops its oldest changes beyond this number."""
-
 MAX_SUGGESTION_CANDIDATES = 50
 """How many names, preselected by shared bigrams, are compared in full for a "did you mean" suggestion."""
 
@@ -39,48 +36,7 @@ _FENCE = attrgetter("fence")
 _Key = tuple[str | None, str]
 Wanted = _Key | ServiceQuery
 """The app (None for any) and the service name to look up, with or without a metadata filter."""
-ChangeKind = Literal["added", "changed", "removed"]
-
-
-class ServiceChange(NamedTuple):
-    """An event from a `Watch`.
-
-    Attributes:
-        kind: `added`, `removed`, or `changed` when the service is borrowed or returned. Changes are batched, so a loan
-            that lasts only milliseconds may produce one event or none.
-        service: the service.
-        on_loan: whether it is borrowed.
-        missed: how many earlier events were dropped because the consumer was too slow.
-    """
-
-    kind: ChangeKind
-    service: Service
-    on_loan: bool
-    missed: int = 0
-
-
-class Watch(BoundedStream[ServiceChange]):
-    """A stream of changes to the services that match a template, starting with an `added` for each known service.
-
-    Iterate over it or call `get`. The watch closes if its template raises.
-    """
-
-    def __init__(self, template: Fields, drop: Callable[[Watch], object]) -> None:
-        super().__init__(MAX_QUEUED_CHANGES)
-        self._template, self._drop = Template(template), drop
-
-    def close(self) -> None:
-        """Close the watch. Queued changes can still be read, after which `get` raises `RequestCanceled`."""
-        self.end()
-        self._drop(self)
-
-    def tell(self, change: ServiceChange) -> None:
-        """Queue a change if its service matches the template."""
-        if self._template.matches(change.service):
-            self.put(change)
-
-    def __repr__(self) -> str:
-        return f"<Watch of {self._template.pattern!r}, {'closed' if self.closed else 'open'}>"
+W = TypeVar("W", bound=OfferWatch[Any])
 
 
 class _Providers:
@@ -150,8 +106,8 @@ class ServiceView:
         self._index = _Providers()
         self._verified: set[str] = set()  # offers whose latest state is known to come from the owner
         self._counts: Counter[tuple[str, int] | str | None] = Counter()  # offers per server and per app
-        self._watches: list[Watch] = []
-        self._undelivered: deque[tuple[list[Watch], ServiceChange]] = deque()  # undelivered changes
+        self._watches: list[OfferWatch[Any]] = []
+        self._undelivered: deque[tuple[list[OfferWatch[Any]], Offer | None, Offer | None]] = deque()  # (to, old, new)
         self._delivering = False  # whether a thread is delivering them
         self._closed = False
         self._lock = threading.Lock()
@@ -189,7 +145,7 @@ class ServiceView:
             (self._verified.add if verified else self._verified.discard)(offer.name)
             self._offers[offer.name] = offer
             self._reindex(known, offer)
-            self._undelivered.append((self._watches, ServiceChange("changed" if known else "added", *_state(offer))))
+            self._undelivered.append((self._watches, known, offer))
         self._deliver()
 
     def drop(self, name: str) -> Offer | None:
@@ -199,7 +155,7 @@ class ServiceView:
             self._verified.discard(name)
             if offer is not None:
                 self._reindex(offer, None)
-                self._undelivered.append((self._watches, ServiceChange("removed", *_state(offer))))
+                self._undelivered.append((self._watches, offer, None))
         self._deliver()
         return offer
 
@@ -232,6 +188,15 @@ class ServiceView:
         """Return the matching offers that a lookup may use: free, healthy, and with the highest fencing token."""
         return self._index.available(wanted)
 
+    def replacement(self, wanted: Wanted, url: str) -> Service | None:
+        """Return an available provider if the one at `url` is unhealthy or a former leader, otherwise None."""
+        known, available = self.providers(wanted), self.available(wanted)
+        if len(available) in (0, len(known)):
+            return None
+        if any(offer.service.url == url and not offer.on_loan and offer not in available for offer in known):
+            return available[self._index.next_turn(wanted) % len(available)].service
+        return None
+
     def knows_server(self, server: tuple[str, int]) -> bool:
         """Return whether the server at this host and port has any known offer."""
         return server in self._counts
@@ -249,11 +214,13 @@ class ServiceView:
 
     def watch(self, template: Fields) -> Watch:
         """Return a watch of the services that match."""
-        watch = Watch(template, self._unwatch)
+        return self.follow(Watch, template)
+
+    def follow(self, kind: type[W], template: Fields) -> W:
+        """Return a watch of the given class."""
+        watch = kind(template, self._unwatch)
         with self._lock:
-            self._undelivered.extend(
-                ([watch], ServiceChange("added", *_state(offer))) for offer in self._offers.values()
-            )
+            self._undelivered.extend(([watch], None, offer) for offer in self._offers.values())
             if self._closed:
                 watch.end()
             else:
@@ -302,7 +269,7 @@ class ServiceView:
                     del self._counts[owner]
         self._freed.notify_all()  # even a removal can make an offer available, if it had the highest fencing token
 
-    def _unwatch(self, watch: Watch) -> None:
+    def _unwatch(self, watch: OfferWatch[Any]) -> None:
         with self._lock:
             self._watches = [other for other in self._watches if other is not watch]
 
@@ -319,26 +286,22 @@ class ServiceView:
                     self._delivering = self._delivering and not is_deliverer
                     return
                 self._delivering = is_deliverer = True
-                watches, change = self._undelivered.popleft()
+                watches, old, new = self._undelivered.popleft()
             try:
                 for watch in watches:
-                    self._deliver_to(watch, change)
+                    self._deliver_to(watch, old, new)
             except BaseException:  # Ctrl-C in a user's `matches`
                 with self._lock:
                     self._delivering = False
                 raise
 
-    def _deliver_to(self, watch: Watch, change: ServiceChange) -> None:
+    def _deliver_to(self, watch: OfferWatch[Any], old: Offer | None, new: Offer | None) -> None:
         try:
             if not watch.closed:
-                watch.tell(change)
+                watch._report(old, new)
         except BadTemplate as exc:  # only this watch ends, the others still get the change
             log.warning("%r is closed: %s", watch, exc)
             watch.close()
-
-
-def _state(offer: Offer) -> tuple[Service, bool]:
-    return offer.service, offer.on_loan
 
 
 def _similar_names(requested: str, names: Iterable[str]) -> list[str]:

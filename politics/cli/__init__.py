@@ -41,6 +41,7 @@ COMMANDS = {
     "jobs": ("jobs.operate", "Manage job queues."),
     "feeds": ("feeds", "Manage failed feed items."),
     "services": ("services", "List services."),
+    "register": ("register", "Register any server."),
     "lookup": ("services", "Print a service's address."),
     "call": ("services", "Call a service's method."),
     "borrow": ("services", "Use a service exclusively."),
@@ -52,7 +53,7 @@ SECTIONS = {
     "Run": ("demo", "run", "lock", "work", "share"),
     "Monitor": ("status", "dashboard", "doctor", "next"),
     "Manage": ("pause", "resume", "trigger", "resign", "forget", "jobs", "feeds"),
-    "Service discovery": ("services", "lookup", "call", "borrow", "ring"),
+    "Service discovery": ("services", "register", "lookup", "call", "borrow", "ring"),
 }
 """How `politics --help` groups the commands."""
 

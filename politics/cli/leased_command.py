@@ -108,9 +108,8 @@ def run_while(
         print_error(f"{held.name}: not renewed in time, so the command was not started")
         return EXIT_LEASE_LOST
     except OSError as exc:
-        print_error(f"Cannot run {command[0] or 'the command'}: {explain_start_error(command[0], exc)}")
         # Raise to bypass `--hold`: nothing ran here, and another host may have the command.
-        raise typer.Exit(EXIT_NOT_FOUND if isinstance(exc, FileNotFoundError) else EXIT_NOT_EXECUTABLE) from exc
+        raise start_error(command, exc) from exc
     try:
         status = _supervise(child, held, ttl, signals, end)
         if status is None:
@@ -120,6 +119,12 @@ def run_while(
         return status
     finally:
         child.clean_up()
+
+
+def start_error(command: Sequence[str], exc: OSError) -> typer.Exit:
+    """Print why a command could not be started, and return the exception that exits with 126 or 127."""
+    print_error(f"Cannot run {command[0] or 'the command'}: {explain_start_error(command[0], exc)}")
+    return typer.Exit(EXIT_NOT_FOUND if isinstance(exc, FileNotFoundError) else EXIT_NOT_EXECUTABLE)
 
 
 def _supervise(child: RunningCommand, held: Held, ttl: float, signals: SignalQueue, end: float) -> int | None:

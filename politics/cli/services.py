@@ -14,7 +14,7 @@ import typer
 
 from discovery import Registry
 from discovery.errors import LoanLost, ServiceOnLoan
-from discovery.registry import Watch
+from discovery.registry import ProviderWatch
 from discovery.remote import Client, Proxy, RemoteStream, Unknown, address_of
 from discovery.rings import RingFinger
 from discovery.signals import SignalQueue
@@ -70,7 +70,10 @@ InterfaceOption = Annotated[
 TimeoutOption = Annotated[
     float, typer.Option("--timeout", metavar=DURATION, help="How long to search for the service.", parser=duration())
 ]
-UrlArgument = Annotated[str, typer.Argument(metavar="URL", help="distributed://app/Service, or just the name.")]
+UrlArgument = Annotated[
+    str,
+    typer.Argument(metavar="URL", help="distributed://app/Service, or just the name. ?KEY=VALUE filters by metadata."),
+]
 
 
 def services(
@@ -90,7 +93,7 @@ def services(
 ) -> None:
     """List services.
 
-    Shows each service's URL, address and description, and whether it is on loan.
+    Shows each service's URL, address, metadata and description, whether it is on loan, and why it is unhealthy.
 
     With --type it lists any mDNS service of that type, with its addresses, port and TXT record. These are not signed.
     """
@@ -102,12 +105,12 @@ def services(
     with open_registry(store, servers, ring, secret, interface) as registry:
         if watch:
             with SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
-                reporting = (registry.watch(), as_json, signals)
+                reporting = (registry.watch_providers(), as_json, signals)
                 threading.Thread(target=print_changes, args=reporting, name="report", daemon=True).start()
                 number = signals.get()
             raise typer.Exit(128 + number if number else 1)
         threading.Event().wait(BROWSE_SECONDS)
-        rows = [describe_service(service, registry.on_loan(service)) for service in registry.services()]
+        rows = [describe_service(provider) for provider in registry.providers()]
     if as_json:
         out.print(json.dumps(rows))
     else:
@@ -135,7 +138,7 @@ def lookup(
 ) -> None:
     """Print a service's address.
 
-    Exits with 1 if the service is not found or is on loan.
+    Exits with 1 if the service is not found, unhealthy or on loan.
     """
     with open_registry(store, servers, ring, secret, interface) as registry:
         found = find(registry, url, timeout)
@@ -269,13 +272,13 @@ def open_registry(
         yield stack.enter_context(registry)
 
 
-def print_changes(watch: Watch, as_json: bool, signals: SignalQueue) -> None:
+def print_changes(watch: ProviderWatch, as_json: bool, signals: SignalQueue) -> None:
     """Print each change. If stdout is closed, put 0 into `signals` to end the command."""
     with contextlib.suppress(BrokenPipeError):
         for change in watch:
             if change.missed:
                 print_error(f"{change.missed} changes were dropped")
-            row = {"change": change.kind, **describe_service(change.service, change.on_loan)}
+            row = {"change": change.kind, **describe_service(change.provider)}
             if as_json:
                 out.print(json.dumps(row))
             else:
@@ -334,4 +337,11 @@ def as_json(value: Any) -> Any:
 
 def cells(row: dict[str, Any]) -> list[str]:
     """Return a service's cells. The description comes last because it may be long."""
-    return [row["url"], row["address"], *filter(None, ["on loan" if row["on_loan"] else "", row["description"]])]
+    details = [
+        row["unhealthy"] and f"unhealthy ({row['unhealthy']})",
+        row["on_loan"] and "on loan",
+        row["fence"] and f"leader (fence {row['fence']})",
+        *(f"{key}={value}" for key, value in row["metadata"].items()),
+        row["description"],
+    ]
+    return [row["url"], row["address"], *filter(None, details)]

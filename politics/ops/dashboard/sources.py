@@ -132,7 +132,7 @@ def service_poller(parts: PageParts, stack: contextlib.ExitStack, register: Regi
         found, hints = list[dict[str, Any]](), list[str]()
         for registry in registries:
             try:
-                found += [describe_service(service, registry.on_loan(service)) for service in registry.services()]
+                found += map(describe_service, registry.providers())
             except MulticastUnavailable as exc:
                 hints.append(f"Services cannot be discovered: {exc}")
         parts.publish("network", {"services": found, "hints": [] if found else hints}, time.time())

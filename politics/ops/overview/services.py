@@ -2,10 +2,18 @@
 
 from typing import Any
 
-from discovery.registry import Service, ServiceURL
+from discovery.registry import Provider, ServiceURL
 
 
-def describe_service(service: Service, on_loan: bool) -> dict[str, Any]:
-    """Return a service as `politics services --json` prints it."""
-    url = str(ServiceURL(service.app, service.service))
-    return {"url": url, "address": service.url, "description": service.description, "on_loan": on_loan}
+def describe_service(provider: Provider) -> dict[str, Any]:
+    """Return one provider of a service as `politics services --json` prints it."""
+    service = provider.service
+    return {
+        "url": str(ServiceURL(service.app, service.service)),
+        "address": service.url,
+        "description": service.description,
+        "on_loan": provider.on_loan,
+        "metadata": dict(provider.metadata),
+        "unhealthy": provider.unhealthy or None,
+        "fence": provider.fence or None,
+    }

@@ -367,7 +367,7 @@ def test_service_expires_even_before_register_returns(make: MakeRegistry, app: s
     owner = make(app)
     owner.register("Greeter", Greeter(), expires=0.2)
     until(lambda: owner.services((app, None, None, None)) == [])
-    owner._publisher._expire = lambda mine, _: owner._publisher._remove(mine)  # type: ignore[assignment, method-assign]
+    owner._publisher._expire = lambda mine, _: owner._publisher.withdraw(mine)  # type: ignore[assignment, method-assign]
     owner.register("Greeter", Greeter(), expires=0.2)
 
 

@@ -124,9 +124,12 @@ function incidentItem({ about, also = [], text, since, until, minor, queue }) {
   return item;
 }
 
-function serviceItem({ url, address, description, on_loan }) {
+function serviceItem({ url, address, description, on_loan, metadata = {}, unhealthy, fence }) {
   const loan = on_loan ? [make("span", "loan", "on loan"), " "] : [];
-  return make("li", "", make("b", "", url), " ", ...loan, description, " ", make("small", "", address));
+  const health = unhealthy ? [make("span", "loan unhealthy", `unhealthy: ${unhealthy}`), " "] : [];
+  const pairs = Object.entries(metadata).map(([key, value]) => `${key}=${value}`);
+  const details = [address, ...(fence ? [`leader, fence ${fence}`] : []), ...pairs].join(" · ");
+  return make("li", "", make("b", "", url), " ", ...health, ...loan, description, " ", make("small", "", details));
 }
 
 /** Return the stale-data warning, or "" if the data is current. */

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from discovery.errors import RequestCanceled, RequestExpired, ServiceNotFound
-from discovery.registry import view as view_module
+from discovery.registry import watch as watch_module
 from discovery.registry.offer import Offer, Service
-from discovery.registry.view import ServiceChange, ServiceView, Watch
+from discovery.registry.view import ServiceView
+from discovery.registry.watch import ServiceChange, Watch
 from tests.security.budget import least
 
 SOON = 10.0
@@ -111,7 +112,7 @@ def test_closing_a_watch_wakes_its_consumers(view: ServiceView) -> None:
 
 
 def test_slow_consumer_gets_the_number_of_dropped_changes(view: ServiceView, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(view_module, "MAX_QUEUED_CHANGES", 2)
+    monkeypatch.setattr(watch_module, "MAX_QUEUED_CHANGES", 2)
     watch = view.watch(ANY)
     for name in "abcde":
         view.put(offer(name))

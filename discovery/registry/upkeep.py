@@ -1,0 +1,44 @@
+"""Keeps a registration in step with its health check, its term of leadership and its standard DNS-SD records."""
+
+import contextlib
+import logging
+from functools import partial
+
+from discovery.errors import DiscoveryError
+from discovery.registry.dnssd import StandardRecords
+from discovery.registry.health import HealthMonitor
+from discovery.registry.leadership import Leadership, when_lost
+from discovery.registry.offer import Offer
+from discovery.registry.publisher import Publisher
+
+log = logging.getLogger("discovery")
+
+
+def keep_up(
+    publisher: Publisher,
+    offer: Offer,
+    monitor: HealthMonitor | None,
+    term: Leadership | None,
+    records: StandardRecords | None,
+) -> None:
+    """Connect a published offer to whichever of the three it has, until it is withdrawn. Withdraw it if that fails."""
+
+    def set_health(reason: str) -> None:
+        try:
+            publisher.set_health(offer, reason)
+        except DiscoveryError as exc:
+            log.error("cannot announce the health of %s: %s", offer.service.service, exc)
+        if records:
+            records.set_visible(not reason)
+
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(publisher.withdraw, offer)  # does nothing after a regular withdrawal
+        if records:
+            cleanup.callback(records.close)
+            records.set_visible(not offer.unhealthy)
+        if monitor:
+            cleanup.callback(monitor.stop)
+            monitor.subscribe(set_health)
+        if term:
+            cleanup.callback(when_lost(term, partial(publisher.withdraw, offer)))
+        publisher.when_removed(offer, cleanup.pop_all().close)

@@ -1,0 +1,130 @@
+"""`politics register`: keep a service that does not use this library in the registry."""
+
+import contextlib
+import math
+import os
+import signal
+from collections.abc import Callable, Sequence
+from typing import Annotated
+
+import typer
+
+from discovery import Registry
+from discovery.registry import ServiceURL
+from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS
+from discovery.signals import SignalQueue
+from politics.cli.common import ServersOption, open_store, print_error
+from politics.cli.durations import DURATION, duration
+from politics.cli.leased_command import notifying_systemd, require_watchdog, signals_to_handle, start_error
+from politics.cli.logs import LogLevel, configure
+from politics.cli.services import InterfaceOption
+from politics.ops.command.process_group import RunningCommand
+from politics.settings import interfaces
+
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+
+def register(
+    service: Annotated[str, typer.Argument(metavar="SERVICE", help="The service's distributed://app/Service URL.")],
+    url: Annotated[str, typer.Option("--url", metavar="URL", help="The address that lookups return.")],
+    command: Annotated[
+        list[str] | None, typer.Argument(metavar="-- COMMAND", help="The server to run.", show_default=False)
+    ] = None,
+    shared: Annotated[bool, typer.Option("--shared", help="Allow several providers of this service.")] = False,
+    meta: Annotated[
+        list[str] | None, typer.Option(metavar="KEY=VALUE", help="Metadata that lookups can filter by. Repeatable.")
+    ] = None,
+    description: Annotated[str, typer.Option(metavar="TEXT", help="Shown by `politics services`.")] = "",
+    check: Annotated[
+        str | None,
+        typer.Option(metavar="URL", help="A health check: an HTTP URL, a path on --url, or tcp://HOST:PORT."),
+    ] = None,
+    check_interval: Annotated[
+        float, typer.Option(metavar=DURATION, help="Time between health checks.", parser=duration(0.01))
+    ] = CHECK_INTERVAL_SECONDS,
+    check_timeout: Annotated[
+        float, typer.Option(metavar=DURATION, help="The time limit for one health check.", parser=duration(0.01))
+    ] = CHECK_TIMEOUT_SECONDS,
+    store: Annotated[str | None, typer.Option(metavar="URL", help="Announce in this store instead of mDNS.")] = None,
+    servers: ServersOption = None,
+    ring: Annotated[
+        str | None, typer.Option(metavar="HOST:PORT", help="Announce in this ring instead of mDNS.")
+    ] = None,
+    secret: Annotated[
+        str, typer.Option(envvar="POLITICS_SECRET", help="Sign the announcement with this secret.", show_default=False)
+    ] = "",
+    interface: InterfaceOption = None,
+) -> None:
+    """Register any server.
+
+    Keeps SERVICE registered until COMMAND exits or, without a command, until SIGTERM or Ctrl-C. Signals are forwarded
+    to COMMAND. SIGTERM and SIGINT withdraw the service first.
+
+    With --check, lookups skip the service until COMMAND is ready, and whenever the check fails.
+
+    Exit status:
+      COMMAND's own, or 128 + n if signal n killed it
+      0    no command, and stopped by a signal
+      1    the name is taken, or the network is unusable
+      2    usage error
+      126  COMMAND is not executable
+      127  COMMAND was not found
+
+    Example: politics register distributed://shop/Api --url http://192.0.2.7:8080 --check /health -- ./server
+    """
+    app, name = ServiceURL.parse(service)
+    metadata = parse_metadata(meta or [])
+    if ring is not None and (store or servers):
+        raise typer.BadParameter("--ring cannot be combined with --store or --servers")
+    if command:
+        require_watchdog("start the server separately, and run `politics register` with --check")
+    configure(LogLevel.INFO, as_json=False)
+    with contextlib.ExitStack() as stack:
+        opened = stack.enter_context(open_store(store, servers)) if store or servers else None
+        registry = Registry(app, store=opened, ring=ring, secret=secret, interfaces=interface or interfaces())
+        stack.enter_context(registry).register(
+            name,
+            url=url,
+            description=description,
+            shared=shared,
+            metadata=metadata,
+            check=check,
+            check_interval=check_interval,
+            check_timeout=check_timeout,
+        )
+        signals = stack.enter_context(SignalQueue(*(signals_to_handle() if command else STOP_SIGNALS)))
+        stack.enter_context(notifying_systemd())
+        print_error(f"registered {service}")
+        if command:
+            raise typer.Exit(run_server(command, signals, withdraw=registry.close))
+        signals.get()
+
+
+def parse_metadata(pairs: Sequence[str]) -> dict[str, str]:
+    """Parse `KEY=VALUE` options, or raise `typer.BadParameter`."""
+    metadata: dict[str, str] = {}
+    for pair in pairs:
+        key, equals, value = pair.partition("=")
+        if not equals or key in metadata:
+            raise typer.BadParameter(f"Invalid --meta {pair!r}. Use KEY=VALUE, with each key once")
+        metadata[key] = value
+    return metadata
+
+
+def run_server(command: Sequence[str], signals: SignalQueue, withdraw: Callable[[], object]) -> int:
+    """Run a command and return its exit status. Call `withdraw` before it is asked to stop, and when it exits."""
+    try:
+        child = RunningCommand(command, os.environ, math.inf)
+    except OSError as exc:
+        raise start_error(command, exc) from exc
+    try:
+        while (status := child.poll()) is None:
+            number = signals.get()
+            if number in STOP_SIGNALS:
+                withdraw()
+            if number != signal.SIGCHLD:
+                child.send(number)
+        withdraw()
+        return status
+    finally:
+        child.clean_up()

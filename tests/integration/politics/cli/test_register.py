@@ -1,0 +1,70 @@
+"""`politics register`."""
+
+import json
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from discovery import Registry, RingServer
+from tests.support.commands import politics
+from tests.support.processes import free_port, running
+from tests.support.waiting import DEADLINE, until
+
+POLITICS = str(Path(sys.executable).parent / "politics")
+LOOPBACK, API = "127.0.0.1", "distributed://shop/Api"
+
+
+@pytest.fixture
+def ring():
+    with RingServer(port=0, host=LOOPBACK, announce=False) as server:
+        yield ["--ring", f"{LOOPBACK}:{server.port}", "--interface", LOOPBACK]
+
+
+@pytest.fixture
+def client(ring):
+    with Registry(ring=ring[1], interfaces=[LOOPBACK]) as registry:
+        yield registry
+
+
+def test_server_is_registered_while_it_runs(ring, client, tmp_path):
+    port = free_port()
+    url = f"http://{LOOPBACK}:{port}"
+    server = [sys.executable, "-m", "http.server", port, "--bind", LOOPBACK, "--directory", tmp_path]
+    options = ["--url", url, "--meta", "version=2", "--check", "/ready", "--check-interval", "0.1"]
+    with running(POLITICS, "register", API, *ring, *options, "--", *server) as process:
+        until(lambda: any("404" in provider.unhealthy for provider in client.providers(API)))
+        (row,) = json.loads(politics("services", "--json", *ring).out)
+        assert (row["metadata"], "404" in row["unhealthy"]) == ({"version": "2"}, True)
+        assert politics("lookup", API, "--timeout", "0", *ring).status == 1
+        (tmp_path / "ready").touch()
+        assert politics("lookup", f"{API}?version=2", "--timeout", str(DEADLINE), *ring).out.strip() == url
+        assert process.stop() == 128 + signal.SIGTERM
+    until(lambda: not client.providers())
+
+
+def test_without_a_command_it_holds_the_name_until_sigterm(ring, client):
+    words = ["register", API, *ring, "--url", "http://192.0.2.1"]
+    with running(POLITICS, *words) as process:
+        process.line("registered")
+        assert client.lookup(API, timeout=DEADLINE) == "http://192.0.2.1"
+        with running(POLITICS, *words, "--", "echo", "never") as rival:
+            assert (rival.result()[0], "never" in rival.lines) == (1, False)
+        assert process.stop() == 0
+    until(lambda: not client.providers())
+
+
+@pytest.mark.parametrize(
+    ("words", "status"),
+    [
+        (["--", "sh", "-c", "exit 7"], 7),
+        (["--", "/nowhere/command"], 127),
+        (["--meta", "version"], 2),
+        (["--check", "ftp://localhost"], 2),
+    ],
+    ids=["command", "missing", "meta", "check"],
+)
+def test_exit_status(ring, words, status):
+    with running(POLITICS, "register", API, *ring, "--url", "http://192.0.2.1", *words) as process:
+        assert process.result()[0] == status
