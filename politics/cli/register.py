@@ -70,7 +70,7 @@ def register(
       126  COMMAND is not executable
       127  COMMAND was not found
 
-    Example: politics register distributed://shop/Api --url http://192.0.2.7:8080 --check /health -- ./server
+    Example: politics register distributed://shop/Api --url http://192.0.2.7 -- ./serve
     """
     app, name = ServiceURL.parse(service)
     metadata = parse_metadata(meta or [])
