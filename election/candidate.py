@@ -6,6 +6,7 @@ import math
 import random
 import threading
 import warnings
+import weakref
 from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -40,6 +41,8 @@ from election.term import RESIGN_REQUESTED, LeaseTerm, Note, metadata_at
 log = logging.getLogger("election")
 
 T = TypeVar("T")
+
+_wait_logged_until: dict[int, float] = {}  # by the `id` of a register, which may be unhashable
 
 Plan = Callable[[View], Note | None]
 """Called after each poll. Returns the metadata to write if the lease can be taken now, or None to stay on standby."""
@@ -169,11 +172,11 @@ class Candidate:
         while note is not None:
             match next_step(self.view, self.id, self.policy, self._clock.now(), wall_ms(), remembers):
                 case Wait(until):
-                    if remembers is False and (log_wait := getattr(self._register, "log_wait", None)):
-                        log_wait(self.name, until - self._clock.now())
+                    if self.view.record and self.view.record.state is State.VACANT:
+                        self._log_wait(until, forgotten=self.view.record.forgotten)
                     return None
                 case Ask(seconds):
-                    remembers = self._register.remembers(seconds)
+                    remembers = self._register.remembers(seconds) or self._register.started_clean()
                 case PostVacancy(fence):
                     if not self._post_vacancy(fence):
                         return None
@@ -187,6 +190,18 @@ class Candidate:
                     assert self.view.record is not None
                     return self._start_term(Lease(self.view.record, self.view.version, sent, self.policy), note)
         return None
+
+    def _log_wait(self, until: float, *, forgotten: bool) -> None:
+        """Log why a lease without a leader cannot be taken yet. Concurrent waits on one store share a line."""
+        now, store = self._clock.now(), id(self._register)
+        if store not in _wait_logged_until:
+            weakref.finalize(self._register, _wait_logged_until.pop, store, None).atexit = False
+        elif now < _wait_logged_until[store]:
+            return
+        _wait_logged_until[store] = until + 1
+        reason = "its record was replaced or restored from a backup" if forgotten else self._register.loss_reason()
+        text = "%s: waiting up to %d s for any previous leader's lease to expire, because %s"
+        log.info(text, self.name, math.ceil(until - now), reason)
 
     def _poll(self, *, polled: bool) -> None:
         try:

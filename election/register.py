@@ -63,12 +63,28 @@ def store_identity(kind: str, raw: bytes) -> str:
     return f"{kind}:{name.decode()}"
 
 
-def lease_names(keys: Iterable[bytes]) -> list[str]:
-    """Return the sorted lease names among `keys`, skipping keys that are not valid names."""
-    names = list[str]()
+PREFIX_PATTERN = r"[A-Za-z0-9._-]{1,32}"
+_PREFIX_SEPARATOR = "\x1f"
+"""It is not printable, so a prefixed key is never a valid lease name, and releases without prefixes ignore it."""
+
+
+def prefixed(prefix: str, name: str) -> str:
+    """Return the key of `name` under a store's `?prefix=`. Without a prefix, that is the name itself."""
+    return f"{prefix}{_PREFIX_SEPARATOR}{name}" if prefix else name
+
+
+def is_lease_key(key: str) -> bool:
+    """Return whether a key belongs to a lease, under any prefix. Internal cells have unprintable names."""
+    return key.split(_PREFIX_SEPARATOR, 1)[-1].isprintable()
+
+
+def lease_names(keys: Iterable[bytes], prefix: str = "") -> list[str]:
+    """Return the sorted names of the leases under `prefix`, skipping all other keys."""
+    names, start = list[str](), prefixed(prefix, "").encode()
     for key in keys:
         with contextlib.suppress(UnicodeDecodeError, BadPolicy):
-            names.append(check_name(key.decode()))
+            if key.startswith(start):
+                names.append(check_name(key.removeprefix(start).decode()))
     return sorted(names)
 
 
@@ -191,13 +207,24 @@ class FullRegister(Register, Protocol):
         """
         return None
 
+    def started_clean(self) -> bool:
+        """Return whether the store was created while no process could hold a lease in it, and has lost nothing since.
+
+        A candidate can then take a vacant record immediately, however young the store is.
+        """
+        return False
+
+    def loss_reason(self) -> str:
+        """Return why `remembers` last returned False, as a clause for the log. This does no I/O."""
+        return "the store cannot rule out that it has lost the previous leader's record"
+
 
 def with_default_methods(register: Register) -> FullRegister:
     """Add any missing default methods to the class of `register`, warning if it should subclass `Register`."""
     cls, inherited = type(register), ("version", "versions", "swap_many", "generation", "watch")
     if not all(hasattr(register, name) for name in inherited):
         warnings.warn(f"{cls.__name__} must subclass election.Register", DeprecationWarning, stacklevel=3)
-    for name in (*inherited, "read_many", "remove"):
+    for name in (*inherited, "read_many", "remove", "started_clean", "loss_reason"):
         if not hasattr(register, name):
             setattr(cls, name, getattr(FullRegister, name))
     return cast(FullRegister, register)

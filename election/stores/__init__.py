@@ -21,6 +21,7 @@ from election.stores.install_hints import install_command
 from election.stores.passwords import describe_url_error as describe_url_error
 from election.stores.passwords import redacted as redacted
 from election.stores.placeholders import warn_about_placeholders, warn_once
+from election.stores.prefix import PrefixedRegister, adapter_of, prefix_of
 from election.stores.urls import ignored_path, split_url, strip_quotes
 
 if TYPE_CHECKING:  # PyInstaller and similar tools only bundle modules named in an `import` statement
@@ -95,7 +96,8 @@ def open_register(url: str) -> Register:
     | `memory://` | this process only |
 
     Args:
-        url: The store URL. Network stores accept `?timeout=`, in seconds per response (default 0.5 or 1).
+        url: The store URL. Network stores accept `?timeout=`, in seconds per response (default 0.5 or 1). All stores
+            accept `?prefix=`, which keeps an environment's leases apart from those of other prefixes.
 
     Raises:
         BadStoreURL: The URL is invalid, or its driver is not installed. The message redacts passwords.
@@ -119,7 +121,11 @@ def open_register(url: str) -> Register:
             warn_about_placeholders(url)
         with no_fork:  # imported lazily, so that only this store's driver has to be installed
             adapter = importlib.import_module(f"election.stores.{module}")
+        options.pop("prefix", None)
         register: Register = adapter.connect(parts, options)
+        for key, prefix in parse_qsl(parts.query, keep_blank_values=True):  # an empty one must not mean production
+            if key == "prefix":
+                register = PrefixedRegister(adapter_of(register), prefix)
         if options:
             raise ValueError(f"unknown option {', '.join(options)}")
     except ValueError as exc:
@@ -131,7 +137,7 @@ def open_register(url: str) -> Register:
     if path := ignored_path(parts):
         warn_once(
             f"ignoring the path {path} in {redacted(url)!r}: all clients of a memcached share the same groups. "
-            "To separate environments, use different group names or servers"
+            "To separate environments, use ?prefix=NAME"
         )
     for index, part in [*enumerate(getattr(register, "servers", ())), (None, register)]:
         _urls[id(part)] = url, index
@@ -152,7 +158,7 @@ def _split(url: str) -> SplitResult:
 
 def store_kind(register: Register) -> str:
     """Return the name of the register's adapter module, such as `postgresql`."""
-    return type(register).__module__.removeprefix(f"{__name__}.").partition(".")[0]
+    return type(adapter_of(register)).__module__.removeprefix(f"{__name__}.").partition(".")[0]
 
 
 def _reduce_to_url(register: Register) -> tuple[Callable[..., Register], tuple[Any, ...]]:
@@ -189,11 +195,14 @@ def public_url(register: Register) -> str:
     url, _ = _urls.get(id(register), ("", None))
     parts = _split(url)
     if parts.scheme == "sqlite":
-        return f"sqlite:///{vars(register)['path']}"  # absolute, because other processes have other directories
+        path = vars(adapter_of(register))["path"]  # absolute, because other processes have other directories
+        return f"sqlite:///{path}" + (f"?prefix={prefix}" if (prefix := prefix_of(register)) else "")
     if not url or "@" in parts.path + parts.query + parts.fragment:
         return ""
     location = [
-        (key, value) for key, value in parse_qsl(parts.query) if key in ("host", "port", "dbname", "db", "socket")
+        (key, value)
+        for key, value in parse_qsl(parts.query)
+        if key in ("host", "port", "dbname", "db", "socket", "prefix")
     ]
     query = f"?{urlencode(location, safe='/')}" if location else ""
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}{query}"

@@ -70,9 +70,9 @@ class MemoryRegister(FullRegister):
         """Return True: cells are never lost while the process lives."""
         return True
 
-    def names(self) -> Iterable[str]:
+    def names(self, prefix: str = "") -> Iterable[str]:
         """Return all lease names, sorted."""
-        return lease_names(name.encode() for name in self._cells)
+        return lease_names((name.encode() for name in self._cells), prefix)
 
     def close(self) -> None:
         """Do nothing. Other threads may still use the cells."""

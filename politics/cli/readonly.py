@@ -6,6 +6,7 @@ from typing import Any, NoReturn, cast
 
 from election import Register, StoreUnavailable
 from election.stores.memory import MemoryRegister
+from election.stores.prefix import adapter_of
 from election.stores.sqlite.register import SQLiteRegister
 from politics.cli.common import open_store, print_error
 
@@ -20,11 +21,11 @@ class _Missing(MemoryRegister):
 class _OnceCreated:
     """Delegates to an SQLite register once another process has created its file, so `--watch` picks it up."""
 
-    def __init__(self, register: SQLiteRegister) -> None:
+    def __init__(self, register: Register) -> None:
         self._register, self._missing = register, _Missing()
 
     def __repr__(self) -> str:
-        return str(self._register.path)
+        return str(vars(adapter_of(self._register))["path"])
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._missing if is_missing(self._register) else self._register, name)
@@ -33,8 +34,8 @@ class _OnceCreated:
 def is_missing(register: Register) -> bool:
     """Return whether `register` is an SQLite file that does not exist."""
     try:
-        if isinstance(register, SQLiteRegister):
-            register.path.stat()
+        if isinstance(store := adapter_of(register), SQLiteRegister):
+            store.path.stat()
     except OSError as exc:  # the register reports other errors itself, with a fix
         return isinstance(exc, FileNotFoundError)
     return False
@@ -42,7 +43,7 @@ def is_missing(register: Register) -> bool:
 
 def without_creating(register: Register) -> Register:
     """Return a view of `register` that is empty while its SQLite file is missing. The caller closes `register`."""
-    if isinstance(register, SQLiteRegister) and is_missing(register):
+    if is_missing(register):
         return cast(Register, _OnceCreated(register))
     return register
 
@@ -51,6 +52,6 @@ def without_creating(register: Register) -> Register:
 def existing_register(store: str | None, servers: list[str] | None) -> Iterator[Register]:
     """Like `open_store`, but report a missing SQLite file instead of creating it."""
     with open_store(store, servers) as register:
-        if isinstance(register, SQLiteRegister) and is_missing(register):
-            print_error(f"{register.path} does not exist. Check the path, or start a worker")
+        if isinstance(adapter := adapter_of(register), SQLiteRegister) and is_missing(register):
+            print_error(f"{adapter.path} does not exist. Check the path, or start a worker")
         yield without_creating(register)

@@ -29,7 +29,7 @@ from politics.cli.durations import DURATION
 from politics.cli.lock import parse_period
 from politics.cli.readonly import existing_register, without_creating
 from politics.cli.status_view import render_status, render_to_fit
-from politics.ops.overview.announced import STORE, from_announcements, is_announced
+from politics.ops.overview.announced import STORE, from_announcements, is_announced, with_prefix_in_group
 from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.health_check import Status
 from politics.ops.overview.row import INTERNAL_KEYS
@@ -94,7 +94,10 @@ def status(
 
     @contextlib.contextmanager
     def open_rows() -> Iterator[GroupPoller]:
-        with _store(store, servers, configured=configured) as (register, where), discover_peers(register) as peers:
+        with (
+            _store(store, servers, configured=configured) as (register, where),
+            discover_peers(register if configured else None) as peers,
+        ):
             # JSON includes every row, because a script cannot read the hint about hidden ones.
             yield GroupPoller(register, where, groups, peers, math.inf if as_json else SHOW_ALL_LIMIT)
 
@@ -160,15 +163,18 @@ def _store(store: str | None, servers: list[str] | None, *, configured: bool) ->
 
 
 @contextlib.contextmanager
-def discover_peers(register: Register) -> Iterator[Callable[[], list[Peer]]]:
-    """Yield a function that returns the discovered peers. If discovery is unavailable, report why."""
+def discover_peers(register: Register | None) -> Iterator[Callable[[], list[Peer]]]:
+    """Yield a function that returns the discovered peers. If discovery is unavailable, report why.
+
+    Without a `register`, the peers of all prefixes are included, in groups named `PREFIX/GROUP`.
+    """
     with contextlib.ExitStack() as stack:
         try:
             peers = stack.enter_context(listening(register))
         except MulticastUnavailable as exc:
             print_error(f"Cannot discover members: {exc}")
             peers = list
-        yield peers
+        yield peers if register else lambda: [with_prefix_in_group(peer) for peer in peers()]
 
 
 def json_row(row: dict[str, Any]) -> dict[str, Any]:

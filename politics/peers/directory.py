@@ -21,6 +21,7 @@ from election.clock import SystemClock
 from election.runtime.forks import fork_detector
 from election.runtime.greenlets import join_thread
 from election.stores import address_of
+from election.stores.prefix import prefix_of
 from politics.peers.peer import (
     ANNOUNCEMENT_KIND,
     DISCOVERY_SECONDS,
@@ -49,6 +50,8 @@ class AnnouncedMember(Protocol):
 
     @property
     def group(self) -> str: ...
+    @property
+    def prefix(self) -> str: ...
     @property
     def due(self) -> float: ...
     @property
@@ -127,9 +130,9 @@ class PeerDirectory:
             board, participant = store_peers
             board.leave(participant, 0.0 if member.closes else GOODBYE_TIMEOUT_SECONDS)
 
-    def peers_of(self, group: str) -> list[Peer]:
+    def peers_of(self, group: str, prefix: str = "") -> list[Peer]:
         """Return a group's peers. mDNS data is fresher, so it takes precedence over the store's."""
-        return union(self.store_peers.of(group), self.mdns_peers.of(group))
+        return union(self.store_peers.of(group, prefix), self.mdns_peers.of(group, prefix))
 
     def refresh(self, member: AnnouncedMember) -> None:
         """Read the announcements in a member's store, waiting up to a second."""
@@ -206,17 +209,19 @@ class PeerDirectory:
             self._serving = bool(self.members)
             return self.members
 
+    def _members_beside(self, peer: Peer) -> list[AnnouncedMember]:
+        return [member for member in self.members if (member.group, member.prefix) == (peer.group, peer.prefix)]
+
     def _on_sighting(self, mdns_peers: DiscoveredPeers, change: Change, sighting: Sighting) -> None:
         """Record an announcement, and nudge some standbys if a lease may be free. Called on the beacon's thread."""
         before, after = record(mdns_peers, change, sighting)
-        if self.watchers and not (before and after):
-            peer = before or after
-            if peer and any(member.group == peer.group for member in self.members):
-                for watcher in self.watchers.copy():
-                    watcher.set()
+        joined_or_left = None if before and after else before or after
+        if self.watchers and joined_or_left and self._members_beside(joined_or_left):
+            for watcher in self.watchers.copy():
+                watcher.set()
         if before and may_be_free(before, after):
-            for member in self.members:
-                if member.group == before.group and should_poll(mdns_peers.count(before.group), random.random()):
+            for member in self._members_beside(before):
+                if should_poll(mdns_peers.count(before.group, before.prefix), random.random()):
                     due = member.due
                     member.nudge()
                     if member.due < due:
@@ -251,7 +256,7 @@ def listening(register: Register | None = None) -> Iterator[Callable[[], list[Pe
     Yields a function that returns them. Its first call blocks until they have had time to reply (`listen_deadline`).
 
     Args:
-        register: a store to read announcements from as well. Ignored unless it is a network store.
+        register: return only the members with this store's prefix. A network store's announcements are read too.
 
     Raises:
         MulticastUnavailable: this host has no multicast, and there is no network store to fall back on.
@@ -294,6 +299,7 @@ def listening(register: Register | None = None) -> Iterator[Callable[[], list[Pe
                 changed.clear()
             if board:
                 board.settle(DISCOVERY_SECONDS)
-            return union(store_peers.all(), mdns_peers.all())
+            found = union(store_peers.all(), mdns_peers.all())
+            return [peer for peer in found if register is None or peer.prefix == prefix_of(register)]
 
         yield peers

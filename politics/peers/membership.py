@@ -14,6 +14,7 @@ from discovery.board import Notices
 from election import Candidate, LeaseTerm, Register, StoreUnavailable
 from election.clock import SystemClock
 from election.stores import public_url
+from election.stores.prefix import prefix_of
 from politics.peers.directory import PeerDirectory, process_directory
 from politics.peers.peer import (
     ANNOUNCEMENT_KIND,
@@ -59,7 +60,7 @@ class Membership:
     def __init__(self, candidate: Candidate, register: Register, *, closes: bool = False) -> None:
         self.candidate, self.group = candidate, candidate.name
         self.register, self.closes, self.has_left = register, closes, False
-        self.store_url = safe_url(public_url(register))
+        self.store_url, self.prefix = safe_url(public_url(register)), prefix_of(register)
         self.term: LeaseTerm | None = None
         self.identity, self.checked_at = "", 0.0
         self.nudged_at, self.nudge_at, self.settled_at = 0.0, math.inf, math.inf
@@ -96,7 +97,7 @@ class Membership:
     def peers(self) -> tuple[Peer, ...]:
         """Return the last known state of the other members, ordered by host and PID."""
         directory = self._directory()
-        known = directory.peers_of(self.group) if directory and self in directory.members else []
+        known = directory.peers_of(self.group, self.prefix) if directory and self in directory.members else []
         return tuple(peer for peer in known if peer.id != self.candidate.id)
 
     def mdns_peers(self) -> list[Peer]:
@@ -105,9 +106,8 @@ class Membership:
         A peer announced in our store uses that store by definition, and stays listed during an outage even if it died.
         """
         directory = self._directory()
-        return (
-            [peer for peer in directory.mdns_peers.of(self.group) if peer.id != self.candidate.id] if directory else []
-        )
+        known = directory.mdns_peers.of(self.group, self.prefix) if directory else []
+        return [peer for peer in known if peer.id != self.candidate.id]
 
     def refresh(self) -> None:
         """Read the announcements in the store. This blocks for up to a second, so elections never call it."""
@@ -213,7 +213,7 @@ class Membership:
         term = self.term
         fence = term.fence if term and term.valid else None
         host = normalize_hostname(socket.gethostname())
-        return Peer(self.group, self.candidate.id, host, os.getpid(), self.identity, fence, self.store_url)
+        return Peer(self.group, self.candidate.id, host, os.getpid(), self.identity, fence, self.store_url, self.prefix)
 
     def store_notices(self) -> Notices:
         """Return this worker's announcement for the store. Called on the board's thread, even without multicast.
@@ -233,7 +233,7 @@ class Membership:
         delay halves the median handover time.
         """
         directory, poll = self._directory(), self.candidate.policy.poll
-        if not directory or not polls_suffice(directory.mdns_peers.count(self.group), poll):
+        if not directory or not polls_suffice(directory.mdns_peers.count(self.group, self.prefix), poll):
             return False
         if self.resignation_at == math.inf:
             self.resignation_at = now() + poll

@@ -44,6 +44,7 @@ class Peer:
         fence: its fencing token while it leads, otherwise None. Always None for peers found only through the store.
         store_url: the store's address without credentials. Empty for peers found only through the store, for custom
             registers and for releases that do not announce it.
+        prefix: the `?prefix=` of its store URL, or empty.
     """
 
     group: str
@@ -53,6 +54,12 @@ class Peer:
     store: str = ""
     fence: int | None = None
     store_url: str = ""
+    prefix: str = ""
+
+    @property
+    def scope(self) -> str:
+        """The group within its prefix. Workers are each other's peers only if they have the same scope."""
+        return scope_of(self.group, self.prefix)
 
     @property
     def leads(self) -> bool:
@@ -61,9 +68,16 @@ class Peer:
 
     def properties(self) -> dict[str, str]:
         """Return the properties of the worker's announcement, which `parse` reads."""
-        fields = {"group": self.group, "id": self.id, "host": self.host, "pid": str(self.pid), "store": self.store}
+        # Releases without prefixes ignore an announcement that has no `group`, instead of reporting a split.
+        fields = {"scope": self.scope} if self.prefix else {"group": self.group}
+        fields |= {"id": self.id, "host": self.host, "pid": str(self.pid), "store": self.store}
         fields |= {"url": self.store_url} if self.store_url else {}
         return fields | ({} if self.fence is None else {"fence": str(self.fence)})
+
+
+def scope_of(group: str, prefix: str) -> str:
+    """Return a string that identifies a group among all prefixes. A prefix cannot contain a slash."""
+    return f"{prefix}/{group}"
 
 
 _PROPERTY_PATTERNS = {"id": r"[\w-]{1,64}", "host": r"[\w.:-]{1,64}", "pid": "[0-9]{1,10}", "fence": "([0-9]{1,19})?"}
@@ -77,16 +91,17 @@ def parse(properties: Mapping[str, str]) -> Peer | None:
     """
     parts = {key: properties.get(key, "") for key in ("group", "store", *_PROPERTY_PATTERNS)}
     well_formed = all(re.fullmatch(pattern, parts[key], re.ASCII) for key, pattern in _PROPERTY_PATTERNS.items())
+    prefix, _, group = properties.get("scope", scope_of(parts["group"], "")).partition("/")
+    well_formed = well_formed and bool(re.fullmatch(r"[\w.-]{0,32}", prefix, re.ASCII))
     try:
-        group = check_name(parts["group"])
+        check_name(group)
     except BadPolicy:
         return None
     if not well_formed or not parts["store"].isprintable():
         return None
     fence = int(parts["fence"]) if parts["fence"] else None
-    return Peer(
-        group, parts["id"], parts["host"], int(parts["pid"]), parts["store"], fence, safe_url(properties.get("url", ""))
-    )
+    url = safe_url(properties.get("url", ""))
+    return Peer(group, parts["id"], parts["host"], int(parts["pid"]), parts["store"], fence, url, prefix)
 
 
 def safe_url(url: str) -> str:
@@ -136,25 +151,25 @@ class DiscoveredPeers:
         """Replace an announcement's peer, or remove it with None. Return the previous peer and the stored one."""
         before = self._peers.pop(name, None)
         if before:
-            self._groups[before.group].pop(name)
-            if not self._groups[before.group]:
-                del self._groups[before.group]
-        if after and len(self._groups.get(after.group, ())) >= MAX_PEERS:
+            self._groups[before.scope].pop(name)
+            if not self._groups[before.scope]:
+                del self._groups[before.scope]
+        if after and len(self._groups.get(after.scope, ())) >= MAX_PEERS:
             after = None
         if after:
-            self._peers[name] = self._groups.setdefault(after.group, {})[name] = after
+            self._peers[name] = self._groups.setdefault(after.scope, {})[name] = after
         return before, after
 
     def __len__(self) -> int:
         return len(self._peers)
 
-    def count(self, group: str) -> int:
+    def count(self, group: str, prefix: str = "") -> int:
         """Return the number of peers in a group."""
-        return len(self._groups.get(group, ()))
+        return len(self._groups.get(scope_of(group, prefix), ()))
 
-    def of(self, group: str) -> list[Peer]:
+    def of(self, group: str, prefix: str = "") -> list[Peer]:
         """Return the peers of a group."""
-        return list(self._groups.get(group, {}).values())
+        return list(self._groups.get(scope_of(group, prefix), {}).values())
 
     def all(self) -> list[Peer]:
         """Return the peers of all groups, ordered by group, host and pid."""

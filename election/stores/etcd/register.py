@@ -190,14 +190,14 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         )
         return now - connected_at >= seconds
 
-    def names(self) -> Iterable[str]:
+    def names(self, prefix: str = "") -> Iterable[str]:
         """Return all lease names, sorted."""
 
         def parse(_: EtcdConnection, response: Json) -> list[bytes]:
             return [b64decode(item["key"]) for item in response["responses"][0]["response_range"].get("kvs", ())]
 
         keys = self._execute(lambda _: [key_range(self._cells, keys_only=True, prefix_match=True)], parse)
-        return lease_names(key.removeprefix(self._cells.encode()) for key in keys)
+        return lease_names((key.removeprefix(self._cells.encode()) for key in keys), prefix)
 
     def _stream(self) -> "_WatchStream":
         connection = self._next_connection()

@@ -30,7 +30,7 @@ from pymemcache.exceptions import MemcacheError, MemcacheServerError
 
 from election.errors import BadPolicy, BadRecord
 from election.record import State, decode
-from election.register import Cell, Swap, lease_names, store_identity
+from election.register import Cell, Swap, lease_names, prefixed, store_identity
 from election.stores.access import ServerAccess, StoreRefused
 from election.stores.memcached import name_index
 from election.stores.memcached.protocol import (
@@ -129,13 +129,14 @@ class ServerConnection:
         expiry = max(1, math.ceil(min(seconds, ITEM_TTL_SECONDS)))
         self._client.set(key(name), data, expiry, noreply=False)
 
-    def names(self) -> list[str]:
+    def names(self, prefix: str = "") -> list[str]:
         """Return the indexed names whose cells exist."""
-        listed = lease_names(name_index.read(self._client))
+        listed = lease_names(name_index.read(self._client), prefix)
         found = list[str]()
         for start in range(0, len(listed), BATCH_SIZE):
             batch = listed[start : start + BATCH_SIZE]
-            found += [name for name, version in zip(batch, self.versions(batch), strict=True) if version]
+            versions = self.versions([prefixed(prefix, name) for name in batch])
+            found += [name for name, version in zip(batch, versions, strict=True) if version]
         return found
 
     def add_names(self, names: Iterable[str]) -> bool:

@@ -4,10 +4,8 @@ import contextlib
 import hashlib
 import itertools
 import logging
-import math
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 from urllib.parse import SplitResult, unquote
@@ -15,7 +13,7 @@ from urllib.parse import SplitResult, unquote
 from pymemcache.exceptions import MemcacheError, MemcacheServerError
 
 from election.errors import StoreUnavailable
-from election.register import BatchRegister, Cell, FullRegister, Register, Swap
+from election.register import BatchRegister, Cell, FullRegister, Register, Swap, is_lease_key
 from election.runtime.forks import call_after_fork, fork_detector
 from election.stores.access import ServerAccess, StoreRefused, TLSFiles
 from election.stores.idle_connection import LastUse, is_readable
@@ -69,7 +67,6 @@ class MemcachedRegister(BatchRegister):
         self._checked = False
         self._indexed = IndexedNames()
         self._loss_reason = ""
-        self._wait_logged_until = 0.0
 
     @property
     def address(self) -> str:
@@ -196,7 +193,7 @@ class MemcachedRegister(BatchRegister):
 
     def _add_to_index(self, names: Iterable[str]) -> None:
         """Add names to the server's index, which backs `names`."""
-        if due := self._indexed.due(name for name in names if name.isprintable()):
+        if due := self._indexed.due(name for name in names if is_lease_key(name)):
             with contextlib.suppress(StoreUnavailable):  # the swap itself has succeeded
                 if not self._use(ServerConnection.add_names, due):
                     self._indexed.retry_later(due)
@@ -210,24 +207,16 @@ class MemcachedRegister(BatchRegister):
         self._loss_reason = reason = _loss_reason(self._use(ServerConnection.stats), seconds)
         return not reason
 
-    def log_wait(self, name: str, seconds: float) -> None:
-        """Log why a candidate has to wait after `remembers` returned False. Concurrent waits share one line."""
-        if (now := time.monotonic()) >= self._wait_logged_until and (reason := self._loss_reason):
-            self._wait_logged_until = now + seconds + 1
-            log.info(
-                "%s: waiting up to %d s for any previous leader's lease to expire, because memcached at %s %s",
-                name,
-                math.ceil(seconds),
-                self.address,
-                reason,
-            )
+    def loss_reason(self) -> str:
+        """Return why `remembers` last returned False."""
+        return f"memcached at {self.address} {self._loss_reason}"
 
-    def names(self) -> list[str]:
+    def names(self, prefix: str = "") -> list[str]:
         """Return the names of recently written cells, from our own index: memcached cannot list its keys.
 
         Releases up to 0.2.0 do not index their cells. If the server loses the index, it takes up to an hour to refill.
         """
-        return self._use(ServerConnection.names)
+        return self._use(ServerConnection.names, prefix)
 
     def close(self) -> None:
         """Close the socket, if this process opened it."""
@@ -304,9 +293,9 @@ class ShardedRegister(FullRegister):
         """Return whether no server can have lost a cell in the last `seconds`."""
         return all(server.remembers(seconds) for server in self.servers)
 
-    def names(self) -> list[str]:
+    def names(self, prefix: str = "") -> list[str]:
         """Return the indexed names of all servers."""
-        return sorted(name for server in self.servers for name in server.names())
+        return sorted(name for server in self.servers for name in server.names(prefix))
 
     def close(self) -> None:
         """Close all sockets."""

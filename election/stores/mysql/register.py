@@ -175,10 +175,10 @@ class MySQLRegister(SessionRegister[MySQLSession]):
             return 0
         return sum(changed for changed, _ in done)
 
-    def names(self) -> Iterable[str]:
+    def names(self, prefix: str = "") -> Iterable[str]:
         """Return all lease names, sorted."""
         ((_, rows),) = self._execute("SELECT name FROM politics_cells")
-        return lease_names(row[0] for row in rows)
+        return lease_names((row[0] for row in rows), prefix)
 
 
 def _state(session: MySQLSession) -> tuple[str, bool, str, str | None, set[Row]]:

@@ -177,10 +177,10 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         """Call `news` when a swap notifies the cell's channel."""
         return self._listener.watch(name, news)
 
-    def names(self) -> Iterable[str]:
+    def names(self, prefix: str = "") -> Iterable[str]:
         """Return all lease names, sorted."""
         rows = self._execute("SELECT encode(name, 'hex') FROM politics_cells")[0]
-        return lease_names(bytes.fromhex((row[0] or b"").decode()) for row in rows)
+        return lease_names((bytes.fromhex((row[0] or b"").decode()) for row in rows), prefix)
 
     def close(self) -> None:
         """Close the connections, if this process opened them, and end all watches."""

@@ -11,7 +11,7 @@ from typing import TypeVar
 from urllib.parse import SplitResult
 
 from election.errors import StoreUnavailable
-from election.register import BatchRegister, Cell, Register, Swap, lease_names, store_identity
+from election.register import BatchRegister, Cell, Register, Swap, is_lease_key, lease_names, store_identity
 from election.retries import backoff
 from election.runtime.forks import call_after_fork, fork_detector
 from election.stores.memcached.listed_names import IndexedNames, pack_page, unpack_page
@@ -236,7 +236,7 @@ class QuorumRegister(BatchRegister):
     def _add_to_index(self, local: _ProcessState, names: Sequence[str]) -> None:
         """Add names to the index that backs `names`, under the same time limit as a repair."""
         lists: dict[str, set[bytes]] = {}
-        for name in local.listed.due(name for name in names if name.isprintable()):
+        for name in local.listed.due(name for name in names if is_lease_key(name)):
             lists.setdefault(_index_cell(name), set()).add(name.encode())
         if not lists:
             return
@@ -274,12 +274,14 @@ class QuorumRegister(BatchRegister):
         """
         return False
 
-    def names(self) -> list[str]:
+    def names(self, prefix: str = "") -> list[str]:
         """Return the names of recently written cells, from our own index: memcached cannot list its keys.
 
         Older releases do not index their cells. If a majority loses the index, it takes up to an hour to refill.
         """
-        return lease_names(name for cell in self.read_many(INDEX_CELLS) if cell for name in unpack_page(cell.data))
+        return lease_names(
+            (name for cell in self.read_many(INDEX_CELLS) if cell for name in unpack_page(cell.data)), prefix
+        )
 
     def close(self) -> None:
         """Close the sockets, if this process opened them."""

@@ -291,7 +291,7 @@ class RedisRegister(BatchRegister):
         """Return whether this process has seen the current generation, with no data loss, for over `seconds`."""
         return self._use(_Server.remembers) > seconds
 
-    def names(self) -> Iterable[str]:
+    def names(self, prefix: str = "") -> Iterable[str]:
         """Return all lease names, sorted."""
         found: set[bytes] = set()
         cursor = b"0"
@@ -301,7 +301,7 @@ class RedisRegister(BatchRegister):
             )
             found.update(keys)
             if cursor == b"0":
-                return lease_names(key.removeprefix(PREFIX) for key in found)
+                return lease_names((key.removeprefix(PREFIX) for key in found), prefix)
 
     def close(self) -> None:
         """Close the connections, if this process opened them, and end all watches."""

@@ -36,11 +36,13 @@ from election.register import Cell, FullRegister, lease_names, store_identity
 from election.runtime.forks import fork_detector
 from election.stores.placeholders import check_path
 from election.stores.sqlite.forks import close_before_fork
+from election.stores.sqlite.presence import WriterPresence
 
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS cells (name TEXT PRIMARY KEY, data BLOB NOT NULL, version TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS store (one INTEGER PRIMARY KEY CHECK (one = 1), identity TEXT NOT NULL, born REAL NOT NULL);
 CREATE TABLE IF NOT EXISTS generation (one INTEGER PRIMARY KEY CHECK (one = 1), name TEXT NOT NULL, file TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS politics_clean_start (generation TEXT NOT NULL);
 """
 # The generation's name, if the `file` column still matches this file. The unary `+` stops SQLite from recompiling the
 # statement on every call to optimize for the pattern.
@@ -104,6 +106,7 @@ class SQLiteRegister(FullRegister):
         except FileNotFoundError as exc:
             raise ValueError("the working directory no longer exists. Use an absolute path") from exc
         self._inherited_connections: list[sqlite3.Connection | None] = []
+        self._presence = WriterPresence(self.path)
         self._init_process_state()
         close_before_fork(self)
 
@@ -204,6 +207,8 @@ class SQLiteRegister(FullRegister):
         name, identity, now = secrets.token_hex(8), f"sqlite:{uuid.uuid4().hex}", SystemClock().now()
         if db.execute("SELECT 1 FROM generation").fetchone():
             db.execute("DELETE FROM store")
+        elif not db.execute("SELECT 1 FROM store").fetchone() and not self._presence.may_have_writers():
+            db.execute("INSERT INTO politics_clean_start VALUES (?)", (name,))
         db.execute(
             "INSERT INTO store VALUES (1, ?, ?) ON CONFLICT (one) DO UPDATE SET born = excluded.born", (identity, now)
         )
@@ -308,6 +313,9 @@ class SQLiteRegister(FullRegister):
     def swap(self, name: str, data: bytes, expected: Version | None) -> Version | None:
         """Compare and swap in a single atomic statement."""
         version = secrets.token_hex(8)
+        if not self._presence.is_marked:
+            with self._open():  # after the file exists, or we would count as a writer of an earlier one
+                self._presence.mark()
         with self._open() as db:
             generation, known = expected or (self._generation, b"")
             guard = f"{_GENERATION_SQL} = ?"
@@ -345,6 +353,14 @@ class SQLiteRegister(FullRegister):
         # The value may have been edited by hand.
         return isinstance(born, float) and math.isfinite(born) and abs(SystemClock().now() - born) > seconds
 
+    def started_clean(self) -> bool:
+        """Return whether this file was created while no writer of an earlier file at its path was alive."""
+        return any(current == clean for current, clean in self._select("generation", "politics_clean_start"))
+
+    def loss_reason(self) -> str:
+        """Return why `remembers` returned False."""
+        return f"{self.path} is new, and another process may still be using the file that it replaced"
+
     def _store_metadata(self, column: str) -> Any:
         """Return a column of the single row in the `store` table."""
         rows = self._select(column, "store")
@@ -353,10 +369,10 @@ class SQLiteRegister(FullRegister):
             raise self._unavailable("its `store` table was emptied")
         return rows[0][1]
 
-    def names(self) -> Iterable[str]:
+    def names(self, prefix: str = "") -> Iterable[str]:
         """Return all lease names, sorted."""
         with self._open() as db:
-            return lease_names(row[0] for row in db.execute("SELECT CAST(name AS BLOB) FROM cells"))
+            return lease_names((row[0] for row in db.execute("SELECT CAST(name AS BLOB) FROM cells")), prefix)
 
     def close(self) -> None:
         """Close the file, if this process opened it."""

@@ -240,7 +240,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
         return now - self._execute(work) >= seconds
 
-    def names(self) -> Iterable[str]:
+    def names(self, prefix: str = "") -> Iterable[str]:
         """Return all lease names, sorted."""
 
         def work(connection: ZooKeeperConnection) -> list[str]:
@@ -249,7 +249,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             )
             return list(children)
 
-        return lease_names(unquote(child).encode() for child in self._execute(work))
+        return lease_names((unquote(child).encode() for child in self._execute(work)), prefix)
 
     def _stream(self) -> "_WatchStream":
         # Share the main connection: by default ZooKeeper allows only 60 per client address.

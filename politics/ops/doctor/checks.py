@@ -9,6 +9,7 @@ from election import Register
 from election.stores import ignored_path_of, store_kind
 from election.stores.memcached.register import MemcachedRegister, ShardedRegister
 from election.stores.memory import MemoryRegister
+from election.stores.prefix import adapter_of
 from election.stores.quorum import QuorumRegister
 from election.stores.sqlite.register import SQLiteRegister
 from politics.ops.doctor import findings, probe, quorums
@@ -29,9 +30,9 @@ def check_store(register: Register, named: bool, ttl: float, peers: Sequence[Pee
         yield findings.advice(
             "store",
             f"the path {path} in its URL is ignored, so all clients of this memcached share the same groups",
-            "remove the path, and separate environments with different group names or servers",
+            "remove the path, and separate environments with ?prefix=NAME",
         )
-    yield from CHECKS.get(store_kind(register), _check_any_store)(register, named, ttl, peers)
+    yield from CHECKS.get(store_kind(register), _check_any_store)(adapter_of(register), named, ttl, peers)
 
 
 def _check_any_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:

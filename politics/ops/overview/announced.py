@@ -1,6 +1,10 @@
 """Rows for groups that are known only from their mDNS announcements. Pure."""
 
+from dataclasses import replace
 from typing import Any
+
+from election.record import MAX_NAME_BYTES
+from politics.peers.peer import Peer
 
 MDNS, STORE = "mdns", "store"
 """The values of a row's `source`."""
@@ -11,6 +15,11 @@ Row = dict[str, Any]
 def is_announced(row: Row) -> bool:
     """Return whether a row was built from announcements alone."""
     return row.get("source") == MDNS
+
+
+def with_prefix_in_group(peer: Peer) -> Peer:
+    """Rename a prefixed peer's group to `PREFIX/GROUP`, so that it gets a row apart from other environments."""
+    return replace(peer, group=peer.scope.encode()[:MAX_NAME_BYTES].decode(errors="ignore")) if peer.prefix else peer
 
 
 def from_announcements(row: Row) -> Row:

@@ -48,6 +48,22 @@ def row_of(group, *options):
     return next((row for row in rows if row["group"] == group), {"members": [], "leader": None})
 
 
+def test_prefixes_elect_separate_leaders_that_are_neither_peers_nor_split(group, old_store):
+    staging = f"{old_store}?prefix=staging"
+    with python(WORKER, group, old_store) as production, python(WORKER, group, staging) as staged:
+        for name, store, worker in ((group, old_store, production), (f"staging/{group}", staging, staged)):
+            announced = until(lambda name=name: (row := row_of(name))["leader"] and row)
+            for row in (announced, row_of(group, "--store", store)):
+                assert (row["leader"]["pid"], len(row["members"]), row["split"]) == (worker.popen.pid, 1, False)
+            assert announced["store"] == store
+        standby = TokenWorker(group=group, store=staging)
+        standby.start(lambda term: None)
+        try:
+            assert [peer.pid for peer in until(standby.peers)] == [staged.popen.pid]
+        finally:
+            standby.stop()
+
+
 def test_status_without_a_store_shows_leader_and_standby(group, old_memcached, home):
     with python(WORKER, group, old_memcached.url) as leader:
         until(lambda: row_of(group)["leader"])

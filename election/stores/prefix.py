@@ -1,0 +1,97 @@
+"""`?prefix=NAME` in a store URL: separate environments, such as staging and production, in one store."""
+
+import hashlib
+import re
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from election.errors import StoreUnavailable
+from election.record import MAX_NAME_BYTES
+from election.register import PREFIX_PATTERN, Cell, FullRegister, Hints, Register, Swap, prefixed, with_default_methods
+
+_DIGEST_LENGTH = 16
+
+
+class PrefixedRegister(FullRegister):
+    """A view of a built-in store that contains only the cells of one prefix.
+
+    Raises:
+        ValueError: the prefix is invalid.
+    """
+
+    def __init__(self, store: Register, prefix: str) -> None:
+        if not re.fullmatch(PREFIX_PATTERN, prefix):
+            hint = "" if prefix and "$" not in prefix else ". Check for an unset or unexpanded variable"
+            raise ValueError(f"prefix must be 1 to 32 letters, digits, '.', '-' or '_', not {prefix!r}{hint}")
+        self.store, self.prefix = with_default_methods(store), prefix
+        self.servers = [PrefixedRegister(part, prefix) for part in getattr(store, "servers", ()) if part is not store]
+
+    def _key(self, name: str) -> str:
+        """Return the name of the underlying cell. A name that would exceed the length limit ends in a hash instead."""
+        room = MAX_NAME_BYTES - len(prefixed(self.prefix, ""))
+        if len(raw := name.encode()) > room:
+            separator = "~" if name.isprintable() else "\t"  # an internal name must stay out of `names`
+            digest = hashlib.sha256(raw).hexdigest()[:_DIGEST_LENGTH]
+            name = raw[: room - _DIGEST_LENGTH - 1].decode(errors="ignore") + separator + digest
+        return prefixed(self.prefix, name)
+
+    def identity(self) -> str:
+        return f"{self.store.identity()}/{self.prefix}"
+
+    def shard(self, name: str) -> "PrefixedRegister":
+        server = self.store.shard(self._key(name))
+        return next((view for view in self.servers if view.store is server), self)
+
+    def read(self, name: str) -> Cell | None:
+        return self.store.read(self._key(name))
+
+    def read_many(self, names: Sequence[str]) -> list[Cell | None]:
+        return self.store.read_many([self._key(name) for name in names])
+
+    def version(self, name: str) -> Any | None:
+        return self.store.version(self._key(name))
+
+    def versions(self, names: Sequence[str]) -> list[Any | None]:
+        return self.store.versions([self._key(name) for name in names])
+
+    def swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
+        return self.store.swap(self._key(name), data, expected)
+
+    def swap_many(self, swaps: Sequence[Swap]) -> list[Any | StoreUnavailable | None]:
+        return self.store.swap_many([swap._replace(name=self._key(swap.name)) for swap in swaps])
+
+    def remove(self, cells: Sequence[tuple[str, Any]]) -> int | None:
+        return self.store.remove([(self._key(name), version) for name, version in cells])
+
+    def generation(self, version: Any) -> str:
+        return self.store.generation(version)
+
+    def watch(self, name: str, news: Callable[[], object]) -> Hints | None:
+        return self.store.watch(self._key(name), news)
+
+    def remembers(self, seconds: float) -> bool:
+        return self.store.remembers(seconds)
+
+    def started_clean(self) -> bool:
+        return self.store.started_clean()
+
+    def loss_reason(self) -> str:
+        return self.store.loss_reason()
+
+    def names(self) -> Iterable[str] | None:
+        adapter: Any = self.store  # every built-in adapter's `names` takes a prefix
+        names: Iterable[str] | None = adapter.names(self.prefix)
+        return names
+
+    def close(self) -> None:
+        self.store.close()
+
+
+def prefix_of(register: Register) -> str:
+    """Return the register's prefix, or "" if it has none."""
+    return register.prefix if isinstance(register, PrefixedRegister) else ""
+
+
+def adapter_of(register: Register) -> Register:
+    """Return the register without its prefix, for checks that concern the whole server or file."""
+    return register.store if isinstance(register, PrefixedRegister) else register

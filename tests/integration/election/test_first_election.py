@@ -1,0 +1,76 @@
+"""A new SQLite file elects a leader without waiting, unless a writer of an earlier file is alive."""
+
+import logging
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from election import Candidate, LeasePolicy, open_register
+from election.stores.sqlite.presence import WriterPresence
+from tests.released import unpack
+
+HOUR = LeasePolicy(ttl=3600)
+LEADER = """
+import sys
+from election import Candidate, LeasePolicy, open_register
+candidate = Candidate(open_register(sys.argv[1]), "other", LeasePolicy(ttl=0.5), renew_with=lambda *_: None)
+term = candidate.campaign()
+print("elected", flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def url(tmp_path):
+    return f"sqlite:///{tmp_path}/state/politics/leases.db"
+
+
+def attempt(url):
+    return Candidate(open_register(url), "billing", HOUR, renew_with=lambda *_: None).attempt()
+
+
+def start_leader(url, directory):
+    command = [sys.executable, "-c", LEADER, url]
+    leader = subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    assert leader.stdout.readline() == b"elected\n"
+    return leader
+
+
+def test_first_attempt_wins_although_others_have_opened_the_file(url):
+    reader = open_register(url)
+    reader.read("billing")
+    assert attempt(url).valid
+    assert not reader.remembers(60)
+
+
+@pytest.mark.parametrize("release", [None, "5d01fb4"])
+def test_file_deleted_under_a_live_leader_is_waited_out(url, tmp_path, release, caplog):
+    with start_leader(url, unpack(release, tmp_path / release) if release else tmp_path):
+        shutil.rmtree(tmp_path / "state")
+        with caplog.at_level(logging.INFO, "election"):
+            assert attempt(url) is None
+    (line,) = [message for message in caplog.messages if "waiting" in message]
+    assert "3636 s" in line
+    assert "leases.db is new" in line
+
+
+def test_file_deleted_after_its_leader_exited_is_not_waited_out(url, tmp_path):
+    with start_leader(url, tmp_path):
+        pass
+    shutil.rmtree(tmp_path / "state")
+    assert attempt(url).valid
+
+
+def test_valid_term_counts_even_if_its_register_has_closed_the_file(url, tmp_path, monkeypatch):
+    register = open_register(url)
+    term = Candidate(register, "billing", HOUR, renew_with=lambda *_: None).attempt()
+    register.close()
+    shutil.rmtree(tmp_path / "state")
+    assert attempt(url) is None
+
+    shutil.rmtree(tmp_path / "state")
+    monkeypatch.setattr(WriterPresence, "may_have_writers", lambda _: False)  # the rule, broken on purpose
+    assert attempt(url).valid
+    assert term.valid
