@@ -121,11 +121,13 @@ def open_register(url: str) -> Register:
             warn_about_placeholders(url)
         with no_fork:  # imported lazily, so that only this store's driver has to be installed
             adapter = importlib.import_module(f"election.stores.{module}")
+        fields = parts.query.split("&")  # not `options`, which omits an empty prefix: that must not mean production
+        prefixes = [field for field in fields if field.startswith("prefix=")]
         options.pop("prefix", None)
-        register: Register = adapter.connect(parts, options)
-        for key, prefix in parse_qsl(parts.query, keep_blank_values=True):  # an empty one must not mean production
-            if key == "prefix":
-                register = PrefixedRegister(adapter_of(register), prefix)
+        query = "&".join(field for field in fields if field not in prefixes)
+        register: Register = adapter.connect(parts._replace(query=query), options)
+        if prefixes:
+            register = PrefixedRegister(register, prefixes[-1].removeprefix("prefix="))
         if options:
             raise ValueError(f"unknown option {', '.join(options)}")
     except ValueError as exc:

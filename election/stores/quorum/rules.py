@@ -1,7 +1,8 @@
 """The quorum protocol: CASPaxos over servers of which a minority may lose data or stop responding. No I/O.
 
 Each server holds one cell per name. `read_state`, `swap`, `create`, `settle` and `repair` are generators that yield a
-`Round` of requests, receive the responses and return the outcome, so they need no sockets or clocks. docs/proof.md
+`Round` of requests, receive the responses and return the outcome, so they need no sockets or clocks.
+docs/proof-quorum.md
 defines the terms and proves the protocol correct.
 """
 
