@@ -8,7 +8,7 @@ from election.clock import LostEvent
 
 
 @runtime_checkable
-class Leadership(Protocol):
+class LeaderTerm(Protocol):
     """What a registry needs from a term, such as the `Term` of a worker or the `LeaseTerm` of a lock."""
 
     @property
@@ -22,17 +22,17 @@ class Leadership(Protocol):
     def check(self) -> None: ...
 
 
-def check_leadership(term: Leadership | None, hostname: bool | str, url: str | None) -> None:
+def check_leadership(term: LeaderTerm | None, hostname: bool | str, url: str | None) -> None:
     """Validate the `term=` and `hostname=` of a registration. Raise `TypeError`, or `LeadershipLost` if it is over."""
     if hostname and (term is None or url is None):
         raise TypeError("hostname= needs term= and url=, because only one host may use the name at a time")
     if term is not None:
-        if not isinstance(term, Leadership):
+        if not isinstance(term, LeaderTerm):
             raise TypeError(f"term= must be a term, such as the argument of on_elected(), not {term!r:.100}")
         term.check()
 
 
-def when_lost(term: Leadership, callback: Callable[[], object]) -> Callable[[], None]:
+def when_lost(term: LeaderTerm, callback: Callable[[], object]) -> Callable[[], None]:
     """Call `callback` on a new thread once `term.lost` is set. Return a function that cancels this."""
     wake, cancelled = threading.Event(), threading.Event()
     unsubscribe = term.lost.subscribe(wake.set)

@@ -30,7 +30,7 @@ from discovery.registry.consumer import ServiceConsumer
 from discovery.registry.dnssd import StandardPublisher
 from discovery.registry.finder import Finder
 from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS, Check, HealthMonitor
-from discovery.registry.leadership import Leadership, check_leadership
+from discovery.registry.leadership import LeaderTerm, check_leadership
 from discovery.registry.offer import InvalidOffer
 from discovery.registry.publisher import Publisher
 from discovery.registry.ring_transport import RingTransport
@@ -197,7 +197,7 @@ class Registry(ServiceConsumer):
         check: Check | None = None,
         check_interval: Duration = CHECK_INTERVAL_SECONDS,
         check_timeout: Duration = CHECK_TIMEOUT_SECONDS,
-        term: Leadership | None = None,
+        term: LeaderTerm | None = None,
         hostname: bool | str = False,
     ) -> str:
         """Register a service and return its `distributed://` URL. Other processes see it within milliseconds.

@@ -7,7 +7,7 @@ from functools import partial
 from discovery.errors import DiscoveryError
 from discovery.registry.dnssd import StandardRecords
 from discovery.registry.health import HealthMonitor
-from discovery.registry.leadership import Leadership, when_lost
+from discovery.registry.leadership import LeaderTerm, when_lost
 from discovery.registry.offer import Offer
 from discovery.registry.publisher import Publisher
 
@@ -18,7 +18,7 @@ def keep_up(
     publisher: Publisher,
     offer: Offer,
     monitor: HealthMonitor | None,
-    term: Leadership | None,
+    term: LeaderTerm | None,
     records: StandardRecords | None,
 ) -> None:
     """Connect a published offer to whichever of the three it has, until it is withdrawn. Withdraw it if that fails."""

@@ -352,6 +352,36 @@ def test_services_and_peers_are_discovered_across_versions(old_store: str, recen
                 assert [peer.pid for peer in until(worker.peers, "the other member")] == [old.popen.pid]
 
 
+OLD_CLIENT = """
+import sys
+from discovery import Registry
+from tests.support.waiting import until
+
+with Registry(interfaces=["127.0.0.1"], secret=sys.argv[1]) as registry:
+    def found():
+        return sorted({registry.lookup(sys.argv[1], timeout=60) for _ in range(4)})
+
+    until(lambda: len(registry.services((None, "Api", None, None))) == 2)
+    print("first", *found())
+    until(lambda: len(found()) == 2)
+    print("recovered")
+"""
+"""Prints where lookups lead, then waits for a second provider to join them. The URL is also the secret."""
+
+
+def test_old_client_verifies_new_offers_and_skips_unhealthy_ones(recent: Versions) -> None:
+    app, healthy = f"shop{secrets.token_hex(6)}", threading.Event()
+    url = f"distributed://{app}/Api"
+    first, second = (Registry(app, interfaces=["127.0.0.1"], secret=url) for _ in range(2))
+    with first, second:
+        first.register("Api", url="http://192.0.2.1", shared=True, metadata={"version": "2"})
+        second.register("Api", url="http://192.0.2.2", shared=True, check=healthy.is_set, check_interval=0.1)
+        with running(*next(iter(recent.values())), sys.executable, "-c", OLD_CLIENT, url) as old:
+            assert old.line("first") == "first http://192.0.2.1"
+            healthy.set()
+            old.line("recovered")
+
+
 ENQUEUE_TASKS = """
 from tests.jobs.app import tell
 print({receipt.result(60) for receipt in [tell.later("x") for _ in range(20)]})
