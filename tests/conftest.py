@@ -9,7 +9,10 @@ from collections import Counter
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.support.servers.kubernetes import KUBERNETES_BIN
 from tests.support.servers.memcached import Memcached
+
+collect_ignore = [] if KUBERNETES_BIN else ["kubernetes"]  # `make kubernetes` runs those
 
 # Keep mDNS traffic on loopback.
 os.environ["POLITICS_INTERFACES"] = "127.0.0.1"

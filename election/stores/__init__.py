@@ -25,13 +25,24 @@ from election.stores.prefix import PrefixedRegister, adapter_of, prefix_of
 from election.stores.urls import ignored_path, split_url, strip_quotes
 
 if TYPE_CHECKING:  # PyInstaller and similar tools only bundle modules named in an `import` statement
-    from election.stores import etcd, memcached, memory, mysql, postgresql, quorum, redis, sqlite, zookeeper  # noqa: F401
+    from election.stores import (  # noqa: F401
+        etcd,
+        kubernetes,
+        memcached,
+        memory,
+        mysql,
+        postgresql,
+        quorum,
+        redis,
+        sqlite,
+        zookeeper,
+    )
 
 __all__ = ["open_register"]
 
 EXAMPLE_URLS = (
     "memcached://host:11211, postgresql://user@host/database, mysql://user@host/database, redis://host/0, "
-    "etcd://a,b,c, zookeeper://a,b,c, sqlite:////var/lib/politics.db, memory://"
+    "etcd://a,b,c, zookeeper://a,b,c, kubernetes://, sqlite:////var/lib/politics.db, memory://"
 )
 ADAPTERS = {
     "memcached": "memcached",
@@ -49,6 +60,7 @@ ADAPTERS = {
     "zookeeper": "zookeeper",
     "mysql": "mysql",
     "mariadb": "mysql",
+    "kubernetes": "kubernetes",
 }
 """URL scheme -> adapter module. Add a new module to the `TYPE_CHECKING` import above too.
 
@@ -66,8 +78,8 @@ SCHEME_ALIASES = {
     "mariadb+pymysql": "mysql",
 }
 """Valkey's and SQLAlchemy's names for the schemes above."""
-HOSTLESS_SCHEMES = {"sqlite", "memory", "redis+unix"}
-ADAPTERS_WITH_EXTRA = {"postgresql", "mysql", "redis", "etcd", "zookeeper"}
+HOSTLESS_SCHEMES = {"sqlite", "memory", "redis+unix", "kubernetes"}
+ADAPTERS_WITH_EXTRA = {"postgresql", "mysql", "redis", "etcd", "zookeeper", "kubernetes"}
 """Adapters with optional dependencies, installed by the extra of the same name."""
 
 _urls: dict[int, tuple[str, int | None]] = {}  # by `id`: a custom register may be unhashable
@@ -92,11 +104,12 @@ def open_register(url: str) -> Register:
     | `redis://user:password@host:port/db` | `rediss://…` for TLS, `redis+unix:///path?db=0` for a Unix socket |
     | `etcd://[user:password@]a,b,c[/prefix]` | `etcds://…` for TLS; options `ca`, `cert`, `key` |
     | `zookeeper://[user:password@]a,b,c[/prefix]` | options `ca`, `cert`, `key` |
+    | `kubernetes://[namespace]` | Lease objects; options `kubeconfig`, `context`, `announce` |
     | `sqlite:///path` | a relative path or `~`; `sqlite:////path` is absolute |
     | `memory://` | this process only |
 
     Args:
-        url: The store URL. Network stores accept `?timeout=`, in seconds per response (default 0.5 or 1). All stores
+        url: The store URL. Network stores accept `?timeout=`, in seconds per response (default 0.5 to 2). All stores
             accept `?prefix=`, which keeps an environment's leases apart from those of other prefixes.
 
     Raises:

@@ -14,6 +14,8 @@ from election.runtime.forks import ProcessLocal, fork_detector
 
 FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 30.0
 """Upper bounds of the reconnect delay: after the first failure, and after many."""
+STABLE_SECONDS = 1.0
+"""How long a stream must last to reset the backoff. A server may accept a subscription and then end it immediately."""
 
 log = logging.getLogger(__name__)
 
@@ -142,7 +144,7 @@ class _ListenerThread:
     def _listen(self) -> None:
         clock, failures = SystemClock(), 0
         while not self.stop.is_set():
-            failures, was_live = failures + 1, False
+            live_since: float | None = None
             try:
                 stream = self._connect()
                 with contextlib.closing(stream):
@@ -151,17 +153,18 @@ class _ListenerThread:
                         for name in self._watches:
                             stream.want(name)
                     for names in stream if self._stream else ():
-                        self.live, failures, was_live = not self.stop.is_set(), 0, True
+                        self.live = not self.stop.is_set()
+                        live_since = clock.now() if live_since is None else live_since
                         self._notify(names)
             except StoreUnavailable as exc:
                 log.debug("change notifications are unavailable: %s", exc)
             self._stream, self.live = None, False
-            if was_live:
+            if live_since is not None:
                 self._notify(None)
-            clock.wait(
-                self.stop,
-                backoff(max(1, failures), random.random(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS),
-            )
+            stable = live_since is not None and clock.now() - live_since >= STABLE_SECONDS
+            failures = 1 if stable else failures + 1
+            delay = backoff(failures, random.random(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
+            clock.wait(self.stop, delay)
 
     def _notify(self, names: Collection[str] | None) -> None:
         with self._lock:

@@ -157,7 +157,7 @@ StoreOption = Annotated[
         "--store",
         metavar="URL",
         help="The lease store: memcached://host:port[,…], quorum+memcached://a,b,c, postgresql://…, mysql://…, "
-        "redis://…, etcd://…, zookeeper://…, sqlite:///path or memory://. "
+        "redis://…, etcd://…, zookeeper://…, kubernetes://, sqlite:///path or memory://. "
         "Default: $POLITICS_STORE, or a per-user SQLite file.",
         show_default=False,
     ),

@@ -244,9 +244,13 @@ def record(mdns_peers: DiscoveredPeers, change: Change, sighting: Sighting) -> t
 
 
 def is_shared(register: Register) -> bool:
-    """Return whether this is a built-in network store. A custom register may only support leases."""
+    """Return whether workers announce themselves in this store.
+
+    It must be a built-in network store, since a custom register may only support leases. On Kubernetes it is opt-in.
+    """
     address = address_of(register)
-    return bool(address) and not address.startswith(("sqlite:", "memory:"))
+    networked = bool(address) and not address.startswith(("sqlite:", "memory:"))
+    return networked and getattr(register, "announces_peers", True)
 
 
 @contextlib.contextmanager

@@ -103,7 +103,7 @@ class MultiLeaseRun(Run, Generic[W]):
         watches: the leases.
         register: the store that holds them.
         policy: the lease timings.
-        poll_interval: seconds between polls.
+        poll_interval: seconds between polls. A register may set a lower bound, `min_poll_seconds`.
         grace: seconds that a job may take to return after it is asked to stop.
         clock: the candidates' clock.
         on_event: called with each event.
@@ -126,7 +126,7 @@ class MultiLeaseRun(Run, Generic[W]):
         rng: Callable[[], float],
     ) -> None:
         super().__init__(group, grace, clock)
-        self._policy, self._poll_interval = policy, poll_interval
+        self._policy, self._poll_interval = policy, max(poll_interval, getattr(register, "min_poll_seconds", 0.0))
         self._on_event, self._rng = on_event, rng
         by_server: dict[int, tuple[Register, list[W]]] = {}  # by `id`: a custom register may be unhashable
         for watch in watches:

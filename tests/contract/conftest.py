@@ -23,6 +23,7 @@ from election.stores.quorum.rules import is_consistent
 from election.testing import FaultyStore
 from tests.released.public import SNAPSHOT
 from tests.support.old_sqlite import OldConnection
+from tests.support.servers.kubernetes import Kubernetes
 from tests.support.servers.memcached import VERSIONS, Memcached, MemcachedStores
 from tests.support.stores import KINDS, Kind, StoreServer
 from tests.support.waiting import SOON, until
@@ -74,6 +75,8 @@ class Stores:
     def through(self, port: int | None = None, timeout: float = 0.2) -> str:
         """Return the store's URL with this timeout, optionally through a proxy's `port`."""
         assert self.server
+        if isinstance(self.server, Kubernetes):  # its address is in a kubeconfig
+            return with_timeout(timeout, self.server.url_through(port) if port else self.server.url)
         there = f"127.0.0.1:{self.server.port}"
         assert there in self.url
         readable = "&ssl-mode=DISABLED" if self.url.startswith("mysql:") else ""  # some tests inspect the traffic

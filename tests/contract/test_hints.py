@@ -61,6 +61,18 @@ def test_creating_and_changing_a_cell_both_notify(clients: tuple[Register, Regis
 
 
 @with_hints
+def test_unchanged_cell_causes_no_stream_of_notifications(clients: tuple[Register, Register], name: str) -> None:
+    """A subscription that keeps failing would pass the other tests, because each reconnect notifies every watch."""
+    one, two = clients
+    idle, busy = HintCounter(one, name), HintCounter(one, f"{name} busy")
+    for _ in range(20):
+        busy.expect_hint(lambda: write(two, f"{name} busy"))
+    assert idle.count <= 3  # it is notified when the subscription starts
+    idle.hints.close()
+    busy.hints.close()
+
+
+@with_hints
 def test_one_register_watches_many_unusual_and_duplicate_names(clients: tuple[Register, Register], name: str) -> None:
     one, two = clients
     names = [f"{name} {number}" for number in range(40)] + [

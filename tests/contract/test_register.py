@@ -67,7 +67,7 @@ def in_fork(work: Callable[[], bool]) -> bool:
 
 
 def test_every_adapter_is_covered_by_the_contract() -> None:
-    assert {*ADAPTERS.values()} ^ KINDS.keys() == set(), (
+    assert {*ADAPTERS.values()} ^ {*KINDS, "kubernetes"} == set(), (  # `make kubernetes` adds its kind
         "add these to KINDS in tests/support/stores.py, or remove them there"
     )
 
@@ -255,6 +255,15 @@ def test_remove_deletes_only_unchanged_cells(stores: Stores, name: str) -> None:
     assert two.swap(names[-1], b"late", versions[-1]) is None
     assert one.remove([(names[-1], versions[-1])]) == 0
     assert two.remove([(names[-1], again)]) == 1
+
+
+def test_swap_does_not_recreate_a_removed_cell(stores: Stores, name: str) -> None:
+    """A Kubernetes PUT would."""
+    register = stores.client()
+    version = register.swap(name, b"first", None)
+    removed = register.remove([(name, version)])
+    assert (register.swap(name, b"late", version) is None) == bool(removed)
+    assert (register.read(name) is None) == bool(removed)
 
 
 def test_identity_is_shared_by_clients_and_differs_between_stores(stores: Stores, name: str) -> None:

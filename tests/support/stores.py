@@ -14,6 +14,7 @@ from typing import Protocol
 
 from tests.support.servers.base import ram_disk
 from tests.support.servers.etcd import Etcd
+from tests.support.servers.kubernetes import KUBERNETES_BIN, Kubernetes
 from tests.support.servers.memcached import MemcachedStores
 from tests.support.servers.mysql import MySQLServer
 from tests.support.servers.postgresql import PostgreSQLServer
@@ -91,3 +92,6 @@ KINDS = {
     "zookeeper": Kind(ZooKeeper, hints=True),
 }
 """One entry for each module in `election.stores.ADAPTERS`."""
+
+if KUBERNETES_BIN:  # only `make kubernetes` installs its server
+    KINDS["kubernetes"] = Kind(Kubernetes, hints=True)

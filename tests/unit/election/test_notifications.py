@@ -10,6 +10,7 @@ from election import Candidate, LeasePolicy, LeaseTerm, NotElected, ask_to_resig
 from election.cell import read_record
 from election.clock import SystemClock
 from election.record import State
+from election.stores import notifications
 from election.stores.memory import MemoryRegister
 from election.stores.notifications import HintListener
 from election.testing import FaultyRegister, FaultyStore
@@ -348,3 +349,17 @@ def test_listener_recovers_after_a_failed_thread_start(monkeypatch: pytest.Monke
     watching = listener.watch("a", lambda: None)
     until(lambda: watching.live)
     listener.close()
+
+
+def test_stream_that_ends_right_after_it_starts_is_reopened_with_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A Kubernetes watch can respond with 200 and then an error."""
+    failures: list[int] = []
+    monkeypatch.setattr(notifications, "STABLE_SECONDS", SOON)
+    monkeypatch.setattr(notifications, "backoff", lambda count, *_, **__: failures.append(count) or 0.001)
+    stream = RecordingStream()
+    stream.close()
+    listener = HintListener(lambda: stream)
+    listener.watch("a", lambda: None)
+    until(lambda: len(failures) >= 4)
+    listener.close()
+    assert failures[:4] == [1, 2, 3, 4]

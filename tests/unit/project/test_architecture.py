@@ -154,6 +154,7 @@ ADAPTER_OF = {
     "redis": "election/stores/redis/register.py",
     "etcd3gw": "election/stores/etcd/connection.py",
     "kazoo": "election/stores/zookeeper/connection.py",
+    "kubernetes": "election/stores/kubernetes/connection.py",
     "starlette": "politics/ops/dashboard/app.py",
     "uvicorn": "politics/ops/dashboard/server.py",
 }

@@ -1,0 +1,39 @@
+"""The Kubernetes store: one `coordination.k8s.io/v1` Lease per cell. Start at `register.py`."""
+
+import os
+import re
+from urllib.parse import SplitResult
+
+from election.stores.kubernetes.connection import ClusterSettings
+from election.stores.kubernetes.register import KubernetesRegister
+from election.stores.urls import pop_timeout
+
+__all__ = ["KubernetesRegister", "connect"]
+
+DEFAULT_TIMEOUT_SECONDS = 2.0
+"""Longer than for other stores, because a busy API server queues requests."""
+_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
+
+
+def connect(parts: SplitResult, options: dict[str, str]) -> KubernetesRegister:
+    """Return the register for `//[namespace]`, with the options `kubeconfig`, `context`, `announce` and `timeout`.
+
+    Raises:
+        ValueError: The namespace or an option is invalid.
+    """
+    timeout = pop_timeout(options, DEFAULT_TIMEOUT_SECONDS)
+    if parts.path.strip("/") or parts.fragment or (parts.netloc and not _NAMESPACE.fullmatch(parts.netloc)):
+        raise ValueError("expected kubernetes:// or kubernetes://NAMESPACE. To select a cluster, add ?context=NAME")
+    kubeconfig = os.path.expanduser(options.pop("kubeconfig", ""))
+    if kubeconfig and not os.path.isfile(kubeconfig):
+        raise ValueError(f"kubeconfig={kubeconfig} is not a file")
+    announce = options.pop("announce", "no")
+    if announce not in ("yes", "no"):
+        raise ValueError(f"announce={announce} is not yes or no")
+    settings = ClusterSettings(
+        namespace=parts.netloc,
+        kubeconfig=kubeconfig and os.path.abspath(kubeconfig),
+        context=options.pop("context", ""),
+        timeout=timeout,
+    )
+    return KubernetesRegister(settings, announces_peers=announce == "yes")

@@ -1,0 +1,208 @@
+"""A register in the Leases of one namespace. A swap is a JSON patch that tests the version it replaces."""
+
+import contextlib
+import functools
+import json
+import logging
+import secrets
+import socket
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from http import HTTPStatus
+
+from election.errors import StoreUnavailable
+from election.register import Cell, FullRegister, Hints, lease_names, store_identity
+from election.runtime.forks import ProcessLocal
+from election.stores.kubernetes.connection import ClusterSettings, KubernetesConnection
+from election.stores.kubernetes.leases import (
+    KIND_LABEL,
+    Json,
+    Version,
+    cell_name,
+    new_lease,
+    object_name,
+    swap_patch,
+    to_cell,
+    to_version,
+)
+from election.stores.kubernetes.session import Session, parse_body, permission_advice
+from election.stores.notifications import HintListener, HintStream
+from election.stores.placeholders import warn_once
+
+log = logging.getLogger("election")
+
+IDENTITY_CELL = "\tpolitics identity"
+MAX_LEASES = 100
+"""The most shards or jobs that a process should use. Each held lease costs a write every third of its TTL."""
+MAX_SINGLE_READS = 3
+"""Larger batches are read with one LIST request."""
+PAGE_SIZE = 500
+WATCH_SECONDS = 60
+"""How long each watch request lasts. If the server does not end it on time, its connection is dead."""
+WATCH_DENIALS_BEFORE_WARNING = 7
+"""With backoff these take about five seconds, which outlasts the denials of an API server that has just started."""
+
+
+class KubernetesRegister(FullRegister):
+    """Stores each cell in a Lease (see `leases.py`). Reads have no `resourceVersion`, so they are linearizable.
+
+    The generation is the Lease's `uid`, so a Lease that is recreated from a backup counts as restored. An etcd restore
+    keeps the `uid`, and is safe only if it takes longer than a lease: see docs/proof.md.
+
+    Args:
+        settings: The cluster and namespace.
+        announces_peers: Whether workers announce themselves in this store, which triples their request rate.
+    """
+
+    min_poll_seconds = 1.0
+    """Slows down schedulers and shard workers, whose polls list the namespace."""
+
+    def __init__(self, settings: ClusterSettings, *, announces_peers: bool = False) -> None:
+        self.announces_peers = announces_peers
+        self._session = ProcessLocal(functools.partial(Session, settings))
+        self._hints, self._watch_denials = HintListener(self._open_watch), 0
+
+    def identity(self) -> str:
+        """Return the `uid` of a Lease that exists only for this purpose."""
+        version = self.version(IDENTITY_CELL) or self.swap(IDENTITY_CELL, b"", None) or self.version(IDENTITY_CELL)
+        if version is None:
+            raise StoreUnavailable("Kubernetes: the Lease with this store's identity was just deleted")
+        return store_identity("kubernetes", version.uid.replace("-", "").encode())
+
+    def shard(self, name: str) -> "KubernetesRegister":
+        """Return this register."""
+        return self
+
+    def read(self, name: str) -> Cell | None:
+        """Return the cell, or None if its Lease does not exist."""
+        return self._session.get().request("GET", object_name(name), parse=to_cell)
+
+    def read_many(self, names: Sequence[str]) -> list[Cell | None]:
+        """Read a few cells one by one, and more by listing the namespace."""
+        if len(names) <= MAX_SINGLE_READS:
+            return [self.read(name) for name in names]
+        # `notin` also selects the Leases that client-go has created, which lack the label.
+        selector = "" if any("\t" in name for name in names) else f"{KIND_LABEL} notin (data,silent)"
+        cells = self._list(selector)
+        return [cells.get(name) for name in names]
+
+    def versions(self, names: Sequence[str]) -> list[Version | None]:
+        """Poll the cells, and warn if there are too many for an API server."""
+        if sum("\t" not in name for name in names) > MAX_LEASES:
+            warn_once(
+                f"polling more than {MAX_LEASES} Kubernetes Leases, which can overload the API server. "
+                "Use fewer shards or jobs, or another store"
+            )
+        return [cell.version if cell else None for cell in self.read_many(names)]
+
+    def _list(self, selector: str) -> dict[str, Cell]:
+        """Return the cells whose Leases match a label selector. All pages come from one snapshot."""
+
+        def parse(page: Json) -> tuple[dict[str, Cell], str]:
+            # A copy of one of our Leases has the original's name in its annotations.
+            leases = (lease for lease in page["items"] if object_name(cell_name(lease)) == lease["metadata"]["name"])
+            return {cell_name(lease): to_cell(lease) for lease in leases}, page["metadata"].get("continue", "")
+
+        cells, token = dict[str, Cell](), ""
+        while True:
+            query = {"labelSelector": selector, "limit": PAGE_SIZE, "continue": token}
+            page, token = self._session.get().request("GET", query=query, parse=parse) or ({}, "")
+            cells |= page
+            if not token:
+                return cells
+
+    def swap(self, name: str, data: bytes, expected: Version | None) -> Version | None:
+        """Create or patch the Lease."""
+        session, write_id = self._session.get(), secrets.token_hex(8)
+        if expected is None:
+            return session.request("POST", body=new_lease(name, data, write_id), parse=to_version)
+        patch = swap_patch(name, data, expected, write_id)
+        return session.request("PATCH", object_name(name), body=patch, parse=to_version)
+
+    def remove(self, cells: Sequence[tuple[str, Version]]) -> int:
+        """Delete the Leases that are unchanged."""
+        deleted = 0
+        for name, version in cells:
+            options = {"preconditions": {"uid": version.uid, "resourceVersion": version.resource_version}}
+            deleted += bool(self._session.get().request("DELETE", object_name(name), body=options, parse=bool))
+        return deleted
+
+    def generation(self, version: Version) -> str:
+        """Return the `uid` of the Lease."""
+        return version.uid
+
+    def remembers(self, seconds: float) -> bool:
+        """Return False: `kubectl delete lease` leaves no trace, and operators use it to force an election."""
+        return False
+
+    def names(self) -> Iterable[str]:
+        """Return the names of the leases that politics has written, sorted."""
+        return lease_names(name.encode() for name in self._list(f"{KIND_LABEL}=lease"))
+
+    def watch(self, name: str, news: Callable[[], object]) -> Hints:
+        """Call `news` when the Lease changes. All names share one watch on the namespace."""
+        return self._hints.watch(name, news)
+
+    def _open_watch(self) -> "_WatchStream":
+        try:
+            stream = _WatchStream(self._session.get().connect())
+        except _WatchDenied as exc:
+            self._watch_denials += 1
+            if self._watch_denials == WATCH_DENIALS_BEFORE_WARNING:
+                log.warning("cannot watch Leases, so handovers are slower and polls more frequent: %s", exc)
+            raise
+        self._watch_denials = 0
+        return stream
+
+    def close(self) -> None:
+        """Close the connections of this process."""
+        self._hints.close()
+        if session := self._session.peek():
+            session.close()
+
+
+class _WatchDenied(StoreUnavailable):
+    """The API server rejected a watch request."""
+
+
+class _WatchStream(HintStream):
+    """Streams the names of changed cells from a watch request."""
+
+    def __init__(self, connection: KubernetesConnection) -> None:
+        self._connection, self._reading = connection, False
+        # Any cached state will do for hints. Without `resourceVersion`, the watch fails while the cache lags behind.
+        query = {"watch": 1, "resourceVersion": 0, "timeoutSeconds": WATCH_SECONDS}
+        try:
+            with connection.errors():
+                self._response = connection.send("GET", query=query | {"labelSelector": f"{KIND_LABEL}!=silent"})
+                if self._response.status != HTTPStatus.OK:
+                    message = str(parse_body(self._response.data).get("message"))
+                    raise _WatchDenied(message + permission_advice(message, connection.cluster.namespace))
+                assert self._response.connection
+                self._socket: socket.socket = self._response.connection.sock
+                self._socket.settimeout(WATCH_SECONDS + 10)
+        except BaseException:
+            connection.close()
+            raise
+
+    def __iter__(self) -> Iterator[set[str] | None]:
+        self._reading = True
+        try:
+            yield None
+            with self._connection.errors():
+                for event in map(json.loads, self._response):
+                    if event["type"] == "ERROR":
+                        raise StoreUnavailable(f"Kubernetes ended a watch: {event['object'].get('message')}")
+                    yield {cell_name(event["object"])}
+        finally:
+            self._release()
+
+    def close(self) -> None:
+        """End the watch. The reading thread releases the connection, if there is one."""
+        with contextlib.suppress(OSError):
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # bypasses TLS, which that thread is using
+        if not self._reading:
+            self._release()
+
+    def _release(self) -> None:
+        self._response.close()
+        self._connection.close()

@@ -1,0 +1,139 @@
+"""One process's conversation with the API server: reconnects, reloads credentials and interprets error responses."""
+
+import contextlib
+import json
+import threading
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from typing import TypeVar
+
+from election.clock import uptime
+from election.errors import StoreUnavailable
+from election.stores.idle_connection import LastUse
+from election.stores.kubernetes.connection import Cluster, ClusterSettings, KubernetesConnection, load_cluster
+from election.stores.kubernetes.leases import Json
+
+T = TypeVar("T")
+
+VERBS = "get,list,watch,create,patch,delete"
+DENIAL_GRACE_SECONDS = 10.0
+"""How long a 401 or 403 must last to be permanent. An API server denies everything until it has loaded the roles."""
+THROTTLE_SECONDS = 1.0
+"""How long no request is sent after a 429. `Retry-After` can be longer, but leases are expiring meanwhile."""
+
+
+class Session:
+    """Sends one request at a time, which also bounds the load that a process can put on the API server."""
+
+    def __init__(self, settings: ClusterSettings) -> None:
+        self._settings = settings
+        self._lock, self._last_use = threading.Lock(), LastUse()
+        self._cluster: Cluster | None = None
+        self._connection: KubernetesConnection | None = None
+        self._throttled_until = 0.0
+        self._denied_since: float | None = None
+
+    def connect(self) -> KubernetesConnection:
+        """Return a new connection. The credentials are cached, because loading them may run a slow plugin."""
+        self._cluster = cluster = self._cluster or load_cluster(self._settings)
+        return KubernetesConnection(cluster, self._settings.timeout)
+
+    def request(
+        self,
+        method: str,
+        lease: str = "",
+        *,
+        parse: Callable[[Json], T],
+        body: object = None,
+        query: Mapping[str, object] | None = None,
+    ) -> T | None:
+        """Send a request once and parse its response. Return None if the Lease is missing or a precondition failed.
+
+        Raises:
+            StoreUnavailable: The request failed for any other reason.
+        """
+        with self._lock:
+            if uptime() < self._throttled_until:
+                raise StoreUnavailable("Kubernetes is throttling requests (429 Too Many Requests)")
+            if self._last_use.must_reconnect(lambda: False):  # urllib3 detects a closed connection itself
+                self._disconnect()
+            connection = self._connection = self._connection or self.connect()
+            try:
+                with connection.errors():
+                    response = connection.send(method, lease, body=body, query=query)
+                    status, message = response.status, parse_body(response.data)
+                    if status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+                        self._denied_since = None
+                    if status in (HTTPStatus.OK, HTTPStatus.CREATED):
+                        return parse(message)
+                    if _is_mismatch(status, message) and (lease or method == "POST"):
+                        return None
+            except BaseException as exc:
+                # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
+                self._disconnect()
+                if isinstance(exc, StoreUnavailable) and exc.permanent:
+                    self._cluster = None  # the cluster's CA may have been rotated
+                raise
+            raise self._error(status, message, connection.cluster.namespace)
+
+    def _error(self, status: int, message: Json, namespace: str) -> StoreUnavailable:
+        text = f"Kubernetes responded {status}: {message.get('message')}"
+        if status == HTTPStatus.TOO_MANY_REQUESTS:
+            self._throttled_until = uptime() + THROTTLE_SECONDS
+        if status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            if message.get("details", {}).get("kind") == "namespaces":
+                text += f". Run: kubectl create namespace {namespace}"
+            return StoreUnavailable(text, permanent=status in (400, 404, 422) and message.get("kind") == "Status")
+        if status == HTTPStatus.UNAUTHORIZED:
+            text += ". The token or client certificate is invalid or has expired"
+            self._cluster = None  # it may have been rotated since it was loaded
+            self._disconnect()
+        else:
+            text += permission_advice(str(message.get("message")), namespace)
+        if self._denied_since is None:
+            self._denied_since = uptime()
+        return StoreUnavailable(text, permanent=uptime() - self._denied_since >= DENIAL_GRACE_SECONDS)
+
+    def _disconnect(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection:
+            connection.close()
+
+    def close(self) -> None:
+        """Close the connection. The next request opens another."""
+        with self._lock:
+            self._disconnect()
+
+
+def parse_body(body: bytes) -> Json:
+    """Parse a response. Proxies and the API server's rate limiter respond in plain text."""
+    with contextlib.suppress(ValueError):
+        if isinstance(message := json.loads(body), dict):
+            return message
+    return {"message": " ".join(body[:200].decode(errors="replace").split())}
+
+
+def _is_mismatch(status: int, message: Json) -> bool:
+    """Return whether the API server reports that the Lease is missing, already exists or has another version."""
+    if message.get("kind") != "Status":  # a proxy's 404 says nothing about the Lease
+        return False
+    details = message.get("details", {})
+    if status == HTTPStatus.UNPROCESSABLE_ENTITY:
+        return not details  # a failed `test` in a patch; validation and admission errors have details
+    return status in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT) and details.get("kind") in ("leases", "Lease")
+
+
+def permission_advice(denial: str, namespace: str) -> str:
+    """Return the commands that grant the permissions missing in a 403, or "" if RBAC did not cause it."""
+    _, found, rest = denial.partition('User "')
+    if not found:
+        return ""
+    user = rest.partition('"')[0]
+    account = user.removeprefix("system:serviceaccount:")
+    subject = f"--user={user}" if account == user else f"--serviceaccount={account}"
+    binding = f"politics-{account.rpartition(':')[2]}"
+    return (
+        f". Grant this Role: kubectl -n {namespace} create role politics --verb={VERBS} "
+        f"--resource=leases.coordination.k8s.io; kubectl -n {namespace} create rolebinding {binding} "
+        f"--role=politics {subject}"
+    )
