@@ -72,6 +72,8 @@ def register(
 
     Example: politics register distributed://shop/Api --url http://192.0.2.7 -- ./serve
     """
+    if "://" not in service or "?" in service:
+        raise typer.BadParameter(f"Invalid SERVICE {service!r}. Use distributed://app/Service, and --meta for metadata")
     app, name = ServiceURL.parse(service)
     metadata = parse_metadata(meta or [])
     if ring is not None and (store or servers):

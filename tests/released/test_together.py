@@ -355,15 +355,16 @@ def test_services_and_peers_are_discovered_across_versions(old_store: str, recen
 OLD_CLIENT = """
 import sys
 from discovery import Registry
-from tests.support.waiting import until
 
 with Registry(interfaces=["127.0.0.1"], secret=sys.argv[1]) as registry:
     def found():
         return sorted({registry.lookup(sys.argv[1], timeout=60) for _ in range(4)})
 
-    until(lambda: len(registry.services((None, "Api", None, None))) == 2)
+    changes = registry.watch((sys.argv[1].split("/")[2], None, None, None))
+    changes.get(60), changes.get(60)
     print("first", *found())
-    until(lambda: len(found()) == 2)
+    while len(found()) < 2:
+        changes.get(60)
     print("recovered")
 """
 """Prints where lookups lead, then waits for a second provider to join them. The URL is also the secret."""
