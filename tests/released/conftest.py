@@ -1,5 +1,7 @@
 """Fixtures for tests that run several versions side by side."""
 
+import shutil
+
 import pytest
 
 from tests.integration.conftest import make_stage, old_memcached, old_store
@@ -8,6 +10,15 @@ from tests.released import RELEASED, unpack
 from tests.support.processes import ROOT
 
 __all__ = ["broker", "make_beats", "make_stage", "old_memcached", "old_store", "versions"]
+
+FORMER_NAMES = {
+    "bucket_worker": "sharer",
+    "cron_worker": "ticker",
+    "feed_consumer": "eater",
+    "locker": "locker",
+    "shard_worker": "sharder",
+}
+"""Programs in `tests/support/programs`, and their names in `tests/integration` of 5d01fb4."""
 
 
 @pytest.fixture(scope="session")
@@ -18,5 +29,9 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[str, .
     """
     content = ("politics", "election", "discovery", "tests")
     folders = {commit: unpack(commit, tmp_path_factory.mktemp(commit), *content) for commit in RELEASED}
+    tests = folders["5d01fb4"] / "tests"
+    (tests / "support/programs").mkdir(parents=True)
+    for name, former in FORMER_NAMES.items():  # so that one command line works for both versions
+        shutil.copy(tests / f"integration/{former}.py", tests / f"support/programs/{name}.py")
     programs = f"PYTHONPATH={ROOT / 'tests' / 'released'}"
     return {version: ("env", f"--chdir={folder}", programs) for version, folder in (folders | {"today": ROOT}).items()}

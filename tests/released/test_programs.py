@@ -73,7 +73,11 @@ TEST_PATCHES = {
         # There are more commands.
         "in cli.COMMANDS}": 'in cli.COMMANDS if f"politics {name}" in (ROOT / "docs/cli.md").read_text()}',
     },
-    "5d01fb4": {"closed: no ring at": "closed: Found no ring at"},
+    "5d01fb4": {
+        "closed: no ring at": "closed: Found no ring at",
+        # The test itself, not a documented program, imports a private name.
+        "from election.record import _TYPES": "from election.record import _FIELD_TYPES as _TYPES",
+    },
 }
 """Replacements that adapt each release's tests to current output."""
 
