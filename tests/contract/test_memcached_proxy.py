@@ -45,11 +45,11 @@ def test_keys_are_sharded_across_servers() -> None:
         assert min(int(server.stats()["curr_items"]) for server in servers) > 0
 
 
-@pytest.mark.parametrize("says_so", [True, False])
-def test_stats_come_from_the_proxy_or_the_server(own_memcached: Memcached, says_so: bool) -> None:
-    with MemcachedProxy(own_memcached, says_so=says_so) as proxy:
+@pytest.mark.parametrize("own_stats", [True, False])
+def test_stats_come_from_the_proxy_or_the_server(own_memcached: Memcached, own_stats: bool) -> None:
+    with MemcachedProxy(own_memcached, own_stats=own_stats) as proxy:
         with socket.create_connection(("127.0.0.1", proxy.port), SOON) as client:
             client.sendall(b"stats\r\n")
             said = b"".join(iter(client.makefile("rb").readline, b"END\r\n"))
-        assert (b"\r\nSTAT proxy_" in said) == says_so
-        assert (b"STAT pid %b\r\n" % own_memcached.stats()["pid"].encode() in said) != says_so
+        assert (b"\r\nSTAT proxy_" in said) == own_stats
+        assert (b"STAT pid %b\r\n" % own_memcached.stats()["pid"].encode() in said) != own_stats

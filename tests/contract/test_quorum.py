@@ -28,7 +28,7 @@ from tests.contract.conftest import client
 from tests.contract.test_faults import read_data, retry_until_available
 from tests.support import warm
 from tests.support.servers.memcached import VERSIONS, Memcached
-from tests.support.servers.memcached_proxy import Behind, MemcachedProxy
+from tests.support.servers.memcached_proxy import BackendConnection, MemcachedProxy
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import until
 
@@ -285,7 +285,7 @@ class OvertakingProxy(MemcachedProxy):
 
     value = b""
 
-    def answer(self, line: bytes, more: BinaryIO, behind: Sequence[Behind]) -> bytes:
+    def answer(self, line: bytes, more: BinaryIO, behind: Sequence[BackendConnection]) -> bytes:
         output = super().answer(line, more, behind)
         if line.startswith(b"cas ") and output == b"STORED\r\n":
             key = line.split()[1]
@@ -317,7 +317,7 @@ def test_immediately_overwritten_write_counts_as_successful(cluster: Cluster) ->
 @pytest.mark.parametrize("proxies", [1, 2])
 def test_proxies_are_excluded_and_fatal_only_as_a_majority(cluster: Cluster, proxies: int) -> None:
     with contextlib.ExitStack() as stack:
-        behind = [stack.enter_context(MemcachedProxy(server, says_so=True)) for server in cluster.servers[:proxies]]
+        behind = [stack.enter_context(MemcachedProxy(server, own_stats=True)) for server in cluster.servers[:proxies]]
         listed = ",".join(each.address for each in [*behind, *cluster.servers[proxies:]])
         register = stack.enter_context(client(f"quorum+memcached://{listed}"))
         assert isinstance(register, Client)

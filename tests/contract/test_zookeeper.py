@@ -176,7 +176,7 @@ def watched(register: Any) -> Any:
 
 
 def test_each_client_uses_one_connection_and_the_limit_is_a_transient_error() -> None:
-    with ZooKeeper(most=2) as server, contextlib.ExitStack() as opened:
+    with ZooKeeper(max_connections=2) as server, contextlib.ExitStack() as opened:
         first, second, third = (opened.enter_context(contextlib.closing(open_register(server.url))) for _ in range(3))
         for register in (first, second):
             watching = register.watch("a", lambda: None)

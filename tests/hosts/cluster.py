@@ -19,7 +19,7 @@ from tests.hosts.prefork import Nursery, enter
 from tests.hosts.report import DRIFT, TTL
 from tests.support import warm
 from tests.support.harness import ROOT
-from tests.support.processes import read_of
+from tests.support.processes import read_proc
 from tests.support.programs.token_worker import now
 from tests.support.waiting import DEADLINE, until
 
@@ -77,7 +77,7 @@ class Cluster:
         self.read()
         self._file.close()
         others = (int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdecimal())
-        commands = (read_of(Path(f"/proc/{pid}/cmdline")).replace("\0", " ") for pid in others if pid != os.getpid())
+        commands = (read_proc(Path(f"/proc/{pid}/cmdline")).replace("\0", " ") for pid in others if pid != os.getpid())
         self.left = list(filter(None, commands))  # what has ended, and is not collected yet, has no command any more
 
     def start(self, *hosts: str) -> None:

@@ -1,7 +1,7 @@
 """A manually advanced clock."""
 
 
-class HandClock:
+class ManualClock:
     """A `now` function for tuple spaces under test."""
 
     def __init__(self) -> None:

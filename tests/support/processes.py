@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[2]
 """The repository root."""
 
 
-def read_of(path: Path) -> str:
+def read_proc(path: Path) -> str:
     """Read a file under /proc. Return an empty string if its process or thread has exited."""
     try:
         return path.read_text()
@@ -31,7 +31,7 @@ def read_of(path: Path) -> str:
 
 def state(stat: Path) -> str:
     """Return the state letter from a /proc stat file, such as S for sleeping, or X if the task has exited."""
-    return (read_of(stat).rpartition(")")[2].split() or ["X"])[0]
+    return (read_proc(stat).rpartition(")")[2].split() or ["X"])[0]
 
 
 def suspend(process: subprocess.Popen[Any]) -> None:

@@ -31,9 +31,9 @@ class Sharer(Witness, StaticQueueWorker):
                 term.check()
                 self.claim(term, group=f"bucket {bucket}")
                 term.lost.wait(min(STEP, end - now()))
-            self.tell("done", **about)
+            self.log_event("done", **about)
         finally:
-            self.tell("over", fence=term.fence, valid=term.valid, **about)
+            self.log_event("over", fence=term.fence, valid=term.valid, **about)
 
 
 if __name__ == "__main__":

@@ -36,7 +36,7 @@ class Diary:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def tell(self, who: str, event: str, **fields: Any) -> None:
+    def log_event(self, who: str, event: str, **fields: Any) -> None:
         """Append one event atomically. `t` defaults to the current time."""
         line = {"t": now(), "who": who, "pid": os.getpid(), "event": event} | fields
         with self.path.open("ab", buffering=0) as file:
@@ -51,35 +51,35 @@ class Witness:
     name: str
     over: threading.Event
 
-    def tell(self, event: str, **fields: Any) -> None:
-        self.diary.tell(self.name, event, **fields)
+    def log_event(self, event: str, **fields: Any) -> None:
+        self.diary.log_event(self.name, event, **fields)
 
     def claim(self, term: Term, event: str = "claim", **fields: Any) -> None:
         """If the lease is valid, log until when."""
         t = now()  # read first, so that a delay cannot extend the claim
         if left := term.remaining():
-            self.tell(event, **{"t": t, "group": self.group, "fence": term.fence, "until": t + left} | fields)
+            self.log_event(event, **{"t": t, "group": self.group, "fence": term.fence, "until": t + left} | fields)
 
     def on_elected(self, term: Term) -> None:
         """Log claims until the term ends, even while no job is running."""
 
-        def tell_end() -> None:
+        def log_end() -> None:
             if not term.valid:  # runs before the release, so before another worker can lead
-                self.tell("over", fence=term.fence)
+                self.log_event("over", fence=term.fence)
 
-        term.lost.subscribe(tell_end)
+        term.lost.subscribe(log_end)
         self.claim(term, "elected")
         self.over = threading.Event()
-        threading.Thread(target=self.go_on_claiming, args=(term, self.over), daemon=True).start()
+        threading.Thread(target=self.keep_claiming, args=(term, self.over), daemon=True).start()
 
-    def go_on_claiming(self, term: Term, over: threading.Event) -> None:
+    def keep_claiming(self, term: Term, over: threading.Event) -> None:
         while not over.wait(STEP) and term.valid:
             self.claim(term)
-        self.tell("over", fence=term.fence)
+        self.log_event("over", fence=term.fence)
 
     def on_lost(self, term: Term) -> None:
         self.over.set()
-        self.tell("lost", fence=term.fence)
+        self.log_event("lost", fence=term.fence)
 
 
 class Diarist(Witness, TokenWorker):
@@ -102,14 +102,14 @@ class Diarist(Witness, TokenWorker):
 
     def perform(self, term: Term) -> None:
         self.claim(term)
-        self.tell("slot", slot=term.iteration, takeover=term.takeover, fence=term.fence)
+        self.log_event("slot", slot=term.iteration, takeover=term.takeover, fence=term.fence)
         try:
             WORKS[self.work](self, term)
         except LeadershipLost as exc:
-            self.tell("refused", slot=term.iteration, valid=term.valid, left=term.remaining(), why=str(exc))
+            self.log_event("refused", slot=term.iteration, valid=term.valid, left=term.remaining(), why=str(exc))
             raise
         self.claim(term)
-        self.tell("done", slot=term.iteration, fence=term.fence)
+        self.log_event("done", slot=term.iteration, fence=term.fence)
 
 
 def steps(worker: Diarist, term: Term) -> None:
@@ -124,7 +124,7 @@ def effect(worker: Diarist, term: Term, **fields: Any) -> None:
     """Log a side effect that only the leader may perform, timestamped before the lease check."""
     t = now()
     term.check()
-    worker.tell("effect", t=t, slot=term.iteration, fence=term.fence, **fields)
+    worker.log_event("effect", t=t, slot=term.iteration, fence=term.fence, **fields)
 
 
 def spend(worker: Diarist, term: Term) -> None:
@@ -166,7 +166,7 @@ def confess(worker: Diarist, term: Term) -> None:
     except LeadershipLost as exc:
         raised = str(exc)
     lost = term.lost.wait(10)
-    worker.tell("child", valid=term.valid, left=term.remaining(), lost=lost, raised=raised, fence=term.fence)
+    worker.log_event("child", valid=term.valid, left=term.remaining(), lost=lost, raised=raised, fence=term.fence)
 
 
 def fork(worker: Diarist, term: Term) -> None:
@@ -182,7 +182,7 @@ def fork_and_return(worker: Diarist, term: Term) -> None:
     """Fork a child that returns from the job instead of exiting, then work for `seconds`."""
     if not (child := os.fork()):
         return
-    worker.tell("forked", child=child, status=os.waitpid(child, 0)[1])
+    worker.log_event("forked", child=child, status=os.waitpid(child, 0)[1])
     steps(worker, term)
 
 
@@ -194,21 +194,21 @@ def fork_by_multiprocessing(worker: Diarist, term: Term) -> None:
     steps(worker, term)
 
 
-def linger(tell_ready: Connection) -> None:
+def linger(ready_writer: Connection) -> None:
     """Signal readiness, then block."""
-    tell_ready.send("ready")
+    ready_writer.send("ready")
     threading.Event().wait(60)
 
 
 def terminate_a_fork(worker: Diarist, term: Term) -> None:
     """Fork a child and terminate it, then work for `seconds`."""
-    ready, tell_ready = multiprocessing.Pipe(duplex=False)
-    child = multiprocessing.get_context("fork").Process(target=linger, args=(tell_ready,))
+    ready, ready_writer = multiprocessing.Pipe(duplex=False)
+    child = multiprocessing.get_context("fork").Process(target=linger, args=(ready_writer,))
     child.start()
     ready.recv()  # CPython drops signals that arrive before the child has started
     child.terminate()
     child.join(5)
-    worker.tell("terminated", status=child.exitcode)
+    worker.log_event("terminated", status=child.exitcode)
     child.kill()
     steps(worker, term)
 
@@ -236,7 +236,7 @@ class DiaryHandler(logging.Handler):
         self.diary, self.who = diary, name
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.diary.tell(self.who, "log", level=record.levelname, text=record.getMessage())
+        self.diary.log_event(self.who, "log", level=record.levelname, text=record.getMessage())
 
 
 def main(kind: Callable[..., GroupWorker[Any] | ShardWorker]) -> None:
@@ -246,7 +246,7 @@ def main(kind: Callable[..., GroupWorker[Any] | ShardWorker]) -> None:
     try:
         kind(diary, name, **options).process()
     finally:
-        diary.tell(name, "exit")
+        diary.log_event(name, "exit")
 
 
 if __name__ == "__main__":

@@ -23,20 +23,20 @@ class MemcachedProxy:
 
     Args:
         servers: the backends. Keys are hashed across them.
-        says_so: whether to answer `stats` itself, like memcached's built-in proxy, instead of forwarding it.
+        own_stats: whether to answer `stats` itself, like memcached's built-in proxy, instead of forwarding it.
     """
 
-    def __init__(self, *servers: Memcached, says_so: bool = False) -> None:
-        self.servers, self._says_so, self._begun = servers, says_so, time.monotonic()
+    def __init__(self, *servers: Memcached, own_stats: bool = False) -> None:
+        self.servers, self._own_stats, self._started_at = servers, own_stats, time.monotonic()
         proxy = self
 
         class Client(socketserver.StreamRequestHandler):
             def handle(self) -> None:
                 proxy._clients.append(self.connection)
                 with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-                    behind = [stack.enter_context(Behind(server)) for server in proxy.servers]
+                    backends = [stack.enter_context(BackendConnection(server)) for server in proxy.servers]
                     while line := self.rfile.readline():
-                        self.wfile.write(proxy.answer(line, self.rfile, behind))
+                        self.wfile.write(proxy.answer(line, self.rfile, backends))
 
         self._clients = list[socket.socket]()
         self._server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Client)
@@ -55,19 +55,19 @@ class MemcachedProxy:
                 each.shutdown(socket.SHUT_RDWR)
         self._server.server_close()
 
-    def answer(self, line: bytes, more: BinaryIO, behind: "Sequence[Behind]") -> bytes:
+    def answer(self, line: bytes, more: BinaryIO, backends: "Sequence[BackendConnection]") -> bytes:
         """Return the response to the command that starts with `line`."""
         name, *words = line.split() or [b""]
         if name in (b"set", b"add", b"cas"):
-            return _home(behind, words[0]).ask(line + more.read(int(words[3]) + 2))
-        if name in (b"get", b"gets") and len(behind) > 1:
-            answers = [_home(behind, key).ask(b"%b %b\r\n" % (name, key)) for key in words]
+            return _backend_for(backends, words[0]).ask(line + more.read(int(words[3]) + 2))
+        if name in (b"get", b"gets") and len(backends) > 1:
+            answers = [_backend_for(backends, key).ask(b"%b %b\r\n" % (name, key)) for key in words]
             return b"".join(answer.removesuffix(b"END\r\n") for answer in answers) + b"END\r\n"
-        if name == b"stats" and self._says_so:
+        if name == b"stats" and self._own_stats:
             return (
                 b"".join(b"STAT %b %b\r\n" % (k.encode(), str(v).encode()) for k, v in self._stats(words)) + b"END\r\n"
             )
-        return (_home(behind, words[0]) if name == b"delete" else behind[0]).ask(line)
+        return (_backend_for(backends, words[0]) if name == b"delete" else backends[0]).ask(line)
 
     def _stats(self, words: list[bytes]) -> Sequence[tuple[str, Any]]:
         if words:
@@ -75,7 +75,7 @@ class MemcachedProxy:
         counters = ("cmd_flush", "store_too_large", "store_no_memory", "slab_reassign_busy_deletes", "evictions")
         return [
             ("pid", os.getpid()),
-            ("uptime", int(time.monotonic() - self._begun) + 2),
+            ("uptime", int(time.monotonic() - self._started_at) + 2),
             ("time", int(time.time())),
             ("version", "1.6.45"),
             *((name, 0) for name in (*counters, "curr_items", "total_items", "bytes")),
@@ -84,7 +84,7 @@ class MemcachedProxy:
         ]
 
 
-class Behind:
+class BackendConnection:
     """One client's connection to one backend. It reconnects if the backend has closed it."""
 
     def __init__(self, server: Memcached) -> None:
@@ -107,7 +107,7 @@ class Behind:
             self._connection = self._connection or socket.create_connection(self._address, SOON)
             self._connection.sendall(command)
             answer = b""
-            while not _is_whole(answer):
+            while not _is_complete(answer):
                 more = self._connection.recv(1 << 20)
                 if not more:
                     raise ConnectionError
@@ -118,9 +118,9 @@ class Behind:
             return b"SERVER_ERROR backend failure\r\n"
 
 
-def _home(behind: Sequence[Behind], key: bytes) -> Behind:
-    return behind[zlib.crc32(key) % len(behind)]
+def _backend_for(backends: Sequence[BackendConnection], key: bytes) -> BackendConnection:
+    return backends[zlib.crc32(key) % len(backends)]
 
 
-def _is_whole(answer: bytes) -> bool:
+def _is_complete(answer: bytes) -> bool:
     return answer.endswith(b"\r\n") if answer.startswith(LINES) else answer.endswith(b"END\r\n")

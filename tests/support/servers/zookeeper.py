@@ -13,9 +13,9 @@ LIBRARIES = "/usr/share/java/zookeeper.jar:/usr/share/zookeeper/*:/opt/homebrew/
 
 
 class ZooKeeper(ServerProcess):
-    """A server whose data survives a restart. `most` limits the connections per client address; 0 means no limit."""
+    """A server whose data survives a restart. `max_connections` is per client address; 0 means no limit."""
 
-    def __init__(self, most: int = 0) -> None:
+    def __init__(self, max_connections: int = 0) -> None:
         java = find_program("java", "zookeeper")
         port = free_port()
         directory = data_directory("zookeeper")
@@ -24,7 +24,7 @@ class ZooKeeper(ServerProcess):
         config = directory / "zoo.cfg"
         lines = {
             "dataDir": self.data, "clientPort": port, "clientPortAddress": "127.0.0.1", "tickTime": 500,
-            "admin.enableServer": "false", "4lw.commands.whitelist": "ruok,srvr", "maxClientCnxns": most,
+            "admin.enableServer": "false", "4lw.commands.whitelist": "ruok,srvr", "maxClientCnxns": max_connections,
         }  # fmt: skip
         config.write_text("".join(f"{key}={value}\n" for key, value in lines.items()))
         command = [

@@ -15,7 +15,7 @@ from discovery.errors import RequestCanceled, RequestExpired
 from discovery.tuples import TupleEvent
 from discovery.tuples.state import Batch, EventListener, Item, SpaceState, Waiter
 from discovery.tuples.template import Template, freeze, thaw
-from tests.support.clock import HandClock
+from tests.support.clock import ManualClock
 
 NAMES = ("a",)
 VALUES = (1, True, [1])  # few values, so matches are frequent
@@ -263,7 +263,7 @@ class SpaceMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.clock = HandClock()
+        self.clock = ManualClock()
         self.space = self.kind(self.clock)
         self.model = Model()
 

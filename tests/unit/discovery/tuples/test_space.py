@@ -16,18 +16,18 @@ import pytest
 from discovery import TupleSpace
 from discovery.errors import BadTemplate, BadTime, BadTuple, RequestCanceled, RequestExpired
 from discovery.tuples import Request, SimpleRenewer, TupleEvent
-from tests.support.clock import HandClock
+from tests.support.clock import ManualClock
 
 TIMEOUT_SECONDS = 10.0  # real-time limit for waiting on another thread
 
 
 @pytest.fixture
-def clock() -> HandClock:
-    return HandClock()
+def clock() -> ManualClock:
+    return ManualClock()
 
 
 @pytest.fixture
-def space(clock: HandClock) -> Iterator[TupleSpace]:
+def space(clock: ManualClock) -> Iterator[TupleSpace]:
     with TupleSpace(clock, background=False) as space:
         yield space
 
@@ -145,7 +145,7 @@ def test_zero_timeout_does_not_wait(space: TupleSpace) -> None:
         space.take(("job", None), timeout=0)
 
 
-def test_request_expires_at_its_timeout(space: TupleSpace, clock: HandClock) -> None:
+def test_request_expires_at_its_timeout(space: TupleSpace, clock: ManualClock) -> None:
     request = space.taking(("job",), timeout=5)
     clock.advance(4.9)
     space.sweep()
@@ -156,7 +156,7 @@ def test_request_expires_at_its_timeout(space: TupleSpace, clock: HandClock) -> 
         request.result()
 
 
-def test_expired_request_is_not_served_even_before_a_sweep(space: TupleSpace, clock: HandClock) -> None:
+def test_expired_request_is_not_served_even_before_a_sweep(space: TupleSpace, clock: ManualClock) -> None:
     late, patient = space.taking(("job",), timeout=5), space.taking(("job",))
     clock.advance(6)
     space.write(("job",))
@@ -194,7 +194,7 @@ def test_invalid_duration_is_rejected(space: TupleSpace, bad: Any) -> None:
             call(("a",), bad)
 
 
-def test_close_ends_all_requests_and_streams(clock: HandClock) -> None:
+def test_close_ends_all_requests_and_streams(clock: ManualClock) -> None:
     space = TupleSpace(clock, background=False)
     request, stream = space.taking(("a",)), space.notify(None, ("a",))
     space.close()
@@ -402,7 +402,7 @@ def test_concurrent_takers_get_each_tuple_once(threaded_space: TupleSpace) -> No
 # expiry
 
 
-def test_expired_tuple_is_never_returned(space: TupleSpace, clock: HandClock) -> None:
+def test_expired_tuple_is_never_returned(space: TupleSpace, clock: ManualClock) -> None:
     entry = space.write(("a",), expires=5)
     clock.advance(4.9)
     assert entry.alive
@@ -414,7 +414,7 @@ def test_expired_tuple_is_never_returned(space: TupleSpace, clock: HandClock) ->
     assert len(space) == 0
 
 
-def test_entry_can_be_renewed_until_it_expires(space: TupleSpace, clock: HandClock) -> None:
+def test_entry_can_be_renewed_until_it_expires(space: TupleSpace, clock: ManualClock) -> None:
     entry = space.write(("a",), expires=5)
     clock.advance(4)
     assert entry.renew(5)
@@ -444,7 +444,7 @@ def test_held_tuple_whose_entry_was_cancelled_is_not_put_back(space: TupleSpace)
     assert len(space) == 0
 
 
-def test_held_tuple_that_expired_can_be_confirmed_but_not_put_back(space: TupleSpace, clock: HandClock) -> None:
+def test_held_tuple_that_expired_can_be_confirmed_but_not_put_back(space: TupleSpace, clock: ManualClock) -> None:
     space.write(("a",), expires=5)
     space.write(("b",), expires=5)
     kept, dropped = space.taking(("a",)), space.taking(("b",))
@@ -471,7 +471,7 @@ def test_reprs_show_the_state(space: TupleSpace) -> None:
 # renewers
 
 
-def test_renewer_keeps_a_tuple_alive_until_it_returns_false(space: TupleSpace, clock: HandClock) -> None:
+def test_renewer_keeps_a_tuple_alive_until_it_returns_false(space: TupleSpace, clock: ManualClock) -> None:
     renewer = ScriptedRenewer(2, 2, 2, False)
     space.write(("a",), expires=renewer)
     for _ in range(59):
@@ -483,7 +483,7 @@ def test_renewer_keeps_a_tuple_alive_until_it_returns_false(space: TupleSpace, c
     assert renewer.answers == []
 
 
-def test_renewer_that_returns_none_is_not_called_again(space: TupleSpace, clock: HandClock) -> None:
+def test_renewer_that_returns_none_is_not_called_again(space: TupleSpace, clock: ManualClock) -> None:
     entry = space.write(("a",), expires=ScriptedRenewer(2, None))
     for _ in range(5):
         clock.advance(1.9)
@@ -493,7 +493,7 @@ def test_renewer_that_returns_none_is_not_called_again(space: TupleSpace, clock:
 
 @pytest.mark.parametrize("answer", [OSError("unreachable"), -1, "soon", True])
 def test_failing_renewer_is_logged_and_lets_the_tuple_expire(
-    space: TupleSpace, clock: HandClock, caplog: pytest.LogCaptureFixture, answer: Any
+    space: TupleSpace, clock: ManualClock, caplog: pytest.LogCaptureFixture, answer: Any
 ) -> None:
     entry = space.write(("a",), expires=ScriptedRenewer(2, answer))
     clock.advance(1.9)
@@ -510,7 +510,7 @@ def test_first_renewer_failure_propagates_to_the_writer(space: TupleSpace) -> No
     assert len(space) == 0
 
 
-def test_renewer_can_receive_its_tuple(space: TupleSpace, clock: HandClock) -> None:
+def test_renewer_can_receive_its_tuple(space: TupleSpace, clock: ManualClock) -> None:
     seen: list[object] = []
 
     class RecordingRenewer:
@@ -524,7 +524,7 @@ def test_renewer_can_receive_its_tuple(space: TupleSpace, clock: HandClock) -> N
     assert seen == [("a", 1), ("a", 1)]
 
 
-def test_tuple_is_hidden_while_its_renewal_is_overdue(space: TupleSpace, clock: HandClock) -> None:
+def test_tuple_is_hidden_while_its_renewal_is_overdue(space: TupleSpace, clock: ManualClock) -> None:
     space.write(("a", 1), expires=SimpleRenewer(2))
     space.write(("a", 2))
     clock.advance(100)
@@ -533,7 +533,7 @@ def test_tuple_is_hidden_while_its_renewal_is_overdue(space: TupleSpace, clock: 
     assert space.read_all(("a", None)) == [("a", 1), ("a", 2)]
 
 
-def test_late_renewal_serves_a_waiting_taker(space: TupleSpace, clock: HandClock) -> None:
+def test_late_renewal_serves_a_waiting_taker(space: TupleSpace, clock: ManualClock) -> None:
     space.write(("a",), expires=SimpleRenewer(2))
     clock.advance(100)
     request = space.taking(("a",))
@@ -541,7 +541,7 @@ def test_late_renewal_serves_a_waiting_taker(space: TupleSpace, clock: HandClock
     assert request.state == "held"
 
 
-def test_late_renewal_does_not_revive_a_cancelled_tuple(space: TupleSpace, clock: HandClock) -> None:
+def test_late_renewal_does_not_revive_a_cancelled_tuple(space: TupleSpace, clock: ManualClock) -> None:
     entry = space.write(("a",), expires=SimpleRenewer(2))
     clock.advance(100)
     assert gone(space, ("a",))
@@ -573,7 +573,7 @@ def test_hung_renewer_does_not_delay_others(threaded_space: TupleSpace) -> None:
 # events
 
 
-def test_listener_receives_matching_events_in_order(space: TupleSpace, clock: HandClock) -> None:
+def test_listener_receives_matching_events_in_order(space: TupleSpace, clock: ManualClock) -> None:
     stream = space.notify(None, ("a", None), expires=60)
     space.write(("b", 0))
     space.write(("a", 1), expires=30)
@@ -649,7 +649,7 @@ def test_event_or_expiry_wakes_a_blocked_listener(threaded_space: TupleSpace) ->
 # cleanup
 
 
-def test_finished_tuples_and_requests_leak_no_memory(space: TupleSpace, clock: HandClock) -> None:
+def test_finished_tuples_and_requests_leak_no_memory(space: TupleSpace, clock: ManualClock) -> None:
     wait: list[Callable[[], object]] = []
     for number in range(1000):
         space.write((number, "a"), expires=3600)
@@ -680,7 +680,7 @@ def test_ctrl_c_during_indexing_hides_no_tuple(space: TupleSpace) -> None:
     assert space.take(("job", "b"), 0) == ("job", "b")
 
 
-def test_ctrl_c_never_leaves_the_lock_held(clock: HandClock) -> None:
+def test_ctrl_c_never_leaves_the_lock_held(clock: ManualClock) -> None:
 
     def interrupt(frame: FrameType, event: str, argument: object) -> None:
         nonlocal calls
