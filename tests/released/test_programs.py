@@ -36,6 +36,7 @@ EXCLUDED_TESTS = (
 )
 
 LONGER_ERRORS = {"has no public method '\\1'": "has no public method '\\1'.*"}
+NEW_COMMANDS = {"in cli.COMMANDS}": 'in cli.COMMANDS if f"politics {name}" in (ROOT / "docs/cli.md").read_text()}'}
 
 TEST_PATCHES = {
     "0b556fe": {
@@ -70,10 +71,10 @@ TEST_PATCHES = {
         "__main__.User is not known here, so there is no 'greeting': decorate it": (
             "Cannot read 'greeting': __main__.User"
         ),
-        # There are more commands.
-        "in cli.COMMANDS}": 'in cli.COMMANDS if f"politics {name}" in (ROOT / "docs/cli.md").read_text()}',
+        **NEW_COMMANDS,
     },
     "5d01fb4": {
+        **NEW_COMMANDS,
         "closed: no ring at": "closed: Found no ring at",
         # The test itself, not a documented program, imports a private name.
         "from election.record import _TYPES": "from election.record import _FIELD_TYPES as _TYPES",
