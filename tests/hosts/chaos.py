@@ -119,10 +119,10 @@ class Chaos:
     def suffer(self, kind: str) -> Iterator[None]:
         """One fault, which the diary tells of."""
         diary = Diary(self.cluster.diary)
-        diary.log_event("chaos", "fault", kind=kind)
+        diary.write("chaos", "fault", kind=kind)
         with self.faults[kind].inject(self.cluster):
             yield
-            diary.log_event("chaos", "mended", kind=kind)
+            diary.write("chaos", "mended", kind=kind)
 
     def rounds(self, seconds: float) -> None:
         """Faults of every kind in a random order, a third of them in company, until `seconds` are over."""

@@ -26,9 +26,9 @@ def spend_with_a_fence(worker: Diarist, term: Term) -> None:
         try:
             with guard.locked(folder, term.fence), (folder / "effects").open("a") as file:
                 file.write(f"{term.fence} {term.iteration} {worker.name}\n")
-            worker.log_event("effect", slot=term.iteration, fence=term.fence)
+            worker.write("effect", slot=term.iteration, fence=term.fence)
         except StaleFence:
-            worker.log_event("fenced off", slot=term.iteration, fence=term.fence)
+            worker.write("fenced off", slot=term.iteration, fence=term.fence)
 
 
 WORKS["fenced"] = spend_with_a_fence
@@ -39,4 +39,4 @@ if __name__ == "__main__":
     try:
         Diarist(diary, name, work="fenced", **options).process()
     finally:
-        diary.log_event(name, "exit")
+        diary.write(name, "exit")

@@ -21,13 +21,13 @@ class Diary(logging.Handler):
         super().__init__()
         self.path, self.name = path, name
 
-    def log_event(self, event: str, **fields: Any) -> None:
+    def write(self, event: str, **fields: Any) -> None:
         line = {"t": now(), "who": self.name, "event": event} | fields
         with open(self.path, "ab", buffering=0) as file:
             file.write(json.dumps(line).encode() + b"\n")
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.log_event("log", level=record.levelname, text=record.getMessage())
+        self.write("log", level=record.levelname, text=record.getMessage())
 
 
 def now() -> float:
@@ -44,16 +44,16 @@ class Member(TokenWorker):
 
     def perform(self, term: Term) -> None:
         about = {"group": self.group, "fence": term.fence, "slot": term.iteration}
-        self.diary.log_event("slot", takeover=term.takeover, **about)
+        self.diary.write("slot", takeover=term.takeover, **about)
         end = now() + self.seconds
         try:
             while (moment := now()) < end:  # read first, so that a delay cannot extend the claim
                 if left := term.remaining():
-                    self.diary.log_event("claim", **about | {"t": moment, "until": moment + left})
+                    self.diary.write("claim", **about | {"t": moment, "until": moment + left})
                 term.check()
                 term.lost.wait(0.02)
         finally:
-            self.diary.log_event("over", **about)  # before the lease is released
+            self.diary.write("over", **about)  # before the lease is released
 
 
 if __name__ == "__main__":

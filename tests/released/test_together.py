@@ -183,7 +183,7 @@ def test_either_version_assigns_each_bucket_to_one_worker(
         until(lambda: shared({*alive}), "an iteration that both versions work on")
         killed = leader.send(signal.SIGKILL)
         leader.wait()
-        stage.diary.log_event(leader.name, "exit")  # ends its claim on its bucket
+        stage.diary.write(leader.name, "exit")  # ends its claim on its bucket
         prefix = alive.pop(leader.name)
         leader, _ = stage.elected(after=killed)  # runs the other version
         alive.update({process.name: prefix for process in stage.start(within=prefix)})

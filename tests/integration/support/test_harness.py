@@ -21,7 +21,7 @@ def test_verify_rejects_only_invalid_claims(
 ) -> None:
     stage = Stage(tmp_path)
     for who, since, until, fence in lines:
-        stage.diary.log_event(who, "claim", t=since, until=until, fence=fence, group="pork")
+        stage.diary.write(who, "claim", t=since, until=until, fence=fence, group="pork")
     if fault:
         with pytest.raises(AssertionError, match=fault):
             stage.verify()

@@ -31,9 +31,9 @@ class Sharer(Witness, StaticQueueWorker):
                 term.check()
                 self.claim(term, group=f"bucket {bucket}")
                 term.lost.wait(min(STEP, end - now()))
-            self.log_event("done", **about)
+            self.write("done", **about)
         finally:
-            self.log_event("over", fence=term.fence, valid=term.valid, **about)
+            self.write("over", fence=term.fence, valid=term.valid, **about)
 
 
 if __name__ == "__main__":

@@ -29,7 +29,7 @@ class Ticker(Diarist):
     def on_event(self, event: Event) -> None:
         if event.kind in TICK_EVENTS:
             fields = event.fields
-            self.log_event("tick", kind=fields.pop("event"), **fields)
+            self.write("tick", kind=fields.pop("event"), **fields)
 
 
 if __name__ == "__main__":

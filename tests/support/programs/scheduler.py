@@ -67,7 +67,7 @@ def make(diary: Diary, jobs: dict[str, dict[str, Any]], group: str = "shop", **o
     def on_event(event: Event) -> None:
         if event.tick or event.kind.startswith("store"):
             fields = {name: value for name, value in event.fields.items() if name not in ("event", "group")}
-            diary.log_event(event.group.rpartition("/")[2], str(event.kind), **fields)
+            diary.write(event.group.rpartition("/")[2], str(event.kind), **fields)
 
     # Long enough for a busy host to renew, and short enough that a five-second-old memcached grants it immediately.
     scheduler = Scheduler(group, on_event=on_event, **{"lease_ttl": 4.5} | options)
@@ -88,18 +88,18 @@ def make_job(diary: Diary, name: str, work: str, seconds: float) -> Callable[[Te
         about = {"tick": term.tick.timestamp(), "takeover": term.takeover, "fence": term.fence}
         t = now()  # read before the check, so the lease was held at `t`
         term.check()
-        diary.log_event(name, "begin", t=t, **about)
+        diary.write(name, "begin", t=t, **about)
         try:
             WORKS[work](term, seconds)
         finally:
-            diary.log_event(name, "end", **about)
+            diary.write(name, "end", **about)
 
     async def perform_async(term: Term) -> None:
-        diary.log_event(name, "begin", takeover=term.takeover)
+        diary.write(name, "begin", takeover=term.takeover)
         try:
             await asyncio.sleep(seconds)
         except asyncio.CancelledError:
-            diary.log_event(name, "cancelled", left=term.remaining())
+            diary.write(name, "cancelled", left=term.remaining())
             raise
 
     return perform_async if work == "sleep" else perform

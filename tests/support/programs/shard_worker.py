@@ -27,12 +27,12 @@ class Sharder(ShardWorker):
             self.claim(shard, term)
 
     def on_revoked(self, shard: int) -> None:
-        self.diary.log_event(self.name, "revoked", shard=shard, fence=self.fences.pop(shard))
+        self.diary.write(self.name, "revoked", shard=shard, fence=self.fences.pop(shard))
 
     def claim(self, shard: int, term: Term) -> None:
         t = now()  # read first, so that a delay cannot extend the claim
         if left := term.remaining():
-            self.diary.log_event(self.name, "owns", t=t, shard=shard, fence=term.fence, end=t + left)
+            self.diary.write(self.name, "owns", t=t, shard=shard, fence=term.fence, end=t + left)
 
 
 if __name__ == "__main__":

@@ -36,7 +36,7 @@ class Diary:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def log_event(self, who: str, event: str, **fields: Any) -> None:
+    def write(self, who: str, event: str, **fields: Any) -> None:
         """Append one event atomically. `t` defaults to the current time."""
         line = {"t": now(), "who": who, "pid": os.getpid(), "event": event} | fields
         with self.path.open("ab", buffering=0) as file:
@@ -51,21 +51,21 @@ class Witness:
     name: str
     over: threading.Event
 
-    def log_event(self, event: str, **fields: Any) -> None:
-        self.diary.log_event(self.name, event, **fields)
+    def write(self, event: str, **fields: Any) -> None:
+        self.diary.write(self.name, event, **fields)
 
     def claim(self, term: Term, event: str = "claim", **fields: Any) -> None:
         """If the lease is valid, log until when."""
         t = now()  # read first, so that a delay cannot extend the claim
         if left := term.remaining():
-            self.log_event(event, **{"t": t, "group": self.group, "fence": term.fence, "until": t + left} | fields)
+            self.write(event, **{"t": t, "group": self.group, "fence": term.fence, "until": t + left} | fields)
 
     def on_elected(self, term: Term) -> None:
         """Log claims until the term ends, even while no job is running."""
 
         def log_end() -> None:
             if not term.valid:  # runs before the release, so before another worker can lead
-                self.log_event("over", fence=term.fence)
+                self.write("over", fence=term.fence)
 
         term.lost.subscribe(log_end)
         self.claim(term, "elected")
@@ -75,11 +75,11 @@ class Witness:
     def keep_claiming(self, term: Term, over: threading.Event) -> None:
         while not over.wait(STEP) and term.valid:
             self.claim(term)
-        self.log_event("over", fence=term.fence)
+        self.write("over", fence=term.fence)
 
     def on_lost(self, term: Term) -> None:
         self.over.set()
-        self.log_event("lost", fence=term.fence)
+        self.write("lost", fence=term.fence)
 
 
 class Diarist(Witness, TokenWorker):
@@ -102,14 +102,14 @@ class Diarist(Witness, TokenWorker):
 
     def perform(self, term: Term) -> None:
         self.claim(term)
-        self.log_event("slot", slot=term.iteration, takeover=term.takeover, fence=term.fence)
+        self.write("slot", slot=term.iteration, takeover=term.takeover, fence=term.fence)
         try:
             WORKS[self.work](self, term)
         except LeadershipLost as exc:
-            self.log_event("refused", slot=term.iteration, valid=term.valid, left=term.remaining(), why=str(exc))
+            self.write("refused", slot=term.iteration, valid=term.valid, left=term.remaining(), why=str(exc))
             raise
         self.claim(term)
-        self.log_event("done", slot=term.iteration, fence=term.fence)
+        self.write("done", slot=term.iteration, fence=term.fence)
 
 
 def steps(worker: Diarist, term: Term) -> None:
@@ -124,7 +124,7 @@ def effect(worker: Diarist, term: Term, **fields: Any) -> None:
     """Log a side effect that only the leader may perform, timestamped before the lease check."""
     t = now()
     term.check()
-    worker.log_event("effect", t=t, slot=term.iteration, fence=term.fence, **fields)
+    worker.write("effect", t=t, slot=term.iteration, fence=term.fence, **fields)
 
 
 def spend(worker: Diarist, term: Term) -> None:
@@ -166,7 +166,7 @@ def confess(worker: Diarist, term: Term) -> None:
     except LeadershipLost as exc:
         raised = str(exc)
     lost = term.lost.wait(10)
-    worker.log_event("child", valid=term.valid, left=term.remaining(), lost=lost, raised=raised, fence=term.fence)
+    worker.write("child", valid=term.valid, left=term.remaining(), lost=lost, raised=raised, fence=term.fence)
 
 
 def fork(worker: Diarist, term: Term) -> None:
@@ -182,7 +182,7 @@ def fork_and_return(worker: Diarist, term: Term) -> None:
     """Fork a child that returns from the job instead of exiting, then work for `seconds`."""
     if not (child := os.fork()):
         return
-    worker.log_event("forked", child=child, status=os.waitpid(child, 0)[1])
+    worker.write("forked", child=child, status=os.waitpid(child, 0)[1])
     steps(worker, term)
 
 
@@ -208,7 +208,7 @@ def terminate_a_fork(worker: Diarist, term: Term) -> None:
     ready.recv()  # CPython drops signals that arrive before the child has started
     child.terminate()
     child.join(5)
-    worker.log_event("terminated", status=child.exitcode)
+    worker.write("terminated", status=child.exitcode)
     child.kill()
     steps(worker, term)
 
@@ -236,7 +236,7 @@ class DiaryHandler(logging.Handler):
         self.diary, self.who = diary, name
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.diary.log_event(self.who, "log", level=record.levelname, text=record.getMessage())
+        self.diary.write(self.who, "log", level=record.levelname, text=record.getMessage())
 
 
 def main(kind: Callable[..., GroupWorker[Any] | ShardWorker]) -> None:
@@ -246,7 +246,7 @@ def main(kind: Callable[..., GroupWorker[Any] | ShardWorker]) -> None:
     try:
         kind(diary, name, **options).process()
     finally:
-        diary.log_event(name, "exit")
+        diary.write(name, "exit")
 
 
 if __name__ == "__main__":

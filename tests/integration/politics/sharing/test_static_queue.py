@@ -35,7 +35,7 @@ def kill(stage: Stage, process: Process) -> Event:
     until(lambda: len(stage.events("bucket", who=process.name)) > seen)
     process.send(signal.SIGKILL)
     process.wait()
-    stage.diary.log_event(process.name, "exit")
+    stage.diary.write(process.name, "exit")
     return stage.events("bucket", who=process.name)[-1]
 
 
