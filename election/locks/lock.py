@@ -3,8 +3,8 @@
 import functools
 import inspect
 import sys
-from collections.abc import Callable, Sequence
-from typing import ParamSpec, TypeVar
+from collections.abc import Awaitable, Callable, Sequence
+from typing import ParamSpec, TypeVar, cast
 
 from election.candidate import Plan
 from election.durations import Duration, to_seconds, total_seconds
@@ -28,7 +28,7 @@ R = TypeVar("R")
 
 
 class Lock:
-    """A distributed mutex, usable as a context manager or a decorator.
+    """A distributed mutex, usable with `with`, with `async with`, or as a decorator.
 
         with Lock("nightly", store="memcached://localhost") as term:
             write_report(fence=term.fence)
@@ -38,8 +38,10 @@ class Lock:
     because it may have overlapped with another holder. Use the fencing token `term.fence` to reject stale writes.
 
     The constructor does no I/O, and threads may share one instance. The lock is not reentrant: a thread that requests
-    it from inside its own `with` block gets `NotElected` immediately. A forked child holds no locks. Waiting blocks
-    the thread, so in a coroutine use `politics.lead`, which takes the same lease.
+    it from inside its own `with` block gets `NotElected` immediately. A forked child holds no locks.
+
+    `async with` never blocks the event loop, and tasks may share one instance. A task that is cancelled at any point
+    holds nothing afterwards. Losing the lock does not cancel the block; for that, use `politics.lead`.
 
     Args:
         name: the lease name: printable, at most 80 bytes of UTF-8. `politics lock NAME` takes the same lock.
@@ -107,36 +109,58 @@ class Lock:
             raise
 
     def __exit__(self, *exc: object) -> None:
-        term = with_blocks.find_exiting_term(self, sys._getframe(1))
-        if term is None:
-            raise RuntimeError(
-                f"{self.name}: cannot release the lock, because this block was entered in another thread and several "
-                "blocks hold it. Use the term from `acquire()`, which any thread can release"
-            )
+        term = self._exiting(with_blocks.find_exiting_term(self, sys._getframe(1)))
         try:
             with_blocks.end(term)
         finally:
             term.__exit__(*exc)
 
+    async def __aenter__(self) -> LeaseTerm:
+        from election.locks import async_blocks  # deferred, because it loads asyncio
+
+        if not self._reentrant and async_blocks.is_held_by_current_task(self._register().shard(self.name), self.name):
+            raise NotElected(f"{self.name}: this task already holds the lock, and would wait for itself")
+        block = async_blocks.AsyncBlock(self.name, lambda waiting: self.wait_for(self.timeout, waiting=waiting))
+        term = await block.enter()
+        with_blocks.begin(self, term, sys._getframe(1))
+        return term
+
+    async def __aexit__(self, *exc: object) -> None:
+        from election.locks import async_blocks
+
+        term = self._exiting(with_blocks.find_exiting_term(self, sys._getframe(1)))
+        with_blocks.end(term)
+        await async_blocks.open_blocks[term].exit(*exc)
+
+    def _exiting(self, term: LeaseTerm | None) -> LeaseTerm:
+        if term is None:
+            raise RuntimeError(
+                f"{self.name}: cannot release the lock, because this block was entered in another thread or task and "
+                "several blocks hold it. Use the term from `acquire()`, which any thread can release"
+            )
+        return term
+
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
-        """Decorate `function` so that each call holds the lock.
+        """Decorate `function`, which may be async, so that each call holds the lock.
 
         Raises:
-            BadPolicy: `function` is async or a generator, so its body would run after the lock is released.
+            BadPolicy: `function` is a generator, so its body would run after the lock is released.
         """
-        lazy_checks = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
-        if any(is_lazy(function) for is_lazy in lazy_checks):
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise BadPolicy(
-                f"{function!r} is async or a generator, so it would run after the lock is released. Take the lock "
-                f"inside it; in a coroutine, use `async with politics.lead({self.name!r})`"
+                f"{function!r} is a generator, so it would run after the lock is released. Take the lock inside it"
             )
 
-        @functools.wraps(function)
         def call(*args: P.args, **kwargs: P.kwargs) -> R:
             with self:
                 return function(*args, **kwargs)
 
-        return call
+        async def call_async(*args: P.args, **kwargs: P.kwargs) -> object:
+            async with self:
+                return await cast(Awaitable[object], function(*args, **kwargs))
+
+        wrapper = cast(Callable[P, R], call_async) if inspect.iscoroutinefunction(function) else call
+        return functools.wraps(function)(wrapper)
 
     def __getstate__(self) -> dict[str, object]:
         """Pickle without the cached views, whose timestamps are only meaningful on this host."""

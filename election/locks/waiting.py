@@ -25,10 +25,7 @@ from election.term import LeaseTerm, Note
 log = logging.getLogger("election")
 
 # Do not suggest `await asyncio.to_thread(lock.acquire)`: if that is cancelled, the thread still takes the lock.
-COROUTINE_ADVICE = (
-    "in a coroutine, use `async with politics.lead(...)`, or `await asyncio.to_thread(work)` where `work` acquires and "
-    "releases the lock"
-)
+COROUTINE_ADVICE = "in a coroutine, use `async with`"
 
 
 def inherit_metadata(view: View) -> Note:

@@ -1,4 +1,4 @@
-"""Tracks the `with` blocks that currently hold a lock in this process.
+"""Tracks the `with` and `async with` blocks that currently hold a lock in this process.
 
 This serves two purposes. A block may exit in a different thread than it was entered in, and must still find its own
 term. And a thread that requests a lock it already holds must get an error instead of deadlocking.

@@ -269,8 +269,8 @@ def test_main_thread_does_not_wait_for_a_suspended_async_fixture(store: str) -> 
     assert state(store) is State.OPEN
 
 
-def test_waiting_in_a_coroutine_recommends_lead(store: str, caplog: pytest.LogCaptureFixture) -> None:
-    advice = r"politics\.lead"
+def test_waiting_in_a_coroutine_recommends_async_with(store: str, caplog: pytest.LogCaptureFixture) -> None:
+    advice = "async with"
     warning = f"coroutine: .*event loop.*{advice}"
 
     async def request(lock: Lock) -> None:
@@ -384,14 +384,15 @@ def test_decorator_serializes_calls_and_preserves_metadata(store: str) -> None:
     assert (most, double.__name__, double.__doc__) == ([1], "double", "Count concurrent calls.")
 
 
-def test_decorator_rejects_coroutines_and_generators(store: str) -> None:
-    async def fetch() -> None: ...
+def test_decorator_rejects_generators(store: str) -> None:
+    async def fetch() -> AsyncIterator[None]:
+        yield
 
     def count() -> Iterator[int]:
         yield 1
 
     for function in (fetch, count):
-        with pytest.raises(BadPolicy, match="is async or a generator"):
+        with pytest.raises(BadPolicy, match="is a generator"):
             exclusive("x", store=store)(function)
 
 

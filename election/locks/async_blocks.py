@@ -1,0 +1,113 @@
+"""`async with` for locks. Nothing here blocks the event loop.
+
+One thread owns each block's lease from acquisition to release, so a cancellation cannot leak a lease that was just won.
+The thread is dedicated, because in a pool the waiters could occupy every thread while the holder needs one to release.
+"""
+
+import asyncio
+import contextlib
+import math
+import threading
+from collections.abc import Callable
+
+from election.clock import SystemClock
+from election.locks.waiting import WaitStrategy
+from election.register import Register
+from election.runtime.overrides import new_thread
+from election.term import LeaseTerm
+
+
+class _Abandoned(Exception):
+    """Ends an acquisition whose task is no longer waiting."""
+
+
+class _CancellableWait(WaitStrategy):
+    def __init__(self, leaving: threading.Event) -> None:
+        super().__init__()
+        self._leaving = leaving
+
+    def pause(self, seconds: float) -> None:
+        super().pause(seconds)
+        if self._leaving.is_set():
+            raise _Abandoned
+
+
+class AsyncBlock:
+    """One `async with` block of a lock. Create it in the task that enters the block.
+
+    Args:
+        name: the lock's name.
+        acquire: blocks until the lock is acquired, and returns its term.
+    """
+
+    def __init__(self, name: str, acquire: Callable[[WaitStrategy], LeaseTerm]) -> None:
+        self.task = asyncio.current_task()
+        self._loop, self._acquire = asyncio.get_running_loop(), acquire
+        self._acquired, self._finished, self._leaving = asyncio.Event(), asyncio.Event(), threading.Event()
+        self._waiting = _CancellableWait(self._leaving)
+        self._term: LeaseTerm | None = None
+        self._error: BaseException | None = None
+        self._exc_info: tuple[object, ...] = ()
+        self._thread = new_thread(self._hold, f"election-lock-{name}")
+
+    async def enter(self) -> LeaseTerm:
+        """Wait for the lock and return its term. If this raises or is cancelled, nothing is held."""
+        self._thread.start()
+        try:
+            await self._acquired.wait()
+        except BaseException as exc:
+            with contextlib.suppress(Exception):  # the cancellation takes precedence
+                await self.exit(type(exc), exc, None)
+            raise
+        if self._term is None:
+            raise self._error or _Abandoned
+        open_blocks[self._term] = self
+        return self._term
+
+    async def exit(self, *exc_info: object) -> None:
+        """Release the lock and wait for the release. A cancellation is deferred until then."""
+        if self._term:
+            open_blocks.pop(self._term, None)
+        self._exc_info = exc_info
+        self._leaving.set()
+        self._waiting.wake()
+        if exc_info[0] is GeneratorExit:  # a coroutine that is being closed cannot wait
+            return
+        cancelled: asyncio.CancelledError | None = None
+        while not self._finished.is_set():
+            try:
+                await self._finished.wait()
+            except asyncio.CancelledError as exc:
+                cancelled = exc
+        if error := cancelled or self._error:
+            raise error
+
+    def _hold(self) -> None:
+        """Acquire the lock, hold it until the block exits, and release it. Runs on the block's thread."""
+        try:
+            self._term = self._acquire(self._waiting)
+            self._signal(self._acquired)
+            SystemClock().wait(self._leaving, math.inf)
+            self._term.__exit__(*self._exc_info)
+        except BaseException as exc:  # noqa: BLE001 - re-raised in the task
+            self._error = exc
+        self._signal(self._acquired)
+        self._signal(self._finished)
+
+    def _signal(self, event: asyncio.Event) -> None:
+        try:
+            self._loop.call_soon_threadsafe(event.set)
+        except RuntimeError:  # the loop is closed, so the block is gone
+            self._leaving.set()
+
+
+open_blocks: dict[LeaseTerm, AsyncBlock] = {}
+"""The blocks that hold a lock, in all event loops."""
+
+
+def is_held_by_current_task(register: Register, name: str) -> bool:
+    """Return whether the calling task holds the lease `name` in an `async with` block."""
+    wanted = asyncio.current_task(), name, register
+    return any(
+        (block.task, term.name, term.register) == wanted and term.valid for term, block in [*open_blocks.items()]
+    )

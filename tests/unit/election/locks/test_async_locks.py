@@ -1,0 +1,156 @@
+"""`async with` for locks, semaphores and read-write locks."""
+
+import asyncio
+import threading
+
+import pytest
+
+from election import LeadershipLost, Lock, NotElected, ReadWriteLock, Semaphore, exclusive, look
+from election.clock import SystemClock
+from election.record import State
+from election.testing import FaultyStore
+from politics import TokenWorker
+from tests.support.waiting import DEADLINE, until
+
+
+@pytest.fixture
+def store(request):
+    return f"memory://{request.node.originalname}-{id(request)}"
+
+
+def lock_threads():
+    return [thread for thread in threading.enumerate() if thread.name.startswith("election-lock-")]
+
+
+@pytest.mark.parametrize("permits", [1, 3])
+def test_tasks_that_share_a_lock_each_release_their_own_term(store, permits):
+    lock = Lock("a", store=store, ttl=2) if permits == 1 else Semaphore("a", permits, store=store, ttl=2)
+    inside, sizes = set(), []
+
+    async def use(full):
+        async with lock as term:
+            inside.add(term)
+            sizes.append(len(inside))
+            await full.wait()
+            assert term.valid
+            inside.remove(term)
+        assert term.resigned
+
+    async def main():
+        full = asyncio.Barrier(permits)
+        await asyncio.gather(*(use(full) for _ in range(6)))
+
+    asyncio.run(main())
+    assert (len(sizes), max(sizes)) == (6, permits)
+
+
+def test_readers_share_and_keep_a_writer_out(store):
+    lock = ReadWriteLock("a", store=store, timeout=0)
+
+    async def write():
+        async with lock.write as term:
+            return term.fence
+
+    async def main():
+        async with lock.read as first:
+            await asyncio.create_task(read(first.fence))
+            with pytest.raises(NotElected, match="held by"):
+                await asyncio.create_task(write())
+        assert await write() > first.fence
+
+    async def read(fence):
+        async with lock.read as second:
+            assert second.fence == fence
+
+    asyncio.run(main())
+
+
+def test_cancelled_waiter_stops_waiting(store):
+    async def main():
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.05), Lock("a", store=store):
+                pytest.fail("the lock is held")
+
+    with Lock("a", store=store).acquire():
+        asyncio.run(main())
+        until(lambda: not lock_threads())
+
+
+@pytest.mark.parametrize("during", ["acquisition", "release"])
+def test_repeated_cancellation_during_a_write_leaves_the_lock_free(during):
+    store = FaultyStore(SystemClock())
+    link, writing, resume = store.link(), threading.Event(), threading.Event()
+    lock = Lock("a", store=link, ttl=0.5)
+
+    def stall(method):
+        if method == "swap":
+            writing.set()
+            resume.wait(DEADLINE)
+
+    async def use():
+        if during == "acquisition":
+            link.before = stall
+        async with lock:
+            link.before = stall
+
+    async def main():
+        task = asyncio.create_task(use())
+        await asyncio.to_thread(writing.wait, DEADLINE)
+        for _ in range(3):
+            task.cancel()
+            await asyncio.sleep(0)
+        assert not task.done()
+        resume.set()
+        await asyncio.wait([task])
+        assert task.cancelled()
+        record = look(store.link(), "a")
+        assert (record.state, record.fence > earlier.fence) == (State.OPEN, True)
+
+    with lock as earlier:
+        lock = Lock("a", store=link, ttl=DEADLINE)
+    asyncio.run(main())
+
+
+def test_nested_block_raises_instead_of_deadlocking(store):
+    @exclusive("a", store=store)
+    async def report(nested):
+        return await report(False) if nested else "done"
+
+    with pytest.raises(NotElected, match="already holds"):
+        asyncio.run(report(True))
+    assert asyncio.run(report(False)) == "done"
+
+
+def test_abandoned_async_generator_releases_its_own_permit(store):
+    permits = Semaphore("a", 2, store=store)
+
+    async def stream():
+        async with permits as term:
+            yield term
+
+    async def main():
+        rows = stream()
+        streaming = await anext(rows)
+        async with permits as other:
+            await asyncio.ensure_future(rows.aclose())
+            await asyncio.to_thread(until, lambda: streaming.resigned)
+            assert other.valid
+
+    asyncio.run(main())
+
+
+def test_block_raises_on_exit_after_losing_the_lock(fake_clock, fake_store):
+    errors = []
+
+    async def job(_term):
+        try:
+            async with Lock("a", store="memory://", ttl=1):
+                fake_store.cut()
+                await asyncio.sleep(2)
+        except LeadershipLost as exc:
+            errors.append(str(exc))
+
+    TokenWorker(group="job", lease_ttl=30).start(job)
+    fake_clock.advance(10)
+    assert len(errors) == 1
+    assert "lock lost" in errors[0]
