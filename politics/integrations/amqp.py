@@ -1,12 +1,12 @@
-"""`ElectedConsumer`: of many identical daemons, one consumes the queues of RabbitMQ. Needs the extra `amqp`.
+"""`ElectedConsumer`: a RabbitMQ consumer that is active in one process at a time. Requires the `amqp` extra.
 
     def ship(message: Message, term: LeaseTerm) -> None: ...
 
-    ElectedConsumer("amqp://10.0.0.7", "orders", ship, store="memcached://10.0.0.5:11211").process()
+    ElectedConsumer("amqp://mq.example.com", "orders", ship, store="memcached://cache.example.com:11211").process()
 
-The lease says which process works: whatever RabbitMQ does, at most one has a valid term. But the lease alone does not
-keep the order. RabbitMQ still holds a message for the last leader, and would give the next leader the one behind it. So
-it has to refuse the next leader until the connection of the last one has ended, and the message is back in its place.
+The lease guarantees that at most one process has a valid term, but it does not preserve message order by itself: while
+the old leader has an unacknowledged message, RabbitMQ would deliver the following one to the new leader. The
+subscription is therefore exclusive, so the new leader waits until the old connection closes and its message is requeued.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from typing import Any, Unpack
 try:
     from kombu import Connection, Message, Producer, Queue
 except ModuleNotFoundError as exc:
-    raise ModuleNotFoundError("consumers for RabbitMQ need a library: pip install kombu", name=exc.name) from exc
+    raise ModuleNotFoundError("RabbitMQ consumers need an extra library. Run: pip install kombu", name=exc.name) from exc
 from tenacity import RetryCallState, retry_if_exception_type
 
 from election import BadPolicy, LeadershipLost, LeaseTerm
@@ -29,65 +29,64 @@ from election.durations import Duration
 from election.retries import LogThrottle, retrying
 from politics.integrations.amqp_connection import beating, closing, hear
 from politics.integrations.amqp_retry import Efforts, queue_of
-from politics.leading import Options, Standing
+from politics.leading import Options
+from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.validation import check_plain_callables
 from politics.settings import find_store
+from election.validation import check_number
 
 __all__ = ["ElectedConsumer", "LeaseTerm", "Message", "Queue"]
 
 log = logging.getLogger("politics")
 
 LOOK = 0.25
-"""Seconds between two looks whether we still lead, while we wait for a message."""
+"""How often to check the lease while waiting for a message."""
 SILENCE = 5.0
-"""Seconds within which RabbitMQ must answer."""
 PATIENCE = 30.0
-"""Seconds without RabbitMQ, or three leases if these are longer, after which we hand over. Perhaps only our own way to
-RabbitMQ is broken."""
+"""How long (at least three lease TTLs) RabbitMQ may be unreachable before we resign, in case only our route is down."""
 
 ADVICE = {
-    "inequivalent arg": "the queue is there already: pass a Queue with all that it was declared with",
-    "Queue.declare: (403)": "if the queue is there already, pass a Queue with no_declare=True",
+    "inequivalent arg": "the queue already exists: pass a Queue with the same arguments",
+    "Queue.declare: (403)": "if the queue already exists, pass a Queue with no_declare=True",
 }
-"""What to do about some errors of RabbitMQ, by a part of their text."""
+"""Fragment of a RabbitMQ error -> how to fix it."""
 
 KEPT = ("message_id", "correlation_id", "reply_to", "type", "app_id", "timestamp")
-"""The properties that a message keeps when it is moved to the queue of those that failed."""
+"""The properties that a message keeps when it is dead-lettered."""
 
 Work = Callable[[Message, LeaseTerm], object]
 
 
 class ElectedConsumer(Daemon):
-    """Consumes queues in one of all the processes that run this, one message after another, in the order of each queue.
+    """Consumes RabbitMQ queues in one process at a time, one message at a time, in queue order.
 
-    Pass the work, or subclass and override `perform`. A message is acknowledged when the work has returned. If the work
-    raises, the same message is tried again after a pause, which grows up to a minute. Each failure is logged, and the
-    queue waits. With `attempts`, a message that has failed so often is moved to the durable queue `<queue>.failed`.
+    Pass a handler, or subclass and override `perform`. A message is acknowledged when the handler returns. If it
+    raises, the error is logged and the same message is retried with a backoff of up to a minute, blocking the queue.
+    After `attempts` failures, the message is moved to the durable queue `<queue>.failed`.
 
-    No message is lost. If its consumer was killed, cut off or frozen before it was acknowledged, a message is worked on
-    again, and has `redelivered` in its `delivery_info`. The next leader gets no message before the connection of the
-    last one has ended, so the order is kept. A process that was frozen may go on with its message when it wakes up. Its
-    `term.valid` is then false, and its `term.fence` smaller than that of the next leader.
+    Delivery is at least once. If the consumer is killed, partitioned or frozen before it acknowledges, the message is
+    delivered again with `redelivered` set in its `delivery_info`. Order is preserved, because the next leader receives
+    nothing until the old connection closes. A frozen process may resume its handler when it wakes up. Its `term.valid`
+    is then false, and its `term.fence` is lower than the new leader's.
 
-    `process`, `start`, `stop` and `with` are those of a `TokenWorker`. When asked to stop, it ends the message that it
-    works on, acknowledges it and hands over. Constructing does no I/O.
+    `process`, `start`, `stop` and `with` work as for `TokenWorker`. On stop, the consumer finishes and acknowledges the
+    current message, then resigns. The constructor does no I/O.
 
     Args:
-        broker: the URL of RabbitMQ, `amqp://user:password@host:port/vhost`, or several, separated by `;`.
-        queue: the name of a queue, or a `kombu.Queue`, or a list of them. They are declared; one that you give by name
-            is durable.
-        work: called with each message and the term, always on the same thread, so it may keep a connection to a
-            database. `message.payload` is the decoded body.
-        group: the name of the lease; by default that of the first queue. Printable, at most 80 bytes.
-        prefetch: how many messages of each queue RabbitMQ sends ahead (1). They are worked on one after another.
-        attempts: after how many failures a message is moved to `<queue>.failed`; None: it is tried for ever.
-        grace: seconds that the work may take to return once the consumer is asked to stop (10).
-        options: `store`, `servers`, `lease_ttl`, `on_event`; see `politics.leading.Options`.
+        broker: `amqp://user:password@host:port/vhost`. Separate several URLs with `;`.
+        queue: a queue name, a `kombu.Queue`, or a list of them. Queues are declared, as durable if given by name.
+        work: the handler, called with each message and the term. It always runs on the same thread, so it can keep a
+            database connection. `message.payload` is the decoded body.
+        group: the lease name, printable and at most 80 bytes. Defaults to the first queue's name.
+        prefetch: how many messages RabbitMQ sends ahead per queue. They are still handled one at a time.
+        attempts: the number of failures before a message is moved to `<queue>.failed`. Unlimited by default.
+        grace: seconds that the handler gets to return after a stop request.
+        options: `store`, `servers`, `lease_ttl` and `on_event`; see `politics.leading.Options`.
 
     Raises:
-        BadPolicy, BadStoreURL: a value that cannot work; the message names it.
+        BadPolicy, BadStoreURL: a setting is invalid.
     """
 
     _read_by_constructor = ("store", "servers", "lease_ttl", "prefetch", "attempts", "grace")
@@ -107,25 +106,24 @@ class ElectedConsumer(Daemon):
         queues = [queue] if isinstance(queue, str | Queue) else queue
         self._queues = [Queue(each) if isinstance(each, str) else each for each in queues]
         if not self._queues or not all(each.name for each in self._queues):
-            raise BadPolicy("queue must be the name of a queue, or several")
+            raise BadPolicy("queue must be a queue name or a non-empty list of names")
         for each in self._queues:
             if (kind := _kind(each)) != "classic" and not _has_one_consumer(each):
                 raise BadPolicy(
-                    f"the {kind} queue {each.name!r} may have several consumers at once: "
-                    f"declare it with queue_arguments={{'x-queue-type': {kind!r}, 'x-single-active-consumer': True}}"
+                    f"The {kind} queue {each.name!r} allows concurrent consumers. "
+                    f"Declare it with queue_arguments={{'x-queue-type': {kind!r}, 'x-single-active-consumer': True}}"
                 )
-        for what, number in (("prefetch", prefetch), ("attempts", attempts)):
-            if number is not None and (type(number) is not int or not 1 <= number < 2**16):
-                raise BadPolicy(f"{what} must be a number from 1 to 65535, not {number!r}")
+        for setting, value in (("prefetch", prefetch), ("attempts", attempts)):
+            if value is not None:
+                check_number(value, setting, minimum=1, maximum=65535, integer=True)
         if work is None and type(self).perform is ElectedConsumer.perform:
-            raise BadPolicy(f"{type(self).__name__} has no work: override perform(message, term) or pass a function")
+            raise BadPolicy(f"{type(self).__name__} has no handler. Override perform(message, term) or pass a function")
         self._work = work or self.perform
-        check_plain_callables(type(self).__name__, [("the work", self._work)])
+        check_plain_callables(type(self).__name__, [("the handler", self._work)])
         self.group = group or self._queues[0].name
         self._prefetch, self._attempts, self._grace, self._options = prefetch, attempts, grace, options
         self._ttl = self._make_run(None).policy.ttl
-        # RabbitMQ ends a silent connection after two or three of these. So it does so when the lease is over, or soon
-        # after that, but not before.
+        # RabbitMQ closes a connection after two or three missed heartbeats: when the lease expires or soon after.
         self._heartbeat = max(1, round(self._ttl / 2))
         self._clock, self._broker = SystemClock(), self._connect(broker, confirm_publish=True)
         self._publisher = self._connect(broker)
@@ -139,22 +137,21 @@ class ElectedConsumer(Daemon):
         return f"<{type(self).__name__} group={self.group!r} broker={self._broker.as_uri()!r}>"
 
     def perform(self, message: Message, term: LeaseTerm) -> object:
-        """Do the work of one message. Only the leader calls this.
+        """Handle one message. Called only on the leader.
 
-        When you return, the message is acknowledged, unless you have called `message.reject()` or `message.requeue()`.
-        If you raise an error, it is tried again. If that is a `LeadershipLost`, as from `term.check()`, the message
-        goes back to its queue, for the next leader.
+        Returning acknowledges the message, unless you have called `message.reject()` or `message.requeue()`. Raising
+        retries it. `LeadershipLost`, e.g. from `term.check()`, requeues it for the next leader.
         """
 
     def process(self) -> None:
-        """Consume whenever this process leads, until SIGTERM or SIGINT; call it on the main thread.
+        """Consume whenever this process is the leader, until SIGTERM or SIGINT. Call it on the main thread.
 
-        The first signal leaves the work `grace` seconds to end its message, the second ends the wait at once.
+        The first signal gives the handler `grace` seconds to finish, and a second signal ends the wait.
 
         Raises:
-            RuntimeError: it runs already, or this thread runs an event loop, which would stand still.
-            BadStoreURL, StoreUnusable: the store cannot be used, and waiting would not help.
-            SystemExit: the work has not returned within `grace` (status 124).
+            RuntimeError: the consumer is already running, or the call would block this thread's event loop.
+            BadStoreURL, StoreUnusable: the store is permanently unusable.
+            SystemExit: the handler did not return within `grace` (status 124).
         """
         run_in_foreground([self], "process()")
 
@@ -162,11 +159,7 @@ class ElectedConsumer(Daemon):
         return Standing(self.group, self._govern, grace=self._grace, **self._options)
 
     def _connect(self, broker: str, **options: Any) -> Connection:
-        """Return a connection that is not open yet.
-
-        Raises:
-            BadPolicy: the URL is malformed, or that of another kind of broker.
-        """
+        """Return an unopened connection. Raise `BadPolicy` if the URL is malformed or not an AMQP URL."""
         options |= {"read_timeout": SILENCE, "write_timeout": SILENCE, "on_blocked": self._on_blocked}
         try:
             connection = Connection(
@@ -175,13 +168,13 @@ class ElectedConsumer(Daemon):
             if connection.transport.driver_name == "py-amqp":
                 return connection
         except (ValueError, KeyError, TypeError, ImportError) as exc:
-            raise BadPolicy(f"broker must be a URL as in amqp://user:password@host:port/vhost: {exc}") from None
-        raise BadPolicy("broker must be a URL that begins with amqp://, amqps:// or pyamqp://")
+            raise BadPolicy(f"broker must be a URL such as amqp://user:password@host:port/vhost: {exc}") from None
+        raise BadPolicy("broker must be a URL that starts with amqp://, amqps:// or pyamqp://")
 
-    # What follows is called on the thread of the `Standing`.
+    # The methods below run on the `LeaderLoop` thread.
 
     def _govern(self, term: LeaseTerm) -> None:
-        """Consume until `term.lost` is set, on one connection after another."""
+        """Consume until `term.lost` is set, reconnecting as needed."""
         errors = (*self._broker.connection_errors, *self._broker.channel_errors)
         self._heard, self._wake = self._clock.now(), threading.Event()
         term.lost.subscribe(self._wake.set)
@@ -195,9 +188,9 @@ class ElectedConsumer(Daemon):
         def tell(state: RetryCallState) -> None:
             assert state.outcome is not None
             if self._trouble.due("no messages"):
-                why = str(state.outcome.exception() or "") or "it does not answer"
+                why = str(state.outcome.exception() or "") or "no response"
                 why += next((f" ({advice})" for sign, advice in ADVICE.items() if sign in why), "")
-                log.warning("%s: no messages from %s: %s: trying again", self.group, self._broker.as_uri(), why)
+                log.warning("%s: cannot consume from %s: %s: retrying", self.group, self._broker.as_uri(), why)
             self._broker.maybe_switch_next()
 
         attempts = retrying(
@@ -214,10 +207,10 @@ class ElectedConsumer(Daemon):
             attempts(self._consume, term, efforts)
         except errors as exc:
             if not term.lost.is_set():
-                raise LeadershipLost(f"{self.group}: no messages for {patience:g} s: another may get them") from exc
+                raise LeadershipLost(f"{self.group}: cannot consume for {patience:g} s: resigning") from exc
 
     def _consume(self, term: LeaseTerm, efforts: Efforts) -> None:
-        """Consume on one connection until `term.lost` is set. If the connection ends before that, raise its error."""
+        """Consume on one connection until `term.lost` is set. Connection errors propagate."""
         inbox = deque[Message]()
         connection = self._broker.transport.establish_connection()
         with closing(connection), beating(connection, term, self._heartbeat / 3) as ours:
@@ -233,7 +226,7 @@ class ElectedConsumer(Daemon):
                 )
 
             def take() -> Message | None:
-                """Work on the next message, and return it; None if none comes for a moment, or the term is lost."""
+                """Handle and return the next message, or return None if none arrives soon or the term is lost."""
                 if not inbox:
                     with contextlib.suppress(TimeoutError):
                         connection.drain_events(timeout=LOOK)
@@ -248,9 +241,9 @@ class ElectedConsumer(Daemon):
             for queue in self._queues:
                 queue(channel).declare()
             if self._trouble.clear():
-                log.warning("%s: gets messages again", self.group)
-            # A quorum queue counts how often it has delivered a message, and drops it after 20 times. One that ends
-            # this process comes again each time. No other message may wait here meanwhile, since it would be counted.
+                log.warning("%s: consuming again", self.group)
+            # A quorum queue drops a message after 20 deliveries. If one message keeps crashing this process, those
+            # prefetched with it would be counted too, so handle redeliveries one at a time.
             if self._prefetch > 1 or len(self._queues) > 1:
                 for queue in filter(_counts, self._queues):
                     subscribe(queue, 1)
@@ -265,7 +258,7 @@ class ElectedConsumer(Daemon):
                 take()
 
     def _handle(self, message: Message, efforts: Efforts, ours: threading.Lock) -> None:
-        """Work on a message until that succeeds, and acknowledge it."""
+        """Run the handler with retries, then acknowledge the message."""
         ours.release()
         try:
             over = efforts.make(message)
@@ -279,21 +272,20 @@ class ElectedConsumer(Daemon):
             efforts.forget(message)
 
     def _set_aside(self, term: LeaseTerm, message: Message, failure: Exception) -> None:
-        """Copy a message to the queue of those that failed, and return when RabbitMQ has confirmed that.
+        """Copy a message to `<queue>.failed` and wait for RabbitMQ's confirmation.
 
-        `message.reject()` would lose it if its queue has no dead-letter exchange, and a client cannot see whether it
-        has one.
+        `message.reject()` would lose it unless the queue has a dead-letter exchange, which a client cannot check.
 
         Raises:
-            LeadershipLost: the next leader has to do it.
+            LeadershipLost: the term ended first, so the next leader gets the message.
         """
         failed = f"{queue_of(message)}.failed"
-        text = "%s: a message failed %d times and is put into the queue %s"
+        text = "%s: a message failed %d times and is being moved to the queue %s"
         log.error(text, self.group, self._attempts, failed, exc_info=failure)
 
         def tell(state: RetryCallState) -> None:
             assert state.outcome is not None
-            text = "%s: cannot put a message into %s: %s: trying again"
+            text = "%s: cannot publish to %s: %s: retrying"
             log.warning(text, self.group, failed, state.outcome.exception())
             self._publisher.maybe_switch_next()
 
@@ -309,10 +301,9 @@ class ElectedConsumer(Daemon):
         attempts(self._copy, message, failed, repr(failure)[:1000], term)
 
     def _copy(self, message: Message, queue: str, error: str, term: LeaseTerm) -> None:
-        """Publish a copy of a message, on a connection of its own.
+        """Publish a copy of a message on a dedicated connection.
 
-        While RabbitMQ is short of memory or disk, it reads nothing from a connection that publishes, not even signs of
-        life and acknowledgements.
+        During a memory or disk alarm RabbitMQ stops reading from publishing connections, even heartbeats and acks.
         """
         term.check()
         answers = list[bool]()
@@ -339,28 +330,26 @@ class ElectedConsumer(Daemon):
                     connection.drain_events(timeout=LOOK)
                 connection.heartbeat_tick()
         finally:
-            connection.collect()  # `close` would wait for an answer, which may not come
+            connection.collect()  # `close` would wait for a response that may never come
         if not answers[0]:
-            raise ConnectionError("RabbitMQ does not take it")
+            raise ConnectionError("RabbitMQ rejected the message")
 
     def _on_blocked(self, reason: str) -> None:
-        log.warning("%s: RabbitMQ takes no messages until it has room again: %s", self.group, reason)
+        log.warning("%s: RabbitMQ is blocking publishers until it has free resources: %s", self.group, reason)
 
 
 def _kind(queue: Queue) -> str:
-    """Return the type of a queue."""
     return str((queue.queue_arguments or {}).get("x-queue-type", "classic"))
 
 
 def _counts(queue: Queue) -> bool:
-    """Return whether the queue counts how often a message was delivered."""
     return _kind(queue) == "quorum"
 
 
 def _has_one_consumer(queue: Queue) -> bool:
-    """Return whether the queue has a single active consumer, so that RabbitMQ lets a second one wait.
+    """Return whether the queue is declared with a single active consumer, which makes other consumers wait.
 
-    For other queues we ask for an exclusive subscription, so that RabbitMQ refuses a second one. It does not do so for
-    quorum queues, which is why those need a single active consumer. With that, it refuses exclusive subscriptions.
+    On other queues we subscribe exclusively. Quorum queues ignore that flag, so they must have a single active consumer.
+    The two cannot be combined.
     """
     return bool((queue.queue_arguments or {}).get("x-single-active-consumer"))

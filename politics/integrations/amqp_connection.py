@@ -1,4 +1,4 @@
-"""The connection to RabbitMQ of a process that works on a message meanwhile."""
+"""Keep a RabbitMQ connection alive while a handler runs, and close it safely."""
 
 import contextlib
 import threading
@@ -9,7 +9,7 @@ from election import LeaseTerm
 
 
 def hear(connection: Any) -> None:
-    """Read what RabbitMQ has sent already. If it has closed the channel, this raises its reason."""
+    """Process frames that have already arrived. Raises the broker's error if it has closed the channel."""
     with contextlib.suppress(TimeoutError):
         while True:
             connection.drain_events(timeout=0)
@@ -17,7 +17,7 @@ def hear(connection: Any) -> None:
 
 @contextlib.contextmanager
 def closing(connection: Any) -> Iterator[None]:
-    """Close a connection after the block. If that fails, too, the error of the block is the one that counts."""
+    """Close a connection after the block, without letting a failure to close mask the block's own error."""
     try:
         yield
     finally:
@@ -29,15 +29,15 @@ def closing(connection: Any) -> Iterator[None]:
 
 @contextlib.contextmanager
 def beating(connection: Any, term: LeaseTerm, seconds: float) -> Iterator[threading.Lock]:
-    """Send heartbeats inside the block while the work has the thread of the connection, but only while we lead.
+    """Send heartbeats from a background thread while the handler runs, for as long as the term is valid.
 
-    So a process that hangs with a message loses the queue soon after it has lost the lease. Yields a lock, which you
-    must hold while you use the connection.
+    A hung process therefore loses the queue soon after it loses the lease. Yields a lock, already held, that guards
+    the connection. Release it while the handler runs.
     """
     ours, over = threading.Lock(), threading.Event()
 
     def beat() -> None:
-        with contextlib.suppress(*connection.connection_errors):  # the thread of the connection gets them, too
+        with contextlib.suppress(*connection.connection_errors):  # the consumer thread sees them too
             while not over.wait(seconds) and term.valid:
                 with ours:
                     if not over.is_set():

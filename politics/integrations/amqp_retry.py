@@ -1,8 +1,8 @@
-"""Working on a message of RabbitMQ until that succeeds, or has failed too often.
+"""Retry a RabbitMQ message until its handler succeeds or runs out of attempts.
 
-A message that fails is tried again here, and not sent back, since its place in the queue would be the same. But
-RabbitMQ takes it back if the connection is lost, or if all this takes longer than `consumer_timeout`. Then it comes
-again, and we remember the effort. So its failures count on, and what is done is not done again.
+Retries happen in process, because requeueing would only put the message back at the head of the queue. RabbitMQ still
+redelivers it if the connection drops or `consumer_timeout` elapses. We remember its progress across such a redelivery,
+so the failure count continues and a finished message is not handled twice.
 """
 
 import logging
@@ -21,12 +21,12 @@ from politics.runtime.validation import describe_unrun_result
 log = logging.getLogger("politics")
 
 COUNTERS = ("x-delivery-count", "x-acquired-count")
-"""The headers in which a quorum queue counts how often a message was delivered."""
+"""The headers in which a quorum queue counts deliveries."""
 
 
 @dataclass
 class Effort:
-    """What became of the work on a message that is not acknowledged yet."""
+    """The progress of an unacknowledged message."""
 
     content: object
     failures: int = 0
@@ -34,16 +34,16 @@ class Effort:
 
 
 class Efforts:
-    """The work on the messages of one term. Another leader may have worked before.
+    """Runs the handler, with retries, for the messages of one term.
 
     Args:
-        group: its name in the log.
-        work: called with a message and the term.
-        attempts: after how many failures a message is set aside; None: it is tried for ever.
-        set_aside: called with a message that has failed so often, and the last error.
-        term: the lease under which we work.
-        wake: ends the pause before the next try.
-        clock: for these pauses.
+        group: the prefix for log lines.
+        work: the handler, called with a message and the term.
+        attempts: the number of failures before a message is dead-lettered, or None for no limit.
+        set_aside: dead-letters a message. Called with the message and its last error.
+        term: the current term.
+        wake: interrupts the backoff.
+        clock: times the backoff.
     """
 
     def __init__(
@@ -61,13 +61,13 @@ class Efforts:
         self._efforts = dict[str, Effort]()  # by queue
 
     def make(self, message: Any) -> bool:
-        """Work on a message, unless that was done before. Return whether it can be acknowledged."""
+        """Handle a message unless it has already been handled. Return whether to acknowledge it."""
         name, content = queue_of(message), _content(message)
         effort = self._efforts.get(name)
         if effort is None or effort.content != content or not message.delivery_info["redelivered"]:
             effort = self._efforts[name] = Effort(content)
         if effort.over:
-            log.info("%s: a message of %s came again, and is not worked on again", self._group, name)
+            log.info("%s: skipping a redelivered message from %s that was already handled", self._group, name)
         else:
             self._try(message, effort)
         return effort.over
@@ -77,9 +77,9 @@ class Efforts:
         del self._efforts[queue_of(message)]
 
     def _try(self, message: Any, effort: Effort) -> None:
-        """Call the work until it succeeds or has failed too often. Then the effort is over.
+        """Call the handler until it succeeds or runs out of attempts, then mark the message as finished.
 
-        It is not if we must leave the message: the work has settled it, or it goes back to its queue.
+        It is not marked if the handler has settled it, or if it must go back to the queue.
         """
         term = self._term
 
@@ -92,7 +92,7 @@ class Efforts:
 
         def tell(state: RetryCallState) -> None:
             assert state.outcome is not None
-            text = "%s: the work on a message of %s failed (attempt %d): trying again"
+            text = "%s: a message from %s failed (attempt %d): retrying"
             log.error(text, self._group, queue_of(message), effort.failures, exc_info=state.outcome.exception())
 
         attempts = retrying(
@@ -111,12 +111,12 @@ class Efforts:
             raise
         except Exception as exc:
             if done_with():
-                text = "%s: the work on a message of %s failed, and is not tried again here"
+                text = "%s: a message from %s failed and will not be retried here"
                 log.exception(text, self._group, queue_of(message))
                 return
             self._set_aside(message, exc)
         if not term.valid:
-            log.error("%s: the lease was over before a message was done: another may do it, too", self._group)
+            log.error("%s: the lease expired before a message was done: it may be handled twice", self._group)
         effort.over = not message.acknowledged
 
     def _perform(self, message: Any) -> None:
@@ -125,13 +125,13 @@ class Efforts:
 
 
 def queue_of(message: Any) -> str:
-    """Return the name of the queue that a message came from. We give its name to its consumer."""
+    """Return the name of a message's queue, which we use as the consumer tag."""
     return str(message.delivery_info["consumer_tag"])
 
 
 def _content(message: Any) -> object:
-    """Return all of a message that is the same when it is delivered again."""
+    """Return the parts of a message that do not change on redelivery."""
     info, properties = message.delivery_info, dict(message.properties)
-    properties.pop("application_headers", None)  # which are `headers`
+    properties.pop("application_headers", None)  # a duplicate of `headers`
     headers = {key: value for key, value in message.headers.items() if key not in COUNTERS}
     return info["exchange"], info["routing_key"], message.body, properties, headers

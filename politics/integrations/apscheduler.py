@@ -1,17 +1,14 @@
-"""APScheduler 3 in several processes: all start their scheduler, and only that of the leader runs jobs.
-
-Needs the extra `apscheduler`.
+"""Run APScheduler 3 in several processes, of which only the leader runs jobs. Requires the `apscheduler` extra.
 
     scheduler = BackgroundScheduler()
-    run_on_leader(scheduler, "reports", store="memcached://10.0.0.5:11211")
+    run_on_leader(scheduler, "reports", store="memcached://cache.example.com:11211")
     scheduler.add_job(report, "cron", hour=3, misfire_grace_time=3600)
     scheduler.start()
 
-The lease's metadata has the latest scheduled time for which a leader has submitted jobs. Standbys keep their jobs in
-memory, where all times since their start look missed. Without the metadata, a new leader would run all of them again;
-or, if it counted from now on, it would leave out those at which nobody led. The time is written as soon as jobs were
-submitted. If the leader is killed before that, these jobs may run twice. If it is killed after that, the jobs that were
-running end with it, as with a job store that is shared.
+The lease metadata records the latest scheduled time that a leader has submitted. To a standby with in-memory jobs,
+every run since it started looks missed. Without the metadata a new leader would repeat them all, or else skip the runs
+that fell between two leaders. The time is written right after jobs are submitted. If the leader is killed before that,
+the jobs may run twice. If it is killed afterwards, its running jobs die with it, as with a shared job store.
 """
 
 import contextlib
@@ -37,52 +34,52 @@ try:
     from apscheduler.jobstores.memory import MemoryJobStore
     from apscheduler.schedulers.base import BaseScheduler  # which APScheduler 4 does not have
 except ModuleNotFoundError as exc:
-    raise ModuleNotFoundError("this needs APScheduler 3: pip install 'apscheduler>=3.10,<4'", name=exc.name) from exc
+    raise ModuleNotFoundError("APScheduler 3 is required. Run: pip install 'apscheduler>=3.10,<4'", name=exc.name) from exc
 
 from election import LeadershipLost, LeaseTerm, StoreUnavailable
 from election.clock import SystemClock, wall_ms
 from election.durations import Duration
 from election.retries import LogThrottle
 from election.rules import View
-from politics.leading import Options, Standing
+from politics.leading import Options
+from politics.leading.leader_loop import LeaderLoop
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
 
 log = logging.getLogger("politics")
 
 SUBMITTED_MS = "submitted_ms"
-"""The key in the metadata for the latest scheduled time that was submitted, in milliseconds since 1970."""
+"""The metadata key for the latest submitted run time, in Unix milliseconds."""
 FAR_AHEAD_MS = 24 * 3600 * 1000
-"""We ignore a submitted time that is further ahead of our clock than this, since it would stop all jobs until then."""
+"""A submitted time further ahead of our clock than this is ignored, because it would block all jobs until then."""
 
 LOOK = 0.5
-"""Seconds between two looks into a job store that other processes may write to. For APScheduler, a job that is a second
-late is too late unless it says otherwise."""
+"""The polling interval for shared job stores. It must be below APScheduler's default misfire grace time of 1 s."""
 PATIENCE = 30.0
-"""Seconds without an answer of a job store after which we hand over: perhaps only our connection to it is dead."""
+"""How long a job store may block before we resign, in case only our connection is dead."""
 SOON = 0.001
-"""Seconds until we look again whether all clocks show the second that has begun."""
+"""The delay before rechecking whether all system clocks have reached the current second."""
 BEHIND = 60.0
-"""Seconds that our clock may be behind the submitted time before we log a warning."""
+"""How far our clock may lag behind the submitted time before we log a warning."""
 
 
 class LeaderJobs:
-    """What `run_on_leader` returns."""
+    """Ties a scheduler to a lease. Returned by `run_on_leader`."""
 
     def __init__(self, scheduler: BaseScheduler, name: str, grace: Duration, options: Options) -> None:
         self._scheduler, self._name, self._grace, self._options = scheduler, name, grace, options
         self._standing, self._clock = self._new(), SystemClock()
         self._trouble = LogThrottle(log, self._clock)
         self._submitted_ms = 0
-        self._asked = math.inf  # when the job stores were asked that have not answered yet
+        self._asked = math.inf  # start of the job store query in progress, if any
         self._term: LeaseTerm | None = None
-        """The term in which jobs may be submitted; None while there is none."""
+        """The term in which jobs may be submitted, if any."""
         self._abandoned: LeaseTerm | None = None
         """The last term that was handed over while the scheduler was blocked in a job store."""
         self._process, scheduler._process_jobs = scheduler._process_jobs, self._process_jobs_if_leading
         self._add, scheduler._real_add_job = scheduler._real_add_job, self._add_job_with_what_is_due
         self._news = threading.Event()
-        """Set when there is something to record, or a reason to look whether the term or a job has ended."""
+        """Set when jobs are submitted or finish, and when the term ends."""
         scheduler.add_listener(self._on_submitted, EVENT_JOB_SUBMITTED | EVENT_JOB_MAX_INSTANCES)
         scheduler.add_listener(self._on_ended, EVENT_JOB_EXECUTED | EVENT_JOB_ERROR | EVENT_JOB_MISSED)
         scheduler.add_listener(self._on_started, EVENT_SCHEDULER_STARTED)
@@ -90,21 +87,19 @@ class LeaderJobs:
 
     @property
     def lead(self) -> LeaseTerm | None:
-        """The term, while this process leads: for `fence`, and for jobs that call `check()` on the way."""
+        """The current term, or None on a standby. Jobs can read its `fence` and call its `check()`."""
         return self._standing.lead
 
     def _new(self) -> Standing:
         return Standing(self._name, self._govern, grace=self._grace, plan=self._plan, **self._options)
 
-    # Called on the threads of the scheduler.
+    # The methods below run on the scheduler's threads.
 
     def _process_jobs_if_leading(self) -> float | None:
-        """Submit what is due if we lead; return the seconds to the next time. This replaces the scheduler's own method.
+        """Replace the scheduler's `_process_jobs`: submit due jobs if we lead, and return the seconds to wait.
 
-        We do not pause the scheduler instead. A process that was frozen for longer than its lease would then submit
-        what has come due meanwhile, before any thread of ours could pause it.
-
-        A scheduler that is being shut down would still look once. It could not run what is due, and would drop it.
+        Pausing the scheduler would not be enough: a process that was frozen past its lease would submit due jobs before
+        our thread could pause it. A scheduler that is shutting down also polls once more, and would drop due jobs.
         """
         term = self._term
         if not (term and term.valid and self._scheduler.running):
@@ -115,7 +110,7 @@ class LeaderJobs:
         stores = tuple(self._scheduler._jobstores.values())
         shared = [store for store in stores if not isinstance(store, MemoryJobStore)]
         try:
-            # We ask first: APScheduler would log each failure, and submit jobs after any silence.
+            # Probe first: APScheduler would log every failure, and would submit jobs however long the query took.
             self._asked = self._clock.now()
             for store in shared:
                 store.get_next_run_time()
@@ -123,15 +118,15 @@ class LeaderJobs:
                 return None
             with self._guarding_due_jobs(stores, term):
                 wait: float | None = self._process()
-        except Exception as exc:  # noqa: BLE001 - this thread would end, and no process run jobs: this one leads on
+        except Exception as exc:  # noqa: BLE001 - otherwise the scheduler thread dies while we keep the lease
             if self._scheduler.running and self._trouble.due("job store"):
                 why = str(exc).partition("\n")[0]
-                log.warning("%s: no jobs are begun while a job store fails: %s", self._name, why)
+                log.warning("%s: not starting jobs while a job store is failing: %s", self._name, why)
             return LOOK
         finally:
             self._asked = math.inf
         if self._trouble.clear():
-            log.warning("%s: the job store answers again", self._name)
+            log.warning("%s: the job store is reachable again", self._name)
         if not shared:
             return wait
         return LOOK if wait is None else min(wait, LOOK)
@@ -150,10 +145,10 @@ class LeaderJobs:
             yield
 
     def _add_job_with_what_is_due(self, job: Any, alias: str, replace_existing: bool) -> None:
-        """Add a job. If it replaces one whose time has come and nobody has run it yet, keep that time.
+        """Replace the scheduler's `_real_add_job`: when a job replaces an overdue one, keep the overdue run time.
 
-        This replaces the scheduler's own method, which counts from now on. With a shared job store, one process that is
-        started again a moment after the time would drop it for all.
+        APScheduler would schedule from now. With a shared job store, one process that restarts just after the run time
+        would then drop that run for all processes.
         """
         if replace_existing and not hasattr(job, "next_run_time"):
             stored = None
@@ -178,10 +173,10 @@ class LeaderJobs:
     def _on_ended(self, _event: object) -> None:
         self._news.set()
 
-    # Called on the thread of the `Standing`.
+    # The methods below run on the `LeaderLoop` thread.
 
     def _plan(self, view: View) -> dict[str, int]:
-        """Learn from the record what other leaders have submitted, and return the metadata of a takeover."""
+        """Read the submitted time from the lease record, and return the metadata for our takeover."""
         submitted = view.record.note.get(SUBMITTED_MS) if view.record else None
         if type(submitted) is int and self._submitted_ms < submitted < wall_ms() + FAR_AHEAD_MS:
             self._submitted_ms = submitted
@@ -207,7 +202,7 @@ class LeaderJobs:
             self._term = None
             unsubscribe()
         if not term.lost.is_set():
-            raise LeadershipLost(f"{self._name}: not renewed in time: no more jobs are begun")
+            raise LeadershipLost(f"{self._name}: the lease was not renewed in time: not starting any more jobs")
 
     def _wait_for_scheduler(self) -> bool:
         """Wait until the scheduler has finished submitting jobs. Return False if it stays blocked in a job store."""
@@ -223,8 +218,8 @@ class LeaderJobs:
         after = latest + timedelta(microseconds=1)
         if (ahead := (self._submitted_ms - wall_ms()) / 1000) > BEHIND:
             log.warning(
-                "%s: jobs were run up to %s, and the clock of this machine is %.0f s behind that: jobs in memory are "
-                "not run before then. If the other clock was wrong, stop all processes and start them with a new name",
+                "%s: jobs have run up to %s, and this host's clock is %.0f s behind that: in-memory jobs will not "
+                "run until then; if the other clock was wrong, stop all processes and restart them with a new name",
                 self._name,
                 latest.isoformat(),
                 ahead,
@@ -242,13 +237,13 @@ class LeaderJobs:
                     job.modify(next_run_time=following)
 
     def _record_what_is_submitted(self, term: LeaseTerm) -> None:
-        """Write what is submitted into the record at once, until the term ends or a third of the lease is left."""
+        """Write each submitted time to the record, until the term ends or only a third of the lease is left."""
         margin, written = self._standing.policy.ttl / 3, self._submitted_ms
         while (remaining := term.remaining() - margin) > 0 and not term.lost.is_set():
             self._news.wait(min(remaining, PATIENCE))
             self._news.clear()
             if self._clock.now() > self._asked + PATIENCE:
-                log.error("%s: a job store has not answered for %g s: another may reach it", self._name, PATIENCE)
+                log.error("%s: a job store has not responded for %g s: resigning", self._name, PATIENCE)
                 return
             if written != self._submitted_ms:
                 written = self._submitted_ms
@@ -256,10 +251,10 @@ class LeaderJobs:
                     term.proclaim(self._note())
 
     def _wait_for_jobs(self, term: LeaseTerm) -> None:
-        """Keep the lease until the jobs that were begun under it have ended."""
+        """Keep the lease until the jobs started under it have finished."""
         while busy := self._running():
             if not term.valid:
-                log.error("%s: the lease is over, and still run: %s", self._name, ", ".join(busy))
+                log.error("%s: the lease has expired while these jobs are still running: %s", self._name, ", ".join(busy))
                 return
             self._news.wait(min(0.25, term.remaining()))
             self._news.clear()
@@ -267,7 +262,7 @@ class LeaderJobs:
             term.proclaim(self._note())
 
     def _running(self) -> list[str]:
-        """Return the ids of jobs that run."""
+        """Return the ids of the running jobs."""
         executors = tuple(self._scheduler._executors.values())
         return [str(job) for executor in executors for job, count in tuple(executor._instances.items()) if count > 0]
 
@@ -275,28 +270,28 @@ class LeaderJobs:
 def run_on_leader(
     scheduler: BaseScheduler, name: str, *, grace: Duration = 10.0, **options: Unpack[Options]
 ) -> LeaderJobs:
-    """Let `scheduler` run jobs only while this process leads. Call it before `scheduler.start()`, in all processes.
+    """Make `scheduler` run jobs only while this process leads. Call it in every process, before `scheduler.start()`.
 
-    The scheduler looks for due jobs only where it leads. Before the lease is handed over, it stops looking, and the
-    jobs that run come to their end. If the lease cannot be renewed, it stops looking while a third of the lease is
-    left. A job that runs longer than that outlives the lease, which is logged as an error. Such a job should call
-    `check()` of the returned object's `lead` on the way. `scheduler.shutdown()` hands over.
+    Before a handover, the scheduler stops submitting jobs and waits for the running ones. If the lease cannot be
+    renewed, it stops submitting while a third of the lease is left. A job that runs longer than that outlives the
+    lease, which is logged as an error, so long jobs should regularly call `lead.check()` on the returned object.
+    `scheduler.shutdown()` releases the lease.
 
-    Times at which nobody led are misfires for APScheduler. A job whose `misfire_grace_time` (1 second by default) is
-    longer than a lease runs late: once for each time, or once in all with `coalesce`. What an earlier leader has
-    submitted does not come due again, except if that leader was killed at this moment. The job may then run twice.
+    A run that falls between two leaders is a misfire. If the job's `misfire_grace_time` (1 s by default) is longer than
+    the lease, missed runs are caught up: each of them, or one in total with `coalesce`. A run that an earlier leader
+    submitted is not repeated, unless that leader was killed just after submitting it.
 
     Args:
-        scheduler: a `BackgroundScheduler`, `BlockingScheduler`, `AsyncIOScheduler` or another of APScheduler 3.
-        name: the lease; printable, at most 80 bytes.
-        grace: seconds that running jobs may take to end when the interpreter exits (10).
-        options: `store`, `servers`, `lease_ttl`, `on_event`; see `Options`.
+        scheduler: any APScheduler 3 scheduler, such as `BackgroundScheduler` or `AsyncIOScheduler`.
+        name: the lease name, printable and at most 80 bytes.
+        grace: seconds that running jobs get to finish when the interpreter exits.
+        options: `store`, `servers`, `lease_ttl` and `on_event`; see `Options`.
 
     Raises:
-        BadPolicy, BadStoreURL: a value that cannot work; the message names it.
-        RuntimeError: the scheduler has been started already.
+        BadPolicy, BadStoreURL: a setting is invalid.
+        RuntimeError: the scheduler has already started.
     """
     if scheduler.running:
-        raise RuntimeError("run_on_leader() comes before scheduler.start(): jobs may have run already")
+        raise RuntimeError("The scheduler is already running. Call run_on_leader() before scheduler.start()")
     find_store(options.get("store"), options.get("servers"))
     return LeaderJobs(scheduler, name, grace, options)

@@ -1,4 +1,4 @@
-"""A background coroutine in exactly one of the worker processes of an ASGI application. Needs no library.
+"""Run a background coroutine in exactly one worker process of an ASGI application.
 
 async def poll(term: AsyncTerm) -> None: ...
 
@@ -11,14 +11,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Unpack
 
-from politics.leading import AsyncTerm, Options, Standing, work_while_leading
+from politics.leading import AsyncTerm, Options, work_while_leading
+from politics.leading.leader_loop import LeaderLoop
 from politics.leading.async_lead import require_async
 from politics.settings import find_store
 
 __all__ = ["AsyncTerm", "Lifespan", "leading"]
 
 Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
-"""What Starlette, FastAPI and others take as `lifespan`: called with the application when it starts."""
+"""The type of the `lifespan` argument in Starlette, FastAPI and similar frameworks."""
 
 
 def leading(
@@ -28,25 +29,25 @@ def leading(
     lifespan: Lifespan | None = None,
     **options: Unpack[Options],
 ) -> Lifespan:
-    """Return a lifespan in which `work(term)` runs in one process of all that use this name.
+    """Return a lifespan that runs `work(term)` in exactly one of the processes that use `name`.
 
-    The other processes stand by. All of them serve requests. When the process that leads dies, another begins the work
-    after `lease_ttl` at most. When it stops, another begins at once: the work is cancelled before your own lifespan
-    ends. `work_while_leading` says what happens when the work raises, or returns.
+    All processes serve requests. If the leader dies, another takes over within `lease_ttl`. On a graceful shutdown the
+    work is cancelled before your own lifespan exits, and another process takes over immediately. See
+    `work_while_leading` for what happens when the work raises or returns.
 
-    Without `store`, `servers` and `$POLITICS_STORE` the workers of one machine elect by a file, and need no server.
+    Without `store`, `servers` or `$POLITICS_STORE`, the processes on one host coordinate through a local file.
 
     Args:
-        name: the lease; printable, at most 80 bytes.
+        name: the lease name, printable and at most 80 bytes.
         work: a coroutine function.
-        lifespan: your own lifespan, which is entered first, and whose state is passed on. For several kinds of work,
-            nest `leading`.
-        options: `store`, `servers`, `lease_ttl`, `on_event`; see `Options`.
+        lifespan: your own lifespan. It is entered first, and its state is passed through. Nest `leading` calls to run
+            several coroutines.
+        options: `store`, `servers`, `lease_ttl` and `on_event`; see `Options`.
 
     Raises:
-        BadPolicy, BadStoreURL: a value that cannot work; the message names it.
+        BadPolicy, BadStoreURL: a setting is invalid.
     """
-    # These raise errors for mistakes when the program starts, and not in the log of a process that serves on.
+    # Validate now, so that a mistake fails at start-up instead of being logged by a process that keeps serving.
     Standing(name, print, **options)
     require_async(name, work)
     find_store(options.get("store"), options.get("servers"))

@@ -1,7 +1,7 @@
-"""Which tick of which entry a Celery beat sends next.
+"""Decide which entry's tick Celery beat sends next.
 
-This asks the entries by Celery's own `is_due`, but with the time of the tick in the place of the present time. So every
-kind of schedule works, including your own.
+Entries are queried through Celery's own `is_due`, with the tick's time substituted for the current time, so every kind
+of schedule works, including custom ones.
 """
 
 import logging
@@ -16,46 +16,45 @@ log = logging.getLogger("politics")
 
 YEAR = 366 * 24 * 3600.0
 NOT_YET = 10_000
-"""Microseconds until we ask an entry again that is not due, but wants to be asked at once. Others need time, too."""
+"""How long to skip an entry that is not due but asks to be checked again immediately, so that it cannot starve others."""
 
 LastRun = Callable[[Any, int, int, Any], datetime]
 """The type of `last_run` in `politics.integrations.celery`."""
 
 
 class BeatAgenda:
-    """Which tick is to be sent next, and up to where all were.
+    """Tracks which ticks have been sent and which is next.
 
     Args:
-        scheduler: the scheduler of Celery that has the entries.
-        last_run: returns the `last_run_at` from which a schedule finds its next tick.
-        catch_up: missed ticks that are at most this many seconds old are all sent, of older ones one for each entry.
+        scheduler: the Celery scheduler that holds the entries.
+        last_run: returns the `last_run_at` from which a schedule computes its next tick.
+        catch_up: missed ticks up to this many seconds old are all sent. Older ones are merged into one per entry.
     """
 
     def __init__(self, scheduler: Any, last_run: LastRun, catch_up: float) -> None:
         self._scheduler, self._last_run, self._catch_up = scheduler, last_run, microseconds(catch_up)
         self.position: Position | None = None
-        """Up to where ticks were sent; None if that is unknown."""
+        """How far ticks have been sent, or None if unknown."""
         self.start_over()
 
     def start_over(self) -> None:
-        """Find out again what is due: another beat has sent meanwhile, or the entries have changed."""
+        """Drop cached due times, because another beat has been sending or the entries have changed."""
         self._entries: dict[str, Any] = {}  # by digest, in the order in which they are sent
-        self._look_at: dict[str, int] = {}  # no tick of the entry is due after the position and before this instant
-        self._queue: list[str] | None = None  # the entries under way that are still to be sent
+        self._look_at: dict[str, int] = {}  # per entry, the earliest instant after the position that may be due
+        self._queue: list[str] | None = None  # the unsent entries of the current batch
 
     def learn(self, found: Position | None) -> None:
-        """Take over the position in a record, unless ours covers it.
+        """Adopt the position from a lease record, unless ours is at least as far.
 
-        Ours may be ahead: the record lacks the last tick that we sent if we could not write it, and the store may have
-        lost the record.
+        Ours can be ahead if we failed to write our last tick, or if the store lost the record.
         """
         if found is not None and not (self.position and self.position.covers(found)):
             self.position = found
 
     def next(self, now: int) -> "Any | float":
-        """Return the entry that has to be sent now. If there is none, return the seconds until there may be one.
+        """Return the entry to send now, or else the seconds until one may be due.
 
-        The position also moves while nothing is due. So an entry that is added later owes no ticks from before.
+        The position advances even while nothing is due, so an entry that is added later has no missed ticks.
         """
         position = self.position = self.position or Position.first(now)
         if self._queue is None:
@@ -71,13 +70,13 @@ class BeatAgenda:
         return self._entries[self._queue[0]]
 
     def sent(self) -> None:
-        """Move over the tick of the entry that `next` has returned. Call this when it was sent."""
+        """Advance past the tick that `next` returned, once it has been sent."""
         assert self.position is not None
         assert self._queue is not None
         self.position = self.position.sent(self._queue.pop(0))
 
     def reserved(self, entry: Any) -> None:
-        """Use this entry from now on in the place of the one with the same name."""
+        """Replace the cached entry that has the same name."""
         self._entries[digest_of(entry.name)] = entry
 
     def _read_entries(self) -> None:
@@ -87,7 +86,7 @@ class BeatAgenda:
             self._entries = dict(sorted((digest_of(name), entry) for name, entry in entries.items()))
 
     def _next_due(self, position: Position) -> int | None:
-        """Return the earliest instant after the position at which an entry may be due; None if there is no entry."""
+        """Return the earliest instant after the position at which an entry may be due, or None without entries."""
         self._read_entries()
         for digest, entry in self._entries.items():
             if self._look_at.get(digest, position.at) <= position.at:
@@ -95,7 +94,7 @@ class BeatAgenda:
         return min(self._look_at.values(), default=None)
 
     def _under_way(self, position: Position) -> list[str]:
-        """Return the digests of the entries whose tick is under way and not sent yet."""
+        """Return the digests of the unsent entries in the current batch."""
         return [
             digest
             for digest, entry in self._entries.items()
@@ -105,14 +104,14 @@ class BeatAgenda:
         ]
 
     def _is_due(self, entry: Any, position: Position, sent: int) -> tuple[bool, int]:
-        """Return whether an entry has a tick after `sent` and up to `position.at`, and when to ask it again."""
+        """Return whether an entry has a tick in (`sent`, `position.at`], and when to check it again."""
         try:
             due, seconds = self._ask(entry, position, sent)
             if seconds is None and not due:  # as Celery does
                 seconds = self._scheduler.max_interval
             wait = microseconds(min(seconds or 0.0, YEAR))
-        except Exception:  # an entry that cannot say when it is due must not stop the others, as in Celery
-            log.exception("cannot tell when %r is due", entry.name)
+        except Exception:  # as in Celery, a broken schedule must not stop the others
+            log.exception("cannot determine when %r is due", entry.name)
             due, wait = False, microseconds(self._scheduler.max_interval)
         return bool(due), position.at + (wait if wait > 0 else 1 if due else NOT_YET)
 
@@ -127,10 +126,9 @@ class BeatAgenda:
 
 
 def moment(instant: int, zone: Any) -> datetime:
-    """Return an instant, given in microseconds since 1970, as a `datetime` in this time zone."""
+    """Convert Unix microseconds to a `datetime` in `zone`."""
     return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=instant)).astimezone(zone)
 
 
 def microseconds(seconds: float) -> int:
-    """Return seconds as whole microseconds."""
     return round(seconds * 1_000_000)

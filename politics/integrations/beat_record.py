@@ -1,23 +1,22 @@
-"""What a Celery beat writes into the record of its lease, so that the next beat goes on exactly there. Pure.
+"""The position that Celery beat stores in its lease record, so that the next leader resumes exactly there. No I/O.
 
-Celery keeps for each entry when it was sent last. Hundreds of these times do not fit into a record of 1 KB. They are
-not needed, because all ticks of all entries are sent in one order: by their instant, and those of one instant by a
-digest of the entry's name. So one position in this order says for every entry what was sent. It takes about 100 bytes:
+Celery tracks a last-sent time per entry, and hundreds of those would not fit in a 1 KB record. Instead, all ticks are
+sent in one total order: by instant, then by a digest of the entry's name. A single position in that order, about 100
+bytes, then describes every entry:
 
-    since_us          when the very first beat began. Intervals are counted from there
-    begun_us, at_us   all ticks up to `begun` were sent. Those after it, up to and including `at`, are *under way*
-    entry             of the ticks under way, those of entries whose digest is not greater were sent, the others not
+    since_us          when the first beat started, which is the origin of all intervals
+    begun_us, at_us   every tick up to `begun` has been sent. The ticks in (`begun`, `at`] are the *current batch*
+    entry             within that batch, the entries with a digest up to this one have been sent
 
-Instants are whole microseconds since 1970, on the wall clock of the beat that sent.
+Instants are Unix microseconds on the sender's wall clock.
 
-**No tick is lost.** The position moves over a tick only after the broker took it, or refused it for good, such as a
-task that cannot be serialized (Celery drops these, too). It also moves over a time in which no entry has a tick. A
-takeover writes the position that it found, in the same swap, and the new leader sends everything behind it.
+**No tick is lost.** The position passes a tick only after the broker has accepted it or it has failed permanently, for
+example because it cannot be serialized (Celery drops those too). It also passes periods without ticks. A takeover
+rewrites the position that it read in the same compare-and-swap, and the new leader sends everything after it.
 
-**When a leader ends, at most one tick is sent twice.** A leader sends a tick only when the record has the one before.
-So if it dies or loses its lease, the record lacks at most its last tick, and only that one is sent again. A leader that
-was frozen after it had checked its term may send one more tick when it wakes up. But that is the same one: the tick
-behind the position in the record, with which the next leader begins.
+**At most one tick is duplicated per leader change.** A leader sends a tick only after recording the previous one, so
+if it dies or loses its lease, only its last tick can be unrecorded and sent again. A leader that freezes after checking
+its term may send one more tick on waking, but it is that same tick: the first one after the recorded position.
 """
 
 import hashlib
@@ -30,7 +29,7 @@ from election.record import MAX_NUMBER
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """Up to where ticks were sent. The docstring of this module has a table of the four values."""
+    """How far ticks have been sent. The module docstring explains the fields."""
 
     since: int
     begun: int
@@ -39,12 +38,12 @@ class Position:
 
     @classmethod
     def first(cls, now: int) -> "Position":
-        """Return the position of the very first beat, which sends no tick from before `now`."""
+        """Return the initial position, which has no missed ticks before `now`."""
         return cls(now, now, now)
 
     @classmethod
     def read(cls, note: Mapping[str, Any]) -> "Position | None":
-        """Return the position in a record's metadata; None if no beat has written it, or if it makes no sense."""
+        """Parse a record's metadata. Return None if it has no valid position."""
         numbers: list[Any] = [note.get(f"{name}_us") for name in ("since", "begun", "at")]
         entry = note.get("entry")
         if not isinstance(entry, str) or len(entry) > 2 * DIGEST_BYTES:
@@ -59,39 +58,37 @@ class Position:
         return {"since_us": self.since, "begun_us": self.begun, "at_us": self.at, "entry": self.entry}
 
     def covers(self, other: "Position") -> bool:
-        """Return whether every tick that was sent according to `other` was sent according to this one."""
+        """Return whether every tick that `other` counts as sent is also sent according to this position."""
         same = (self.begun, self.at) == (other.begun, other.at)
         return self.begun >= other.at or (same and self.entry >= other.entry)
 
     def sent(self, entry: str) -> "Position":
-        """Return the position after the tick of the entry with this digest was sent."""
+        """Return the position after sending the entry with this digest."""
         return replace(self, entry=entry)
 
     def passed(self, now: int) -> "Position":
-        """Return the position once nothing is under way any more, and nothing is due until `now`."""
+        """Return the position when the batch is finished and nothing is due up to `now`."""
         return Position(self.since, max(self.at, now), max(self.at, now))
 
     def begin(self, due: int, now: int, catch_up: int) -> "Position":
-        """Return the position when the next ticks get under way.
+        """Return the position at the start of the next batch.
 
-        The ticks of one instant get under way together, and so do all that are older than `catch_up`: `at` is then the
-        moment that long ago. Each entry is sent once for all of its ticks under way. So an outage of a night does not
-        end with a flood.
+        A batch is either the ticks of one instant, or all ticks older than `catch_up`. Each entry is sent once per
+        batch, so a long outage does not end in a flood of tasks.
 
         Args:
             due: the earliest tick after `at`.
-            now: the wall clock; not before `due`.
-            catch_up: microseconds.
+            now: the wall clock, not before `due`.
+            catch_up: the catch-up window in microseconds.
         """
         return Position(self.since, self.at, max(due, now - catch_up))
 
 
 def last_of_interval(step: int, since: int, until: int) -> int:
-    """Return the last tick that is not after `until`, of an interval of `step` microseconds that began at `since`.
+    """Return the last tick up to `until` of an interval of `step` microseconds that started at `since`.
 
-    Celery counts an interval from when it was last sent: delays add up, and the next leader would have to know that
-    moment for each entry. Here an interval keeps its rhythm, whichever beat sends and however late. The price is that a
-    new entry does not count from when it was added.
+    Celery measures an interval from its last send, which accumulates drift and needs state per entry. A fixed origin
+    keeps the phase across leaders and delays. The trade-off is that a new entry does not count from when it was added.
     """
     return since + (until - since) // step * step
 
@@ -100,8 +97,8 @@ DIGEST_BYTES = 8
 
 
 def digest_of(name: object) -> str:
-    """Return the digest of an entry's name. It is written into the record, and orders the ticks of one instant.
+    """Return the digest of an entry's name, which is stored in the record and orders simultaneous ticks.
 
-    Celery also allows names that are no strings, such as numbers.
+    Celery also allows names that are not strings, such as numbers.
     """
     return hashlib.blake2s(str(name).encode("utf-8", "surrogatepass"), digest_size=DIGEST_BYTES).hexdigest()

@@ -1,16 +1,16 @@
-"""Several processes of `celery beat`, one of which sends. Start each with this scheduler:
+"""Run several `celery beat` processes, of which only the leader sends tasks. Start each with this scheduler:
 
     celery -A app beat -S politics.integrations.celery:LeaderScheduler
 
-Needs the extra `celery`. Settings of the app, all optional:
+Requires the `celery` extra. All app settings are optional:
 
-`politics_store`: the URL of the store; by default `$POLITICS_STORE`, else a file of this user on this machine.
-`politics_group`: the name of the lease; by default the name of the app and `.beat`.
-`politics_lease_ttl`: seconds after which a beat that fell silent is replaced; 10 by default.
-`politics_catch_up`: missed ticks that are at most this many seconds old are all sent, of older ones one for each entry;
-by default three leases, at least a minute.
-`politics_beat_scheduler`: the scheduler that has the entries, as in `django`; by default the `beat_scheduler` of the
-app, else Celery's, which has them in memory. What it keeps of the ticks that were sent is ignored: see `beat_record`.
+- `politics_store`: the store URL. Defaults to `$POLITICS_STORE`, or else a per-user file on this host.
+- `politics_group`: the lease name. Defaults to `<app name>.beat`.
+- `politics_lease_ttl`: seconds until an unresponsive beat is replaced. Defaults to 10.
+- `politics_catch_up`: missed ticks up to this many seconds old are all sent, and older ones are merged into one per
+  entry. Defaults to three lease TTLs, and at least a minute.
+- `politics_beat_scheduler`: the scheduler that supplies the entries, such as `django`. Defaults to the app's
+  `beat_scheduler`, or else Celery's in-memory one. Its own last-run times are ignored; see `beat_record`.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ try:
     from celery.utils.imports import load_extension_class_names, symbol_by_name
     from celery.utils.time import delta_resolution
 except ModuleNotFoundError as exc:
-    raise ModuleNotFoundError("the scheduler for Celery needs a library: pip install celery", name=exc.name) from exc
+    raise ModuleNotFoundError("The Celery scheduler needs an extra library. Run: pip install celery", name=exc.name) from exc
 
 from election import (
     BadPolicy,
@@ -42,7 +42,7 @@ from election import (
     StoreUnavailable,
 )
 from election.clock import SystemClock
-from election.durations import Duration, total_seconds
+from election.durations import to_seconds
 from election.errors import BadRecord
 from election.register import Hints
 from election.retries import LogThrottle
@@ -59,41 +59,40 @@ log = logging.getLogger("politics")
 HOUR = timedelta(hours=1)
 
 SILENCE = 5.0
-"""Seconds within which the broker must answer, or one lease if that is longer."""
+"""The broker's response timeout. The lease TTL is used if it is longer."""
 HANG = 60.0
-"""Seconds, or three leases if these are longer, after which a beat that hangs hands over."""
+"""How long (at least three lease TTLs) `tick` may hang before this beat resigns."""
 LOOK = 1.0
-"""Seconds after which `tick` returns at the latest, so that Celery can end the scheduler."""
+"""The longest wait inside `tick`, so that Celery can shut the scheduler down promptly."""
 
 
 def last_run(when: Any, since: int, sent: int, zone: Any) -> datetime:
-    """Return the `last_run_at` from which a schedule finds its next tick, if all of its ticks up to `sent` were sent.
+    """Return the `last_run_at` that makes a schedule yield its first tick after `sent`.
 
-    For a crontab this is usually `sent` itself. Its next tick is the same from there as from its last tick.
+    For a crontab this is usually `sent` itself.
 
     Args:
-        when: the schedule of an entry.
-        since: when intervals began, in microseconds since 1970.
-        sent: up to when all ticks were sent, in microseconds since 1970.
-        zone: the time zone of the app.
+        when: the entry's schedule.
+        since: the origin of intervals, in Unix microseconds.
+        sent: the instant up to which all ticks have been sent, in Unix microseconds.
+        zone: the app's time zone.
     """
     until = moment(sent, UTC)
     if isinstance(when, solar):
-        # The instant of a sunset depends, by some microseconds, on where its search begins. So we always search from
-        # midnight.
+        # A solar event's time varies by microseconds with the start of the search, so always search from midnight.
         return _last_before(when, until.replace(hour=0, minute=0, second=0, microsecond=0), until, zone, HOUR * 12)
     if (
         isinstance(when, crontab)
         and until.astimezone(zone).utcoffset() != (until - HOUR * 3).astimezone(zone).utcoffset()
     ):
-        # The clocks were changed within these hours. A crontab that counts from after the change would skip a time of
-        # day that was missing, and repeat one that came twice.
+        # DST changed in the last three hours. Counting from after the change would drop a run in the skipped hour, or
+        # duplicate one in the repeated hour.
         return _last_before(when, until - HOUR * 3, until, zone, timedelta())
     if not isinstance(when, schedule) or when.run_every <= timedelta():
         return moment(sent, zone)
     if not when.relative:
         return moment(last_of_interval(when.run_every // timedelta(microseconds=1), since, sent), UTC)
-    # A relative interval begins at a full minute, hour or day of the local clock. Its steps are counted on that clock.
+    # A relative interval starts on a full local minute, hour or day, and its steps are counted in local time.
     step = delta_resolution(datetime.min + when.run_every, when.run_every) - datetime.min
     start = delta_resolution(moment(since, zone), when.run_every).replace(microsecond=0)
     last: datetime = start + (moment(sent, zone) - start) // step * step
@@ -101,9 +100,9 @@ def last_run(when: Any, since: int, sent: int, zone: Any) -> datetime:
 
 
 def _last_before(when: Any, start: datetime, until: datetime, zone: Any, apart: timedelta) -> datetime:
-    """Return the last event up to `until`, searched from `start`; `start` if there is none.
+    """Return the last event between `start` and `until`, or `start` if there is none.
 
-    Each search begins `apart` after the event before.
+    Each search resumes `apart` after the previous event.
     """
     before, now = when.nowfun, start
     try:
@@ -116,26 +115,27 @@ def _last_before(when: Any, start: datetime, until: datetime, zone: Any, apart: 
 
 
 class LeaderScheduler(Scheduler):
-    """The scheduler of `celery beat`. Of several processes that run it, the one that has the lease sends.
+    """A `celery beat` scheduler that sends tasks only while it holds the lease.
 
-    The lease's record says what was sent, so the next leader goes on exactly there. No tick is left out. Only the tick
-    that was under way when its sender was killed or lost the lease may be sent twice: the task can recognise it by its
-    header `politics_tick`. Constructing does no I/O; the process that calls `tick` is the candidate.
+    The lease record tracks what has been sent, so the next leader resumes there and no tick is skipped. Only the tick
+    in flight when a leader dies or loses its lease may be sent twice. Tasks can detect that by their `politics_tick`
+    header. The constructor does no I/O, and the process that calls `tick` is the candidate.
 
-    The record is written after each tick, and not before. Otherwise a leader that dies in between would lose the tick,
-    or each handover would send the last one again. It would cost as many writes.
+    The record is written after each send. Writing it before would cost as much, and would either lose a tick on a crash
+    or repeat one on every handover.
 
     Raises:
-        BadPolicy, BadStoreURL: a setting is wrong.
+        BadPolicy, BadStoreURL: a setting is invalid.
     """
 
     lock_key = None
-    """RedBeat, once imported, looks here for the name of its own lock, whichever scheduler runs."""
+    """If RedBeat is imported, it reads this attribute from whichever scheduler is running."""
 
     def __init__(self, app: Any, *, lazy: bool = False, **options: Any) -> None:
         conf = app.conf
         self._policy = LeasePolicy(ttl=conf.get("politics_lease_ttl", 10.0))
-        self._catch_up = _checked(conf.get("politics_catch_up", max(60.0, 3 * self._policy.ttl)))
+        catch_up = conf.get("politics_catch_up", max(60.0, 3 * self._policy.ttl))
+        self._catch_up = to_seconds(catch_up, "politics_catch_up", maximum=YEAR)
         self._inner = _scheduler_of_entries(conf)(app=app, lazy=lazy, **options)
         self._inner.connection = _impatient(app, max(SILENCE, self._policy.ttl))
         super().__init__(app, max_interval=self._inner.max_interval, lazy=True)
@@ -147,13 +147,13 @@ class LeaderScheduler(Scheduler):
         self._hints: Hints | None = None
         self._clock = SystemClock()
         self._trouble = LogThrottle(log, self._clock)
-        self._refused: dict[str, float] = {}  # since when the broker has refused the tasks of an entry
+        self._refused: dict[str, float] = {}  # per entry, when the broker started rejecting its tasks
         self._ticking = self._unwritten = False
-        self._ticked = 0.0  # when `tick` was called last
+        self._ticked = 0.0  # when `tick` was last called
 
     @property
     def schedule(self) -> Any:
-        """The entries by name: those of the scheduler that this one wraps."""
+        """The wrapped scheduler's entries, by name."""
         return self._inner.schedule
 
     @schedule.setter
@@ -162,18 +162,18 @@ class LeaderScheduler(Scheduler):
 
     @property
     def info(self) -> str:
-        """What `celery beat` prints at its start."""
+        """The banner that `celery beat` prints at start-up."""
         return f"    . lease -> {self._candidate.name}, {self._policy.ttl:g} s\n{self._inner.info}".rstrip()
 
     def sync(self) -> None:
-        """Let the wrapped scheduler save what it keeps."""
+        """Save the wrapped scheduler's state."""
         self._inner.sync()
 
     def close(self) -> None:
-        """Hand over, so that another beat sends at once.
+        """Release the lease, so that another beat takes over immediately.
 
-        Celery also calls this in the handler of a signal, perhaps in the middle of `tick`, which may hold a lock. Then
-        this does nothing, and Celery calls it again when `tick` is over.
+        Celery also calls this from a signal handler, possibly while `tick` holds a lock. That call does nothing, and
+        Celery calls again after `tick` returns.
         """
         if self._ticking:
             return
@@ -185,9 +185,9 @@ class LeaderScheduler(Scheduler):
             self._inner.close()
 
     def tick(self, *_: Any, **__: Any) -> float:
-        """Campaign for the lease, or send what is due, or wait until something is. Return 0: Celery need not wait.
+        """Campaign, send the next due tick or wait for one. Always returns 0, so that Celery does not sleep.
 
-        A standby campaigns here, for a second at a time. So there is no thread to fork or to end.
+        A standby campaigns here for one second at a time, so there is no background thread to handle on fork or exit.
         """
         self._ticking, self._ticked = True, self._clock.now()
         try:
@@ -200,8 +200,8 @@ class LeaderScheduler(Scheduler):
             self._ticking = False
 
     def _campaign(self) -> LeaseTerm | None:
-        """Campaign for `LOOK` seconds; return the term if we are elected."""
-        # This keeps the stream of hints open, to which one campaign after another listens.
+        """Campaign briefly, and return the term if elected."""
+        # Keep the change notification stream open between campaigns.
         self._hints = self._hints or self._register.watch(self._candidate.name, lambda: None)
         try:
             term = self._candidate.campaign(LOOK, plan=self._plan)
@@ -212,7 +212,7 @@ class LeaderScheduler(Scheduler):
                 log.error("%s: %s", self._candidate.name, exc)
             threading.Event().wait(self._policy.poll)
             return None
-        log.info("%s: this beat sends (fence %d)", term.name, term.fence)
+        log.info("%s: this beat is the leader (fence %d)", term.name, term.fence)
         threading.Thread(target=self._watch, args=(term, threading.get_ident()), daemon=True).start()
         self._unwritten = False
         self._agenda.start_over()
@@ -220,29 +220,26 @@ class LeaderScheduler(Scheduler):
         return term
 
     def _watch(self, term: LeaseTerm, thread: int) -> None:
-        """Hand over if `tick` does not return, say because the database that has the entries does not answer.
-
-        This beat would keep the lease otherwise, and no beat would send.
-        """
+        """Resign if `tick` hangs, e.g. on the entries' database. Otherwise we would keep the lease and send nothing."""
         patience = max(HANG, 3 * self._policy.ttl)
         while not term.lost.wait(max(0.0, self._ticked + patience - self._clock.now())):
             if self._clock.now() >= self._ticked + patience:
-                log.error("%s: this beat hangs, and hands over%s", term.name, describe_stack(thread))
+                log.error("%s: this beat is stuck: resigning%s", term.name, describe_stack(thread))
                 term.resign()
 
     def _plan(self, view: View) -> Note | None:
-        """Learn from the record what was sent. The takeover writes the same again."""
+        """Read the position from the lease record, and return the metadata for our takeover, or None to wait."""
         self._agenda.learn(Position.read(view.record.note) if view.record else None)
         if self._agenda.position is None and view.record is not None:
-            # Unless the store is certain that nothing was lost, it may have lost the record. Other beats may remember
-            # what was sent, and we do not. So they come first: we wait until the lease was free for its own length.
+            # The store may have lost the record. Other beats may still remember the position, so give them one lease
+            # TTL to win first.
             free_at = view.free_at(self._policy)
             if self._clock.now() < free_at + self._policy.ttl and not self._register.remembers(2 * self._policy.ttl):
                 return None
         return self._note
 
     def _note(self, _now: float) -> Mapping[str, Any]:
-        """Return the metadata for each write of the record, renewals too. Any thread may call this."""
+        """Return the metadata for every write of the record, including renewals. Thread-safe."""
         position = self._agenda.position = self._agenda.position or Position.first(_wall())
         return position.note()
 
@@ -250,8 +247,8 @@ class LeaderScheduler(Scheduler):
         position = self._agenda.position
         if position and (ahead := (position.at - _wall()) / 1e6) > self._catch_up:
             log.warning(
-                "%s: ticks were sent up to %s, and the clock of this machine is %.0f s behind that: none is sent "
-                "before then. If the other clock was wrong, stop all beats and start them with another politics_group",
+                "%s: ticks have been sent up to %s, and this host's clock is %.0f s behind that: nothing will be sent "
+                "until then; if the other clock was wrong, stop all beats and restart them with a new politics_group",
                 self._candidate.name,
                 moment(position.at, self.app.timezone).isoformat(),
                 ahead,
@@ -260,14 +257,14 @@ class LeaderScheduler(Scheduler):
     def _hand_over(self) -> None:
         term, self._term = self._term, None
         if term is None:
-            self._candidate.withdraw()  # a signal may have ended the campaign just when it had taken the lease
+            self._candidate.withdraw()  # a signal may have interrupted the campaign just after it won the lease
         else:
             term.resign()
 
     def _lead(self, term: LeaseTerm) -> None:
-        """Write down what was sent. Then send the next tick that is due, or wait until one is."""
+        """Record the last send, then send the next due tick or wait for one."""
         if term.lost.is_set():
-            log.warning("%s: this beat stands by: %s", term.name, term.reason)
+            log.warning("%s: this beat is now a standby: %s", term.name, term.reason)
             self._step_back()
             return
         try:
@@ -282,31 +279,31 @@ class LeaderScheduler(Scheduler):
         except LeadershipLost:
             return
         except StoreUnavailable as exc:
-            self._put_off(exc)  # we send no other tick before the record has the last one
+            self._put_off(exc)  # send nothing more until the last tick is recorded
             found = self._policy.retry_every
         except OperationalError as exc:
             self._put_off(exc)
-            self._step_back()  # the tick is still to be sent, and another beat may reach the broker
+            self._step_back()  # the tick is still unsent, and another beat may be able to reach the broker
             return
         if self._inner.should_sync():
             self._inner._do_sync()
-        term.lost.wait(min(found, self.max_interval, LOOK))  # a request to hand over ends this wait at once
+        term.lost.wait(min(found, self.max_interval, LOOK))  # a handover request ends this wait
 
     def _step_back(self) -> None:
-        """Hand over, and leave other beats the time to take the lease."""
+        """Resign, and give other beats time to take the lease."""
         self._hand_over()
         threading.Event().wait(2 * self._policy.poll)
 
     def _put_off(self, exc: Exception) -> None:
         if self._trouble.due(type(exc).__name__):
-            log.warning("%s: sending is put off: %s", self._candidate.name, exc)
+            log.warning("%s: sending is delayed: %s", self._candidate.name, exc)
 
     def _send(self, term: LeaseTerm, entry: Any) -> None:
-        """Send a tick that is under way, if this beat still leads.
+        """Send one tick of the current batch.
 
         Raises:
-            LeadershipLost: it does not lead any more, and nothing was sent.
-            OperationalError: the broker did not answer, or refused the task; the tick is still to be sent.
+            LeadershipLost: the term has ended, and nothing was sent.
+            OperationalError: the broker is unreachable or rejected the task. The tick remains unsent.
         """
         connection = self._inner.connection
         connection.ensure_connection(max_retries=1, interval_start=0)
@@ -318,7 +315,7 @@ class LeaderScheduler(Scheduler):
             position = self._agenda.position
             assert position is not None
             if late := self._is_too_late(entry, position.at):
-                log.info("%s: %s is too late, and left out", term.name, entry.name)
+                log.info("%s: skipping %s, which is too late", term.name, entry.name)
             else:
                 self._apply(entry, producer, moment(position.at, UTC))
                 log.info("%s: sent %s (%s)", term.name, entry.name, entry.task)
@@ -328,28 +325,28 @@ class LeaderScheduler(Scheduler):
             self._agenda.reserved(self._inner.reserve(entry))
 
     def _apply(self, entry: Any, producer: Any, tick: datetime) -> None:
-        """Send a task. Its header `politics_tick` is the instant of the tick, the same if the tick is sent again.
+        """Publish a task. Its `politics_tick` header is the tick's time, which is the same for a duplicate.
 
         Raises:
-            OperationalError: another try may help.
+            OperationalError: a retry may succeed.
         """
         options = entry.options
         try:
             headers = {**(options.get("headers") or {}), "politics_tick": tick.isoformat()}
             entry.options = {"retry": False, **options, "headers": headers}
-            with denied_join_result():  # it would listen for results, which may block, and which no beat reads
+            with denied_join_result():  # do not subscribe to the result: that may block, and beat never reads it
                 self._inner.apply_async(entry, producer=producer, advance=False)
             self._refused.pop(entry.name, None)
         except Exception as exc:
             cause = exc.__context__ if isinstance(exc, SchedulingError) else exc
             self._raise_if_it_may_help_to_wait(entry.name, cause)
-            # Celery goes on after this, too.
-            log.exception("%s: %s is left out: %s", self._candidate.name, entry.name, exc)
+            # Celery also continues after such an error.
+            log.exception("%s: skipping %s: %s", self._candidate.name, entry.name, exc)
         finally:
             entry.options = options
 
     def _raise_if_it_may_help_to_wait(self, name: str, exc: BaseException | None) -> None:
-        """Raise `OperationalError` if the broker does not answer, or has refused this entry for less than a lease."""
+        """Raise `OperationalError` if the broker is unreachable, or has rejected this entry for less than one TTL."""
         connection = self._inner.connection
         if not isinstance(exc, (OperationalError, *connection.connection_errors, *connection.channel_errors)):
             return
@@ -365,9 +362,9 @@ class LeaderScheduler(Scheduler):
 
 
 def _impatient(app: Any, seconds: float) -> Any:
-    """Return a connection to the broker that fails when there is no answer, unless the app says otherwise.
+    """Return a broker connection with socket timeouts, unless the app configures its own.
 
-    Celery's would wait for ever, and this beat would keep the lease meanwhile.
+    Celery's default would block forever while this beat keeps the lease.
     """
     connection = app.connection_for_write()
     names = {"redis": ("socket_timeout",), "py-amqp": ("read_timeout", "write_timeout")}
@@ -376,10 +373,10 @@ def _impatient(app: Any, seconds: float) -> Any:
 
 
 def _greet(driver: str, channel: Any) -> None:
-    """Have the broker answer something that changes nothing.
+    """Check that the broker responds before sending a task.
 
-    What is written into a dead connection would be taken for sent. And what a broker that stands still has not
-    answered, it may still take when it goes on: a task then, and each repetition of it.
+    A write to a dead connection would count as sent. A stalled broker could also accept an unconfirmed task, and every
+    retry of it, when it resumes.
     """
     if driver == "redis":
         channel.client.ping()
@@ -388,18 +385,18 @@ def _greet(driver: str, channel: Any) -> None:
 
 
 def _scheduler_of_entries(conf: Any) -> Any:
-    """Return the scheduler that says which entries there are. It may be named by a short name, as on Celery's own line.
+    """Return the scheduler class that supplies the entries. Celery's short names are accepted.
 
     Raises:
-        BadPolicy: `politics_beat_scheduler` names none, or this one.
+        BadPolicy: `politics_beat_scheduler` is not a scheduler, or is `LeaderScheduler` itself.
     """
     short = dict(load_extension_class_names("celery.beat_schedulers"))
     if name := conf.get("politics_beat_scheduler"):
         wrapped = symbol_by_name(name, aliases=short)
         if not callable(wrapped):
-            raise BadPolicy(f"politics_beat_scheduler: {name!r} is no scheduler; short names here: {sorted(short)}")
+            raise BadPolicy(f"politics_beat_scheduler: {name!r} is not a scheduler. Short names: {sorted(short)}")
         if _is_ours(wrapped):
-            raise BadPolicy("politics_beat_scheduler must name another scheduler, which says what entries there are")
+            raise BadPolicy("politics_beat_scheduler must name another scheduler, the one that supplies the entries")
     else:
         wrapped = symbol_by_name(conf.beat_scheduler, aliases=short)
         if _is_ours(wrapped) or wrapped is PersistentScheduler:  # Celery's default, whose file we do not need
@@ -411,24 +408,17 @@ def _is_ours(scheduler: Any) -> bool:
     return isinstance(scheduler, type) and issubclass(scheduler, LeaderScheduler)
 
 
-def _checked(duration: Duration) -> float:
-    seconds = total_seconds(duration)
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= YEAR:
-        raise BadPolicy(f"politics_catch_up must be between 0 and {YEAR:g} seconds, not {seconds!r}")
-    return seconds
-
-
 def _wall() -> int:
-    """Return the wall clock in microseconds. A second begins when all clocks show it: see `tick_ms`."""
+    """Return the wall clock in microseconds. See `tick_ms` for when a second starts."""
     return 1000 * tick_ms()
 
 
 @contextlib.contextmanager
 def _undisturbed() -> Iterator[None]:
-    """Put off SIGTERM and Ctrl-C while one tick is sent. A second signal is not put off.
+    """Defer the first SIGTERM or SIGINT until the block ends.
 
-    Celery's handlers raise an exception wherever the code is, and we would not know whether the tick was sent. Only the
-    main thread receives signals, and may set their handlers.
+    Celery's handlers raise at an arbitrary point, which would leave it unknown whether the tick was sent. This is only
+    needed, and only possible, on the main thread.
     """
     if threading.current_thread() is not threading.main_thread():
         yield

@@ -1,9 +1,9 @@
-"""One log of many machines: a `logging.Handler` that sends what is logged to a process that writes it, with tracebacks.
+"""Centralized logging: forward the log records of many hosts, with tracebacks, to one collector process.
 
     Registry("logs").register("log", LogCollector(logging.FileHandler("all.log")))   # in one process
     logging.getLogger().addHandler(RemoteLogHandler())                               # in all others
 
-A thread sends the lines. So the program never waits for the log, and goes on when the log is away.
+A background thread sends the records, so the application never blocks on the collector, even when it is down.
 """
 
 import atexit
@@ -30,22 +30,22 @@ log = logging.getLogger("politics")
 
 FORM = "%(asctime)s %(host)s %(process)d %(levelname)s %(name)s: %(message)s"
 LONGEST = 100_000
-"""The most characters of a text that travels."""
+"""Longer attribute values are truncated."""
 MOST = 20
-"""Records that travel together. With the longest texts they still fit into one message."""
+"""Records per request. Even at the maximum length they fit in one message."""
 PATIENCE = 2.0
-"""Seconds without the log until we say so."""
+"""How long to look for the collector before logging a warning."""
 GRACE = 3.0
-"""Seconds that the last lines may take when the program ends. If the log is away, `PATIENCE` is enough."""
+"""How long to spend flushing the remaining records at exit."""
 
 PLAIN = logging.Formatter()
-"""Makes a text of a message with its arguments, its traceback and its stack."""
+"""Renders a record's message with its arguments, traceback and stack."""
 
 Record = dict[str, Any]
 
 
 class LogNetwork(TypedDict, total=False):
-    """Where the log is looked for: these arguments of `discovery.Registry`."""
+    """The `discovery.Registry` arguments used to find the collector."""
 
     interfaces: Sequence[str] | None
     store: str | Register | None
@@ -55,10 +55,10 @@ class LogNetwork(TypedDict, total=False):
 
 
 class LogCollector:
-    """Writes what all processes log to `handler`. Register it as a service, by default with the name `log`.
+    """Writes remote log records to `handler`. Register it as a service, by default under the name `log`.
 
-    The records have the attributes that they had where they were logged, and `host`. The text of an exception is a part
-    of their message. A handler without a formatter gets one that shows the host.
+    Records keep their original attributes and gain `host`. A traceback is part of the message. If the handler has no
+    formatter, it gets one that shows the host.
     """
 
     def __init__(self, handler: logging.Handler) -> None:
@@ -67,31 +67,31 @@ class LogCollector:
             handler.setFormatter(logging.Formatter(FORM))
 
     def write(self, records: Sequence[Record]) -> None:
-        """Write records of another process. Only `RemoteLogHandler` calls this."""
+        """Write records from another process. Called by `RemoteLogHandler`."""
         for attributes in records:
             record = logging.makeLogRecord(attributes)
             try:
                 if record.levelno >= self._handler.level:
                     self._handler.handle(record)
-            except Exception:  # noqa: BLE001 - the sender would try again for ever
+            except Exception:  # noqa: BLE001 - the sender would retry forever
                 self._handler.handleError(record)
 
 
 class RemoteLogHandler(logging.Handler):
-    """Sends what is logged to the `LogCollector` that is registered as `service`.
+    """A logging handler that sends records to the `LogCollector` registered as `service`.
 
-    Logging never waits for the network. While the log is away, records wait, and are sent when it is back. If more than
-    `capacity` wait, new ones are dropped, and the log says how many. When the program ends, the last lines get up to
-    three seconds, but none if the log is known to be away. If a connection breaks, some lines may arrive twice. The
-    formatter of the collector counts, and not that of this handler.
+    Logging never blocks on the network. While the collector is down, up to `capacity` records are buffered. Further
+    records are dropped, and their number is logged. At exit, the buffer gets up to three seconds to flush, unless the
+    collector is known to be down. Records may arrive twice after a broken connection. The collector's formatter is
+    used, not this handler's.
 
     Args:
-        service: the name under which the `LogCollector` is registered.
-        capacity: how many records may wait.
-        network: `interfaces`, `store`, `ring`, `secret` and `tls`, as for the `Registry` of the collector.
+        service: the collector's service name.
+        capacity: the size of the buffer, in records.
+        network: `interfaces`, `store`, `ring`, `secret` and `tls`, as for the collector's `Registry`.
 
     Raises:
-        BadAddress, BadStoreURL, TypeError: the network cannot be as given.
+        BadAddress, BadStoreURL, TypeError: a network option is invalid.
     """
 
     def __init__(self, service: str = "log", *, capacity: int = 10_000, **network: Unpack[LogNetwork]) -> None:
@@ -101,18 +101,18 @@ class RemoteLogHandler(logging.Handler):
         atexit.register(self.close)
 
     def _begin(self) -> Queue[Record | None]:
-        """Let a thread send what is put into the returned queue."""
+        """Start the sender thread and return its queue."""
         self._registry, self._forked = Registry(**self._network), fork_detector()
         self._ready, self._stop, self._ends = threading.Event(), threading.Event(), False
         self._trouble, self._dropped = LogThrottle(log, SystemClock()), 0
         queue = Queue[Record | None](self._capacity)
         self._thread = threading.Thread(target=self._run, args=(queue,), name="politics-log", daemon=True)
         self._thread.start()
-        self._ready.wait(PATIENCE)  # a program that ends cannot start the threads of the registry any more
+        self._ready.wait(PATIENCE)  # the registry cannot start its threads once the interpreter is exiting
         return queue
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Let a record wait for the thread, if there is room."""
+        """Buffer a record, or drop it if the buffer is full."""
         try:
             attributes = _plain(record)
             if self._forked():
@@ -121,11 +121,11 @@ class RemoteLogHandler(logging.Handler):
             self._queue.put_nowait(attributes)
         except Full:
             self._dropped += 1
-        except Exception:  # noqa: BLE001 - what is wrong with a message must not harm the program
+        except Exception:  # noqa: BLE001 - a bad record must not crash the application
             self.handleError(record)
 
     def close(self) -> None:
-        """Send what waits, if the log is there, and stop."""
+        """Flush the buffer if the collector is reachable, then stop."""
         atexit.unregister(self.close)
         if not self._ends and not self._forked():
             self._ends = True
@@ -135,12 +135,12 @@ class RemoteLogHandler(logging.Handler):
                 self._queue.put(None, timeout=GRACE)
             self._thread.join(GRACE)
             if self._dropped or self._thread.is_alive():
-                print(f"the last lines did not reach the log {self._service!r}", file=sys.stderr)
+                print(f"The last records did not reach the log collector {self._service!r}", file=sys.stderr)
             self._stop.set()
             self._registry.close()
         super().close()
 
-    # What follows is called on the thread.
+    # The methods below run on the sender thread.
 
     def _run(self, queue: Queue[Record | None]) -> None:
         attempts = retry_forever(self._stop, longest=10.0, failed=self._tell)
@@ -156,22 +156,22 @@ class RemoteLogHandler(logging.Handler):
             return
         self._registry.find(self._service, timeout=PATIENCE).write(batch)
         if self._trouble.clear():
-            log.warning("the log %r is there again", self._service)
+            log.warning("the log collector %r is reachable again", self._service)
         if self._dropped and self._queue.empty():
             dropped, self._dropped = self._dropped, 0
-            log.warning("lines that the log %r lacks, since too many waited: %d", self._service, dropped)
+            log.warning("the buffer for the log collector %r was full; records dropped: %d", self._service, dropped)
 
     def _tell(self, error: BaseException, _attempt: int) -> None:
         if self._ends:
             self._stop.set()
         elif self._trouble.due("away"):
-            log.warning("what is logged waits for the log %r: %s", self._service, error)
+            log.warning("buffering records until the log collector %r is reachable: %s", self._service, error)
 
 
 def _plain(record: logging.LogRecord) -> Record:
-    """Return the attributes of a record as values that can travel and be written."""
+    """Return a record's attributes as serializable values."""
     text = {"msg": PLAIN.format(record), "host": socket.gethostname()}
-    rest = dict.fromkeys(("args", "exc_info", "exc_text", "stack_info"))  # which are in the text
+    rest = dict.fromkeys(("args", "exc_info", "exc_text", "stack_info"))  # already rendered into `msg`
     return {
         name: value
         if value is None or isinstance(value, int | float)
@@ -181,7 +181,7 @@ def _plain(record: logging.LogRecord) -> Record:
 
 
 def _batches(queue: Queue[Record | None]) -> Iterator[list[Record]]:
-    """Yield what is in the queue, in parts, until there is a None."""
+    """Yield the queued records in batches, until the None sentinel."""
     record: Record | None = {}
     while record is not None:
         batch, record = list[Record](), queue.get()

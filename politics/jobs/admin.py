@@ -1,4 +1,4 @@
-"""What operators can see of the queues in a database, and do to their jobs."""
+"""Operator actions on the queues in a database: inspect, retry, cancel, purge and pause."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _NEXT = Prepared(
 
 
 class QueueStats(NamedTuple):
-    """How many jobs of a queue are in each state, and the age of the oldest waiting job."""
+    """A queue's job counts by state, and the age of its oldest waiting job."""
 
     queue: str
     later: int
@@ -47,12 +47,12 @@ class QueueStats(NamedTuple):
     done: int
     dead: int
     oldest: float | None
-    """Seconds since the oldest waiting job was put; None if no job waits."""
+    """Seconds since the oldest waiting job was enqueued, or None if no job is waiting."""
     paused: bool
 
 
 class JobDetails(NamedTuple):
-    """Everything that the database has about a job. Times are seconds since 1970, on the database's clock."""
+    """A job's full row. Timestamps are Unix times on the database's clock."""
 
     id: int
     queue: str
@@ -70,11 +70,11 @@ class JobDetails(NamedTuple):
     began_at: float | None
     ended_at: float | None
     seconds: float | None
-    """Seconds until the state ends by itself: the job may run, its hold runs out, or it is deleted. None: never."""
+    """Seconds until the job becomes due, its lease expires or its result is deleted. None means never."""
 
 
 class JobAdmin:
-    """All queues of one database. All methods raise as `Database.run` does."""
+    """Administers all queues in one database. Every method raises the same errors as `Database.run`."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -83,7 +83,7 @@ class JobAdmin:
         self._details = select(*columns, (c.until - clock).label("seconds"))
 
     def stats(self, queue: str | None = None) -> list[QueueStats]:
-        """Return the figures of one queue, or of all queues that have jobs or are paused, ordered by name."""
+        """Return statistics for one queue, or for every queue that has jobs or is paused, sorted by name."""
         count = select(c.queue, c.state, func.count(), self._database.now - func.min(c.put_at))
         found: dict[str, dict[JobState, tuple[int, float]]] = {}
         for name, state, number, age in self._database.run(count.where(_in(queue)).group_by(c.queue, c.state)):
@@ -95,71 +95,71 @@ class JobAdmin:
     def list(
         self, queue: str | None, states: Collection[JobState], limit: int, *, latest: bool = False
     ) -> list[JobDetails]:
-        """Return at most `limit` jobs in these states, beginning with the oldest one, or with the `latest`."""
+        """Return up to `limit` jobs in these states, oldest first, or newest first if `latest` is set."""
         order = c.id.desc() if latest else c.id
         wanted = self._details.where(_in(queue), c.state.in_(map(int, states))).order_by(order).limit(limit)
         return [_details(row) for row in self._database.run(wanted)]
 
     def show(self, job: int) -> JobDetails | None:
-        """Return one job; None if there is none with this id."""
+        """Return the job with this id, or None."""
         found = self._database.run(self._details.where(c.id == job))
         return _details(found[0]) if found else None
 
     def held_by(self, process: int) -> Iterator[JobDetails]:
-        """Yield the jobs that a process of our crew holds."""
+        """Yield the jobs leased by the worker process with this pid."""
         yield from map(
             _details, self._database.run(self._details.where(RUNS, c.holder == self._database.holder(process)))
         )
 
     def renew(self, processes: Collection[int], queues: Collection[str]) -> None:
-        """Renew the holds of the jobs in these queues that processes of our crew do."""
+        """Renew the leases of the jobs that the worker processes with these pids are running."""
         held = c.state == JobState.RUNNING.sql, c.holder.in_(map(self._database.holder, processes))
-        find = select(c.id).where(c.queue.in_(queues), c.until.is_not(None), *held)  # as an index has them
+        find = select(c.id).where(c.queue.in_(queues), c.until.is_not(None), *held)  # matches a partial index
         if found := [job for (job,) in self._database.run(find)]:
             which = select(c.id).where(c.id.in_(found), *held).with_for_update(skip_locked=True)
             renewed = update(jobs).values(until=self._database.steady + c.lease)
             self._database.run(Change(which, renewed, listed=True), safe=False)
 
     def retry(self, job: int) -> bool:
-        """Let a dead letter, or a job that waits for its time, run now, with all its tries.
+        """Make a dead or delayed job runnable immediately, and reset its failure count.
 
-        Return False if the job is in another state, or if another job with its key waits or runs.
+        Return False if the job is in another state, or if another job with its key is pending or running.
         """
         return bool(self._retry(c.id == job))
 
     def _retry(self, *which: ColumnElement[bool]) -> int:
         other = jobs.alias("other")
-        key = literal_column("other.open_key") if self._database.on_mysql else other.c.key  # as an index has it
+        key = literal_column("other.open_key") if self._database.on_mysql else other.c.key  # the indexed column
         same = exists().where(other.c.queue == c.queue, key == c.key, other.c.state < JobState.DONE.sql)
         may = ((c.state == JobState.DEAD.sql) & ~same) | (c.state == JobState.LATER.sql)
         changes = {"state": JobState.WAITING.sql, "until": null(), "failures": 0}
         return self._change(_some(*which, may), update(jobs).values(changes))
 
     def cancel(self, job: int) -> bool:
-        """Make a job a dead letter; return False if it had ended already. A job that runs is not interrupted."""
+        """Dead-letter a job, or return False if it has already finished. A running job is not interrupted."""
         error = f"canceled by {_user()}"
         changes = {"state": JobState.DEAD.sql, "until": null(), "ended_at": self._database.now, "error": error}
         return bool(self._change(_some(c.id == job, c.state < JobState.DONE.sql), update(jobs).values(changes)))
 
     def retry_dead(self, queue: str) -> Iterator[int]:
-        """Retry all dead letters of a queue; yield, now and then, how many have been retried since."""
-        begun = self._database.run(select(self._database.now))[0][0]  # jobs that die again meanwhile stay dead
+        """Retry all dead letters in a queue, yielding the size of each batch."""
+        begun = self._database.run(select(self._database.now))[0][0]  # jobs that fail again during this call stay dead
         dead = c.queue == queue, c.state == JobState.DEAD.sql, c.ended_at <= begun
         while changed := self._retry(*dead, c.key.is_(None)):
             yield changed
         keyed = select(c.id).where(*dead, c.key.is_not(None))
-        for (job,) in self._database.run(keyed):  # one by one, since two may have the same key
+        for (job,) in self._database.run(keyed):  # one at a time, because two may share a key
             yield self._retry(c.id == job)
 
     def purge(self, queue: str, states: Collection[JobState]) -> Iterator[int]:
-        """Delete the jobs in these states; yield, now and then, how many have been deleted since."""
-        last = self._database.run(select(func.max(c.id)))[0][0]  # jobs that are put meanwhile stay
+        """Delete the jobs in these states, yielding the size of each batch."""
+        last = self._database.run(select(func.max(c.id)))[0][0]  # jobs enqueued during this call are kept
         some = _some(c.queue == queue, c.state.in_(map(int, states)), c.id <= last)
         while deleted := self._database.run(Change(some, delete(jobs), listed=True)):
             yield deleted
 
     def pause(self, queue: str, paused: bool) -> None:
-        """Pause a queue, so that nobody claims its jobs, or resume it. Jobs that run already go on."""
+        """Pause or resume a queue. Workers claim no jobs from a paused queue, but running jobs continue."""
         row = self._database.insert(queues).values(name=queue, paused=paused)
         self._database.together(lambda connection: connection.execute(self._database.upsert(row, paused=paused)))
         self._database.tell("")
@@ -172,19 +172,19 @@ class JobAdmin:
 
 
 def sizes(database: Database) -> dict[str, int]:
-    """Return for each queue that has jobs how many of them wait, including those whose time has not come."""
+    """Return the number of pending jobs, including delayed ones, for each queue that has jobs."""
     return {each.queue: each.waiting + each.later for each in JobAdmin(database).stats()}
 
 
 def waiting(database: Database) -> Iterator[str]:
-    """Yield the queues in which jobs wait that could begin. This asks once for each, however many jobs there are."""
+    """Yield the names of the queues with runnable jobs. Costs one query per queue, regardless of its size."""
     name = ""
     while name := database.run(_NEXT, {"last": name})[0][0]:
         yield name
 
 
 def _some(*conditions: ColumnElement[bool]) -> Select[tuple[int]]:
-    """Return the query for the ids of some jobs that fulfil these conditions. It locks them."""
+    """Return a query that selects and locks the ids of one batch of matching jobs."""
     return select(c.id).where(*conditions).limit(BATCH).with_for_update()
 
 
@@ -200,7 +200,7 @@ def _stats(queue: str, found: dict[JobState, tuple[int, float]], paused: bool) -
 
 def _details(row: Any) -> JobDetails:
     found = JobDetails(*row)
-    # `keep` may be infinite, which JSON cannot say.
+    # `keep` may be infinite, which JSON cannot represent.
     seconds = None if found.seconds and found.seconds > FOREVER / 2 else found.seconds
     return found._replace(state=JobState(found.state), seconds=seconds)
 
@@ -208,5 +208,5 @@ def _details(row: Any) -> JobDetails:
 def _user() -> str:
     try:
         return f"{getpass.getuser()}@{socket.gethostname()}"
-    except (KeyError, OSError):  # this user has no name
+    except (KeyError, OSError):  # the uid has no user name
         return socket.gethostname()

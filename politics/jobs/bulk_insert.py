@@ -1,4 +1,4 @@
-"""Putting very many jobs in one transaction, in the way that is fast in each database."""
+"""Insert many jobs in one transaction, using the fastest method for each database."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ c = jobs.c
 
 
 def put_lines(database: Database, connection: Connection, row: dict[str, Any], lines: IO[str]) -> list[int]:
-    """Put a job for the data in each line, and return their ids. `row` has the other columns; all are plain values."""
+    """Insert one job per line of encoded data and return their ids. `row` has plain values for the other columns."""
     lines.seek(0)
     rows = ({**row, "data": line[:-1]} for line in lines)
     if database.on_postgresql:
@@ -32,16 +32,16 @@ def _batches(rows: Iterator[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
 
 
 def _put_in_file(connection: Connection, row: dict[str, Any], rows: Iterator[dict[str, Any]]) -> list[int]:
-    """Put them into an SQLite file, which is locked meanwhile. SQLAlchemy would take three times as long."""
+    """Insert through the driver, which is three times faster than SQLAlchemy. The file is locked throughout."""
     statement = insert(jobs).values({**row, "data": ""}).compile(dialect=sqlite.dialect(paramstyle="named"))
-    cursor: Any = connection.connection.cursor()  # takes any iterable
+    cursor: Any = connection.connection.cursor()  # accepts any iterable
     cursor.executemany(str(statement), rows)
     last = connection.scalar(select(func.last_insert_rowid()))
-    return list(range(last - cursor.rowcount + 1, last + 1))  # nobody else writes meanwhile
+    return list(range(last - cursor.rowcount + 1, last + 1))  # we hold the write lock, so the ids are consecutive
 
 
 def _put_in_mysql(connection: Connection, rows: Iterator[dict[str, Any]]) -> list[int]:
-    """Put them into MySQL, which does not return ids: they have a mark in a column that a job needs when it runs."""
+    """MySQL cannot return the ids, so tag the rows with a random value in `lease`, which is unused until a claim."""
     mark = float(secrets.randbelow(10**15))
     last = connection.scalar(select(func.max(c.id))) or 0
     for some in _batches({**row, "lease": mark} for row in rows):

@@ -1,4 +1,4 @@
-"""The database behind a queue: SQLite on one machine, PostgreSQL or MySQL for many, through SQLAlchemy Core."""
+"""`Database`: runs the queue's statements on SQLite, PostgreSQL or MySQL, through SQLAlchemy Core."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ from election.stores.placeholders import check_path
 from election.stores.sqlite.register import check_sqlite_version
 from election.stores.urls import split_url, strip_quotes
 from politics.jobs.error_hints import explained
-from politics.jobs.server_pool import DatabaseServer
-from politics.jobs.sqlite import BUSY, STEADY, SQLiteFile
+from politics.jobs.server_pool import BUSY, DatabaseServer
+from politics.jobs.sqlite import STEADY, SQLiteFile
 from politics.jobs.statements import Change, Prepared, changed
 from politics.jobs.tables import VERSION, about, metadata
 from politics.jobs.user_connection import DjangoConnection, Lent, check_file, check_server, connection_of
@@ -48,30 +48,30 @@ __all__ = ["Change", "Database", "Prepared"]
 
 T = TypeVar("T")
 
-EXAMPLES = "sqlite:////var/lib/app/jobs.db, postgresql://user@10.0.0.5/app or mysql://user@10.0.0.5/app"
+EXAMPLES = "sqlite:////var/lib/app/jobs.db, postgresql://user@db.example.com/app or mysql://user@db.example.com/app"
 
 
 class _Undone(StoreUnavailable):
-    """Nothing has been changed, since another transaction was first. The next try may succeed."""
+    """The transaction lost a conflict and changed nothing. It is safe to retry."""
 
 
 class Database:
-    """One database for any number of queues. Threads may share it; a forked child makes connections of its own.
+    """A database that holds any number of queues. Thread-safe and fork-safe.
 
-    It has two clocks, and each is compared only with itself. No clock of a worker matters.
+    It offers two clocks as SQL expressions. They are never compared with each other or with a worker's clock.
 
-    - `now` is the time of day. It is for jobs that are to run at some time. If somebody sets it, they move with it.
-    - `steady` is for holds. On SQLite it is the machine's monotonic clock, which nobody can set. It begins anew when
-      the machine restarts: a hold that was made in its future is from before, and has run out. Servers have no
-      such clock, so there `steady` is their time of day. If that is set forward, holds run out early, and jobs that run
-      then may run twice. If it is set back, the jobs of workers that die wait for so much longer.
+    - `now` is the wall clock, used for delayed jobs. Setting the clock moves them too.
+    - `steady` is used for leases. On SQLite it is the host's monotonic clock. That clock resets on reboot, so a lease
+      that starts in the future predates the reboot and has expired. Servers have no monotonic clock, so they use the
+      wall clock: setting it forward expires leases early and may run jobs twice, and setting it back delays the
+      recovery of crashed workers' jobs.
 
     Args:
         url: `sqlite:///path`, `postgresql://…` or `mysql://…`.
-        create: whether to make missing tables, and a missing SQLite file.
+        create: whether to create missing tables and a missing SQLite file.
 
     Raises:
-        BadStoreURL: the URL names no database for jobs, or its library is missing.
+        BadStoreURL: the URL is invalid or unsupported, or its driver is not installed.
     """
 
     now: ColumnElement[float]
@@ -80,14 +80,14 @@ class Database:
     def __init__(self, url: str, *, create: bool = True) -> None:
         self.url, self._create, self._whole_url = redacted(url), create, url
         text = strip_quotes(url) if isinstance(url, str) else ""
-        # SQLAlchemy names the driver after it, as in postgresql+psycopg.
+        # SQLAlchemy URLs may add a driver, as in postgresql+psycopg.
         kind = text.partition(":")[0].partition("+")[0].strip().lower()
         self.on_postgresql = kind in ("postgresql", "postgres")
         self.on_mysql = kind in ("mysql", "mariadb")
         self._connections: SQLiteFile | DatabaseServer
         try:
             if self.on_postgresql:
-                from politics.jobs.postgresql import PostgreSQLServer  # here, since it imports psycopg
+                from politics.jobs.postgresql import PostgreSQLServer  # psycopg is optional
 
                 self._connections = PostgreSQLServer(split_url(text))
                 self.now = self.steady = func.extract("epoch", func.statement_timestamp()).cast(Double)
@@ -103,51 +103,50 @@ class Database:
                 self.now = bindparam("now", callable_=lambda: time.time(), type_=Double)
                 self.steady = getattr(func, STEADY)(type_=Double)
             else:
-                raise BadStoreURL(f"{self.url!r} is no database for jobs: try {EXAMPLES}")
+                raise BadStoreURL(f"Unsupported job database {self.url!r}. Use {EXAMPLES}")
         except BadStoreURL:
             raise
         except ValueError as error:
-            raise BadStoreURL(f"{self.url!r} cannot be used: {describe_url_error(url, error)}") from None
+            raise BadStoreURL(f"Invalid database URL {self.url!r}: {describe_url_error(url, error)}") from None
         except ImportError as error:
             needed = install_command("mysql" if self.on_mysql else "postgresql")
-            raise BadStoreURL(f"{self.url!r} needs a library: {needed} ({error})") from error
+            raise BadStoreURL(f"{self.url!r} needs an extra library ({error}). Run: {needed}") from error
         self.returning = self.on_postgresql or not (self.on_mysql or sqlite3.sqlite_version_info < (3, 35))
-        """Whether the database knows `RETURNING`."""
+        """Whether the database supports `RETURNING`."""
         self.on_server = isinstance(self._connections, DatabaseServer)
-        self._ready: object = self  # the `place` whose tables are there; at first this is none
+        self._ready: object = self  # the `identity` whose tables are known to exist; initially matches none
         self.worked = False
-        """Whether a change has ever succeeded here."""
+        """Whether a write has ever succeeded through this object."""
         self.crew = ""
-        """Tells the processes of one `politics work` from those of others. In two containers, or in one that was
-        started again, they may have the same host name and the same numbers."""
+        """Distinguishes the processes of one `politics work`. Host name and pid are not unique across containers."""
         self._tell = Prepared(select(func.pg_notify("politics_jobs", bindparam("queue", type_=Text))))
 
     def __reduce__(self) -> tuple[Callable[[str], Database], tuple[str]]:
-        """Pickle the URL alone: another process makes connections of its own."""
+        """Pickle only the settings. The receiving process opens its own connections."""
         return functools.partial(Database, create=self._create), (self._whole_url,)
 
     def holder(self, process: int) -> str:
-        """Return the name under which a process of this machine holds jobs. Operators see it."""
+        """Return the lease holder name of the local process with this pid, as shown to operators."""
         return f"{socket.gethostname()}{self.crew}:{process}"
 
     def insert(self, table: Table) -> Any:
-        """Return an insertion into this table, for `once` and `upsert`."""
+        """Return a dialect-specific INSERT, for `once` and `upsert`."""
         return (postgresql if self.on_postgresql else mysql if self.on_mysql else sqlite).insert(table)
 
     def once(self, row: Any) -> Any:
-        """Return the insertion of a job that changes nothing if there is such a job. MySQL returns the id of that."""
+        """Make an INSERT do nothing on a duplicate key. MySQL then returns the existing row's id."""
         if self.on_mysql:
             return row.on_duplicate_key_update(id=func.last_insert_id(row.table.c.id))
         return row.on_conflict_do_nothing()
 
     def upsert(self, row: Any, **changes: Any) -> Any:
-        """Return the insertion that makes these changes if there is a row with the same primary key."""
+        """Make an INSERT apply `changes` to an existing row with the same primary key."""
         if self.on_mysql:
             return row.on_duplicate_key_update(**changes)
         return row.on_conflict_do_update(index_elements=row.table.primary_key.columns, set_=changes)
 
     def hurrying(self, seconds: float) -> AbstractContextManager[None]:
-        """Let this thread have its answers in so many seconds if possible, also if a connection is dead."""
+        """Limit the time that this thread spends on connecting. See `DatabaseServer.hurrying`."""
         return (
             self._connections.hurrying(seconds)
             if isinstance(self._connections, DatabaseServer)
@@ -156,7 +155,7 @@ class Database:
 
     @contextlib.contextmanager
     def _connected(self) -> Iterator[Connection]:
-        """Lend a connection to this thread, once the tables are there."""
+        """Borrow a connection, creating the tables first if necessary."""
         with self._translated(), self._connections.use() as connection:
             if self._ready != self._connections.place:
                 self._prepare(connection)
@@ -164,14 +163,14 @@ class Database:
             yield connection
 
     def _prepare(self, connection: Connection) -> None:
-        """Make the missing tables. A database of an early version has some of them already."""
-        if self.on_server:  # a pooler that lends a connection for one statement refuses this, and then all the rest
+        """Create any missing tables. A database from an earlier version may have only some of them."""
+        if self.on_server:  # fail early behind a pooler in statement mode, which rejects transactions
             self._connections.begin(connection)
             connection.exec_driver_sql("COMMIT")
         there = inspect(connection)
         known = self._refuse_later(connection) if there.has_table(about.name) else None
         if not (known or self._create):
-            raise StoreUnusable(f"{self.url}: no jobs have ever been put there")
+            raise StoreUnusable(f"{self.url}: the database has no job tables. Check the URL, or enqueue a job first")
         if self._create and not (known and all(map(there.has_table, metadata.tables))):
             with self._transaction(connection):
                 self._connections.make_tables(connection)
@@ -179,15 +178,16 @@ class Database:
                     connection.execute(self.upsert(self.insert(about).values(version=VERSION), version=VERSION))
 
     def _refuse_later(self, connection: Connection) -> int | None:
-        """Return the version of the tables, or None if there is none. Raise StoreUnusable if it is later than ours."""
+        """Return the schema version, or None if it is unset. Raise `StoreUnusable` if it is newer than ours."""
         found = connection.execute(select(func.max(about.c.version))).scalar()
         if found and found > VERSION:
-            known = f"this program knows {VERSION}: upgrade politics"
-            raise StoreUnusable(f"{self.url}: the tables for jobs are of version {found}, and {known}")
+            raise StoreUnusable(
+                f"{self.url}: the job tables have version {found}, but only {VERSION} is supported. Upgrade politics"
+            )
         return found
 
     def lent(self, on: Lent) -> Connection | DjangoConnection:
-        """Return the connection of yours that `on` is or has, once the tables are there."""
+        """Return the user's connection behind `on`, after validating it and making sure that the tables exist."""
         mine = connection_of(on)
         if not isinstance(mine, Connection):
             mine.ensure_connection()
@@ -211,21 +211,21 @@ class Database:
         *,
         safe: bool = True,
     ) -> Any:
-        """Run one statement in a transaction of its own; return all rows, or how many rows it changed.
+        """Run one statement in its own transaction. Return the rows, or the number of rows changed.
 
-        An insertion returns the id of the new row, also where the database has no `RETURNING`.
+        An INSERT returns the new row's id, even on databases without `RETURNING`.
 
         Args:
-            statement: what to do.
+            statement: the statement to run.
             values: its parameters.
-            on: a connection of yours to the same database; then the statement is part of its transaction. Django's
-                takes only what is `Prepared`.
-            safe: whether the change must survive a loss of power. If not, SQLite does not wait for the disk: workers
-                that know of the change end with the same machine. PostgreSQL always waits, since workers run elsewhere.
+            on: a user's connection to the same database, whose transaction the statement joins. A Django connection
+                accepts only `Prepared` statements.
+            safe: whether the change must survive a power failure. If not, SQLite skips the fsync, because the same
+                failure kills every worker that saw the change. Servers always sync, since their workers are remote.
 
         Raises:
-            StoreUnavailable: the database did not answer, or refused. It may have done the statement.
-            StoreUnusable: the tables are of a newer version, or missing.
+            StoreUnavailable: the database failed or did not respond. The statement may have been applied.
+            StoreUnusable: the tables are missing or have a newer version.
         """
         if on is not None:
             mine = self.lent(on)
@@ -240,7 +240,7 @@ class Database:
         if not statement.is_select:
             if safe:
                 self._sync()
-            if found or not isinstance(statement, Change):  # which finds nothing also if we must not change anything
+            if found or not isinstance(statement, Change):  # a `Change` of no rows does not prove write access
                 self.worked = True
         return found
 
@@ -258,7 +258,7 @@ class Database:
                 return _outcome(connection.execute(statement, values))
 
     def _repeated(self, work: Callable[[], T]) -> T:
-        """Do a transaction again if the database has undone it in favour of another: then nothing of it is there."""
+        """Call `work`, retrying while its transaction is rolled back because of a conflict."""
         end = time.monotonic() + BUSY
         while True:
             try:
@@ -269,7 +269,7 @@ class Database:
             time.sleep(random.uniform(0.0, 0.05))
 
     def together(self, work: Callable[[Connection], T]) -> T:
-        """Do work in one transaction, and return what it returns. It may be called again. Raises as `run` does."""
+        """Call `work` in a transaction and return its result. Retries conflicts, and raises the errors of `run`."""
 
         def once() -> T:
             with self.transaction() as connection:
@@ -279,15 +279,15 @@ class Database:
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[Connection]:
-        """Commit at the end of the block, or undo everything if it raises. Raises as `run` does."""
+        """Commit at the end of the block, or roll back on an exception. Raises the errors of `run`."""
         with self._connected() as connection, self._transaction(connection):
             yield connection
         self._sync()
 
     @contextlib.contextmanager
     def _transaction(self, connection: Connection, *, writes: bool = True) -> Iterator[None]:
-        # Our connections commit each statement by itself, since most changes are a single one. So we begin and commit
-        # here. After an error the connection is closed, which undoes the transaction.
+        # Connections use autocommit because most changes are single statements, so BEGIN and COMMIT are explicit.
+        # After an error the connection is closed, which rolls the transaction back.
         self._connections.begin(connection)
         yield
         with self._committing(connection, writes=writes):
@@ -299,7 +299,7 @@ class Database:
         return contextlib.nullcontext()
 
     def _sync(self) -> None:
-        if isinstance(self._connections, SQLiteFile):  # a server has written to the disk what it has committed
+        if isinstance(self._connections, SQLiteFile):  # servers sync on commit
             with self._translated():
                 self._connections.sync()
 
@@ -314,31 +314,26 @@ class Database:
             raise kind(f"{self.url}: {text}", permanent=permanent) from error
 
     def tell(self, queue: str, on: Lent | None = None) -> None:
-        """Notify idle workers that a queue has changed. On SQLite they notice that the file has changed.
+        """Notify idle workers that a queue has changed. Only PostgreSQL needs this: the others are polled.
 
-        This is a transaction of its own, unless you pass `on`. PostgreSQL commits transactions that notify one by one,
-        each with its own write to the disk. If we die before the notification, idle workers find the job at their next
-        look.
+        Without `on` this is a separate transaction, because PostgreSQL serializes notifying commits, each with its own
+        disk write. If we crash before notifying, idle workers find the job at their next poll.
         """
         if self.on_postgresql:
             self.run(self._tell, {"queue": queue}, on)
 
     def changes(self, stop: threading.Event) -> Iterator[None]:
-        """Yield once when we listen, and then whenever a queue may have changed, until `stop` is set.
-
-        Raises:
-            StoreUnavailable, StoreUnusable: as for `run`.
-        """
+        """Yield once when listening starts, then whenever a queue may have changed, until `stop` is set."""
         with self._translated():
             yield from self._connections.changes(stop)
 
     def close(self) -> None:
-        """Close the connections of this process."""
+        """Close this process's connections."""
         self._connections.close()
 
 
 def _make_in(execute: Callable[[str], Any]) -> None:
-    """Make the tables in your transaction if they are missing: it may have locked the SQLite file for all others."""
+    """Create missing SQLite tables inside the user's transaction, which may have locked out our own connection."""
     if not execute("SELECT 1 FROM sqlite_master WHERE name = 'politics_jobs'").fetchone():
         known = sqlite.dialect()
         engine = create_mock_engine("sqlite://", lambda each, *_, **__: execute(str(each.compile(dialect=known))))

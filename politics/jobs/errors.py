@@ -1,22 +1,22 @@
-"""The errors of jobs. If a database does not answer, that is a `StoreUnavailable`."""
+"""Job errors. An unreachable database raises `StoreUnavailable` instead."""
 
 from election.errors import ElectionError
 
 
 class BadJob(ElectionError, ValueError):
-    """A job cannot be put, or cannot be done; the message says why.
+    """Raised when a job cannot be enqueued or run.
 
-    No other try would succeed. So a job that raises this is not tried again: it becomes a dead letter at once.
+    Retrying would not help, so a job that raises this is dead-lettered immediately.
     """
 
 
 class ObjectGone(BadJob):
-    """The object whose method is to be called is not there. Perhaps it is not there yet: its transaction is open."""
+    """Raised when a method task's object is not found, possibly because its transaction has not committed yet."""
 
 
 class JobLost(ElectionError):
-    """The job is not ours any more: its hold has run out, or somebody has canceled it. It may run elsewhere."""
+    """Raised when a job's lease has expired or the job was canceled. It may now be running elsewhere."""
 
 
 class NoResult(ElectionError):
-    """There is no result, and there will be none; the message says why."""
+    """Raised when a job has no result and never will."""

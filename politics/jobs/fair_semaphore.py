@@ -1,21 +1,21 @@
-"""Permits for a few threads at a time, which are given in the order in which they were asked for."""
+"""A semaphore that serves waiting threads in FIFO order."""
 
 import threading
 from collections import deque
 
 
 class Permits:
-    """A semaphore that is fair.
+    """A FIFO semaphore.
 
-    With that of Python, a thread that gives a permit back and asks for the next one gets it before those that wait have
-    begun to run. If more threads are busy than there are permits, some of them never get one.
+    With `threading.Semaphore`, a thread that releases and immediately reacquires overtakes the waiters, which can
+    starve under load.
     """
 
     def __init__(self, count: int) -> None:
         self._free, self._lock, self._waiting = count, threading.Lock(), deque[threading.Event]()
 
     def acquire(self, timeout: float) -> bool:
-        """Wait for a permit, for so many seconds at most. Return whether there was one."""
+        """Wait up to `timeout` seconds for a permit. Return whether one was acquired."""
         with self._lock:
             if self._free:
                 self._free -= 1
@@ -30,14 +30,14 @@ class Permits:
         return not self._withdraw(turn)
 
     def _withdraw(self, turn: threading.Event) -> bool:
-        """Wait no longer. Return False if the permit was given before."""
+        """Leave the queue. Return False if a permit has already been granted."""
         with self._lock:
             if waits := turn in self._waiting:
                 self._waiting.remove(turn)
             return waits
 
     def release(self) -> None:
-        """Give a permit back, which goes to the thread that has waited for the longest time."""
+        """Release a permit to the thread that has waited longest."""
         with self._lock:
             if self._waiting:
                 self._waiting.popleft().set()

@@ -1,4 +1,4 @@
-"""`Job`: what a worker gets from a queue. It holds the job until its block ends."""
+"""`Job`: a claimed job, leased to this process until its `with` block ends."""
 
 from __future__ import annotations
 
@@ -29,20 +29,19 @@ from politics.jobs.validation import encoded, legible
 log = logging.getLogger("politics")
 
 AWAY = 5.0
-"""Seconds for which a process leaves a job to others that it cannot begin, the first time, and all such jobs."""
+"""Upper bound on a job's first deferral, and on how long this process then skips similar jobs."""
 
 
 class Job:
-    """A job that this process holds. Do it in a block `with job:`. When the block ends, the job is done.
+    """A job leased to this process. Run it in a `with job:` block, which completes it on exit.
 
-    If the block raises an `Exception`, the job has failed, and is tried again after a pause. The error is logged and
-    kept with the job, and not raised again. After `retries` more tries the job is a dead letter, and after a `BadJob`
-    at once.
+    If the block raises an `Exception`, the error is logged, stored with the job and suppressed. The job is retried
+    with backoff, and dead-lettered after `retries` retries. `BadJob` dead-letters it immediately.
 
-    Other errors are raised again. After Ctrl-C another worker can have the job at once. `SystemExit` counts as a
-    failure: otherwise a job that ends its worker would end one worker after the other.
+    Other exceptions propagate. Ctrl-C releases the job to other workers. `SystemExit` counts as a failure, because such
+    a job would otherwise stop every worker in turn.
 
-    If you never enter the block and drop the job, another worker gets it when the hold has run out.
+    If you drop the job without entering the block, another worker gets it when the lease expires.
     """
 
     def __init__(
@@ -50,11 +49,11 @@ class Job:
     ) -> None:
         self._table, self._holds, self._hold, self._on_dead = table, holds, hold, on_dead
         self.id, self.attempt, self.key = hold.job.id, hold.job.attempt, hold.job.key
-        """The job's id; its attempt, which is 1 the first time and serves as a fence; and its key."""
+        """The job's id, its attempt number (starting at 1, usable as a fencing token) and its deduplication key."""
         self.data = loads(hold.job.data)
-        """The data that were put."""
+        """The data passed to `Queue.put`."""
         self.backoff, self.keep = backoff, keep
-        """The same as for the queue. You may change them for this job while you hold it."""
+        """The queue's settings. You can override them for this job while it runs."""
         self._result: str | None = None
         self._unkept: str | None = None
         self._settled, self._on, self._forked = False, None, fork_detector()
@@ -66,11 +65,11 @@ class Job:
         return f"<job {self.id} of {self._table.queue!r}, attempt {self.attempt}>"
 
     def keep_result(self, result: Any) -> None:
-        """Keep a result with the job if its block ends well. It may be what `Queue.put` takes.
+        """Set the result to store when the job completes. It accepts the same types as `Queue.put`.
 
         Raises:
-            BadJob: it cannot be kept; the message says why. If you catch this and the block ends well, the job is done,
-                and the message is kept in place of the result.
+            BadJob: the result cannot be serialized. If you catch this and the job completes, the error message is
+                stored instead of the result.
         """
         self._result = self._unkept = None
         try:
@@ -80,63 +79,62 @@ class Job:
             raise
 
     def report(self, progress: Any) -> None:
-        """Let whoever has put the job see how far it is: `report("generating 40 %")`.
+        """Publish the job's progress, e.g. `report("generating 40 %")`, for `status()` to return.
 
-        This writes into the database. So call it once a second, say, and not for each line of a file. If the database
-        does not answer, the job goes on.
+        Each call writes to the database, so call it about once a second at most. Database outages are ignored.
 
         Raises:
-            BadJob: it is nothing that a job can have.
-            JobLost: the job is not ours any more. Somebody may have canceled it.
+            BadJob: `progress` cannot be serialized.
+            JobLost: the lease has expired or the job was canceled.
         """
         text = encoded(progress)
         try:
             known = self._table.report(self.id, self.attempt, text)
         except StoreUnavailable as error:
-            log.debug("%r has made progress, which could not be noted: %s", self, error)
+            log.debug("%r: could not record progress: %s", self, error)
             return
         if not known:
             raise self._lost()
 
     def free_key(self) -> None:
-        """Let a job with the same key be put from now on, although this one still runs.
+        """Allow another job with the same key to be enqueued while this one is still running.
 
-        Call this before you read what the job is about. Otherwise nobody notices what is changed after that: a job that
-        is put for it is not put, since this one has the key.
+        Call this before reading the job's input. Otherwise a later change to that input is missed, because the job
+        enqueued for it is dropped as a duplicate of this one.
 
         Raises:
-            JobLost: the job is not ours any more.
-            StoreUnavailable: the database has not answered.
+            JobLost: the lease has expired or the job was canceled.
+            StoreUnavailable: the database is unreachable.
         """
         if not self._table.free_key(self.id, self.attempt):
             raise self._lost()
 
     def remaining(self) -> float:
-        """Return for how many seconds it is certain that no other worker gets this job; 0.0 if it is not certain."""
+        """Return the seconds for which the lease is guaranteed to remain valid, or 0.0."""
         return max(0.0, self._hold.until - SystemClock().now())
 
     def extend(self) -> None:
-        """Renew the hold now. You need not call this: a thread renews the hold in time.
+        """Renew the lease now. This is rarely needed, because a background thread renews it.
 
         Raises:
-            JobLost: the job is not ours any more.
-            StoreUnavailable: the database has not answered.
+            JobLost: the lease has expired or the job was canceled.
+            StoreUnavailable: the database is unreachable.
         """
         self._holds.renew([self._hold])
         if not self.remaining():
             raise self._lost()
 
     def complete(self, result: Any = None, *, on: Lent | None = None) -> None:
-        """Make the job done before the end of its block.
+        """Complete the job before its block ends.
 
         Args:
-            result: kept with the job; as for `keep_result`.
-            on: a connection or session of SQLAlchemy to the same database, or `django.db.connection`. Then the job is
-                done if, and only if, its transaction is committed: what you write there happens exactly once.
+            result: the result to store; see `keep_result`.
+            on: an SQLAlchemy connection or session for the same database, or `django.db.connection`. The job completes
+                if and only if that transaction commits, so your writes in it happen exactly once.
 
         Raises:
-            JobLost: the job is not ours any more. Let the error end your transaction.
-            StoreUnavailable: the database has not answered.
+            JobLost: the lease has expired or the job was canceled. Let this error roll back your transaction.
+            StoreUnavailable: the database is unreachable.
         """
         if result is not None:
             self.keep_result(result)
@@ -146,21 +144,21 @@ class Job:
         self._end()
 
     def release(self) -> None:
-        """Let another worker have the job at once. How the block ends does not matter any more.
+        """Return the job to the queue immediately. The outcome of its block is then ignored.
 
         Raises:
-            StoreUnavailable: the database has not answered. Another worker gets the job when the hold has run out.
+            StoreUnavailable: the database is unreachable. Another worker gets the job when the lease expires.
         """
         self._end()
         self._table.release(self.id, self.attempt)
 
     def put_off(self, why: object, same: str = "") -> None:
-        """Leave the job, which has not begun, to others after a pause. That is no failure, but each pause is longer.
+        """Defer a job that has not started. This does not count as a failure, but the delay grows with each attempt.
 
         Args:
-            why: an operator sees it.
-            same: what the data of all such jobs have in common, if others can have all of them for some seconds.
-                Otherwise a worker that does not know a task would put off its jobs faster than others can do them.
+            why: the reason, shown to operators.
+            same: a substring near the start of the encoded data. This process skips jobs with the same prefix for a
+                few seconds, so that it does not defer an unknown task's jobs faster than other workers can claim them.
         """
         first = min(self.backoff, AWAY)
         pause = backoff(self.attempt, random.random(), first=first, longest=120 * AWAY)
@@ -173,9 +171,10 @@ class Job:
             self._end()
 
     def _lost(self) -> JobLost:
-        why = "it took too long to renew it, or somebody has canceled it"
-        remedy = "If a long call in C has kept all threads waiting, do such jobs with `politics work --processes`"
-        return JobLost(f"{self!r} is not ours any more: {why}. {remedy}")
+        return JobLost(
+            f"{self!r} was lost: its lease expired or it was canceled. "
+            "If long C calls block all threads, run such jobs with `politics work --processes`"
+        )
 
     def _end(self) -> None:
         self._settled = True
@@ -188,13 +187,13 @@ class Job:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
         handled = isinstance(error, Exception)
-        if self._forked() or (self._settled and error is None):  # the job is its parent's, not that of a forked child
+        if self._forked() or (self._settled and error is None):  # a forked child must not settle its parent's job
             return False
         if self._settled and self._on is None:
-            log.warning("%r has raised an error after its end, which stands", self, exc_info=error)
+            log.warning("%r raised an error after it was completed or released; its state is unchanged", self, exc_info=error)
             return handled
         if self._on is not None and is_open(self._on):
-            return False  # the error must undo the transaction, in which the job has become done
+            return False  # let the error roll back the transaction that completed the job
         try:
             if error is None:
                 self._until_told(self.complete)
@@ -203,7 +202,7 @@ class Job:
             else:
                 self.release()
         except (StoreUnavailable, JobLost) as trouble:
-            log.warning("%r has ended, but that could not be noted. It may run again: %s", self, trouble)
+            log.warning("%r finished, but its outcome could not be recorded, so it may run again: %s", self, trouble)
         finally:
             self._end()
         return handled
@@ -215,20 +214,20 @@ class Job:
         state = self._table.fail(self.id, self.attempt, text, None if isinstance(error, BadJob) else pause)
         if state is None:
             raise self._lost()
-        outcome = f"it is tried again in {pause:.3g} s"
+        outcome = f"will be retried in {pause:.3g} s"
         if state is JobState.DEAD:
-            again = f"`politics jobs retry --dead {shlex.quote(self._table.queue)}`"
-            outcome = f"it is a dead letter now; {again} tries all of this queue again"
-        log.warning("%r has failed, and %s", self, outcome, exc_info=error)
+            command = f"politics jobs retry --dead {shlex.quote(self._table.queue)}"
+            outcome = f"is now a dead letter; `{command}` retries this queue's dead letters"
+        log.warning("%r failed and %s", self, outcome, exc_info=error)
         if state is JobState.DEAD:
             tell_of_death(self._on_dead, self._table.queue, self._hold.job, error)
 
     def _until_told(self, tell: Callable[[], None]) -> None:
-        """Tell the database how the job has ended. While it does not answer and the job is ours, try again."""
+        """Call `tell` to record the job's outcome, retrying through an outage for as long as the lease is valid."""
         try:
             tell()
         except StoreUnavailable as error:
-            if error.permanent:  # our own transaction has locked the file, say
+            if error.permanent:  # e.g. the user's own transaction has locked the file
                 raise
             retrying(
                 SystemClock(),

@@ -1,4 +1,4 @@
-"""Renewing the holds of jobs that run: one thread does so for all jobs that this process has claimed from a queue."""
+"""Renew the leases of running jobs, with one thread per queue and process."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ log = logging.getLogger("politics")
 
 
 class JobHold:
-    """A claimed job, and until when we hold it. Any thread may use this.
+    """The lease on a claimed job. Thread-safe.
 
     Args:
-        job: the job.
-        until: when the hold runs out, on this process's clock. It counts from before the database was asked, so it
-            never outlasts the hold in the database.
+        job: the claimed job.
+        until: the expiry on this process's clock. It counts from before the request was sent, so it is never later
+            than the expiry in the database.
     """
 
     def __init__(self, job: Claimed, until: float) -> None:
@@ -29,16 +29,16 @@ class JobHold:
 
     @property
     def name(self) -> Name:
-        """The job's id and the attempt."""
+        """The job's id and attempt number."""
         return self.job.id, self.job.attempt
 
 
 class Holds:
-    """The jobs of one queue that this process holds. A job that the program has dropped is not renewed any more.
+    """Renews this process's leases in one queue. References are weak, so a dropped job's lease expires.
 
     Args:
         table: the queue.
-        lease: the seconds for which a job is held. Its hold is renewed after a third of them.
+        lease: the lease duration in seconds. Leases are renewed every third of it.
     """
 
     def __init__(self, table: JobTable, lease: float) -> None:
@@ -49,7 +49,7 @@ class Holds:
         self._thread: threading.Thread | None = None
 
     def add(self, hold: JobHold) -> None:
-        """Renew this hold from now on."""
+        """Start renewing a lease."""
         with self._lock:
             self._held[hold.name] = hold
             if self._thread is None:
@@ -57,15 +57,15 @@ class Holds:
                 self._thread.start()
 
     def remove(self, hold: JobHold) -> None:
-        """Stop renewing this hold."""
+        """Stop renewing a lease."""
         with self._lock:
             self._held.pop(hold.name, None)
 
     def renew(self, holds: Iterable[JobHold]) -> None:
-        """Renew these holds now. If a job is not ours any more, its hold ends at once.
+        """Renew these leases now, and expire any that were lost.
 
         Raises:
-            StoreUnavailable: the database has not answered.
+            StoreUnavailable: the database is unreachable.
         """
         holds, until = tuple(holds), self._now() + self._lease
         with self._table.hurrying(self._lease / 3):
@@ -88,13 +88,13 @@ class Holds:
                 self.renew(holds)
                 self._silence.clear()
             except (StoreUnavailable, StoreUnusable) as error:
-                pause = min(1.0, self._lease / 10)  # it may be back before they have run out
+                pause = min(1.0, self._lease / 10)  # the database may recover before the leases expire
                 if self._silence.due("silent"):
-                    log.warning("jobs that run here cannot be renewed, and may soon run elsewhere too: %s", error)
-            del holds  # otherwise we would keep jobs alive that the program drops while we wait
+                    log.warning("cannot renew the leases of running jobs, which may soon also run elsewhere: %s", error)
+            del holds  # do not keep dropped jobs alive during the wait
 
     def close(self) -> None:
-        """End the thread. The holds run out."""
+        """Stop the thread and let the leases expire."""
         self._stop.set()
         if self._thread:
             self._thread.join()

@@ -1,9 +1,11 @@
-"""Connections to MySQL or MariaDB, and the tables there.
+"""Connections and schema for MySQL and MariaDB.
 
-**The tables are written in SQL**, since MySQL lacks what the other databases have. It has no indexes for a part of the
-rows: `open_key` is the key of a job that is to be done, and nothing for others. MariaDB before 10.8 has no descending
-indexes: `urgency` grows while the priority falls. And it commits each table by itself. So a table is made with its
-indexes in one statement, and the version comes last: without it, the tables are not ready.
+The schema is hand-written SQL because of three limitations:
+
+- There are no partial indexes, so `open_key` holds the key of an unfinished job and is NULL otherwise.
+- MariaDB before 10.8 has no descending indexes, so `urgency` is the negated priority.
+- DDL is not transactional, so each table is created with its indexes in one statement. The version is written last and
+  marks the schema as complete.
 """
 
 from __future__ import annotations
@@ -25,9 +27,9 @@ from election.stores.mysql.session import open_connection
 from politics.jobs.server_pool import BUSY, LOOK, DatabaseServer
 
 NOW = literal_column("(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)", Double)
-"""Seconds since 1970, whatever the time zone of the session."""
+"""Unix time, regardless of the session's time zone."""
 OLDEST = {"MariaDB": (10, 6), "MySQL": (8, 0, 17)}
-"""The first versions with `SKIP LOCKED`, and with a collation that tells all texts apart."""
+"""The first versions with `SKIP LOCKED` and a collation that distinguishes all strings."""
 COLLATION = {"MariaDB": "utf8mb4_nopad_bin", "MySQL": "utf8mb4_0900_bin"}
 TABLES = """
 CREATE TABLE IF NOT EXISTS politics_jobs (
@@ -69,9 +71,9 @@ CREATE TABLE IF NOT EXISTS politics_jobs_ticks (
 CREATE TABLE IF NOT EXISTS politics_jobs_about (version INT PRIMARY KEY) {options}
 """
 SETTINGS = (
-    # With a stricter isolation, workers would lock the places between rows, and wait for each other.
+    # Stricter isolation takes gap locks, which make workers block each other.
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
-    # What does not fit is refused, and not cut off. A commit ends the transaction, and begins no other one.
+    # Reject oversized values instead of truncating them, and do not start a new transaction on commit.
     "SET SESSION sql_mode = 'STRICT_ALL_TABLES', completion_type = 'NO_CHAIN', sql_safe_updates = 0",
     f"SET SESSION innodb_lock_wait_timeout = {BUSY:.0f}, lock_wait_timeout = {BUSY:.0f}",
 )
@@ -85,11 +87,11 @@ class MySQLServer(DatabaseServer):
     """MySQL or MariaDB.
 
     Args:
-        parts: the URL, as for leases. `timeout` gives the seconds to wait for a connection, and for an answer if they
-            are more than ten, and `connections` how many to have at most.
+        parts: the parsed URL, in the same format as for leases. `timeout` is the connect timeout in seconds, and also
+            the response timeout if it is above 10. `connections` is the pool size.
 
     Raises:
-        ValueError: an address or an option makes no sense; the message names it.
+        ValueError: an address or option is invalid.
     """
 
     def __init__(self, parts: SplitResult) -> None:
@@ -101,7 +103,7 @@ class MySQLServer(DatabaseServer):
         self._sockets = weakref.WeakKeyDictionary[Any, int]()
 
     def _connect(self, seconds: float) -> Any:
-        """Return a connection to the first server that answers, and that can be written if there are several."""
+        """Connect to the first reachable server. If several are listed, skip the read-only ones."""
         dbapi: Any = self._engine.dialect.loaded_dbapi
         longest, settings = max(BUSY, self._seconds) + 2, replace(self._settings, timeout=seconds)
         options = {"charset": "utf8mb4", "autocommit": True, "read_timeout": longest, "write_timeout": longest}
@@ -120,7 +122,7 @@ class MySQLServer(DatabaseServer):
                 trouble.append(OSError(f"{place[0]}:{place[1]} is read-only"))
             except (self.errors, OSError) as exc:
                 trouble.append(exc)
-            except (ValueError, RuntimeError) as exc:  # a file for TLS is missing, or a library that PyMySQL needs
+            except (ValueError, RuntimeError) as exc:  # a TLS file or a dependency of PyMySQL is missing
                 raise StoreUnavailable(f"MySQL at {place[0]}:{place[1]} cannot be used: {exc}", permanent=True) from exc
         raise trouble[-1]
 
@@ -128,7 +130,7 @@ class MySQLServer(DatabaseServer):
         return self._sockets[driver]
 
     def _probe(self, driver: Any, seconds: float) -> None:
-        # PyMySQL has one limit for all answers. So a thread ends the connection if this one takes too long.
+        # PyMySQL has no per-query timeout, so a timer shuts the socket down.
         with socket.socket(fileno=socket.dup(self._line(driver))) as line:
             timer = threading.Timer(seconds, _end, [line])
             timer.start()
@@ -140,13 +142,11 @@ class MySQLServer(DatabaseServer):
                 timer.join()
 
     def execute(self, driver: Any, sql: str, values: Mapping[str, Any]) -> Any:
-        """Do one statement in a transaction of its own, and return its cursor."""
         cursor = driver.cursor()
         cursor.execute(sql, values)
         return cursor
 
     def begin(self, connection: Connection) -> None:
-        """Begin a transaction."""
         connection.exec_driver_sql("START TRANSACTION")
 
     @contextlib.contextmanager
@@ -164,13 +164,12 @@ class MySQLServer(DatabaseServer):
             raise OSError("the server was demoted during this write, which may be missing on the new primary")
 
     def make_tables(self, connection: Connection) -> None:
-        """Make the missing tables. MySQL commits each by itself."""
         dialect: Any = connection.dialect
         kind = "MariaDB" if dialect.is_mariadb else "MySQL"
         version = dialect.server_version_info
         if version < OLDEST[kind]:
             oldest = ".".join(map(str, OLDEST[kind]))
-            raise StoreUnusable(f"this is {kind} {'.'.join(map(str, version))}, and jobs need {oldest} or later")
+            raise StoreUnusable(f"{kind} {'.'.join(map(str, version))} is too old. Jobs need {oldest} or later")
         options = f"ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={COLLATION[kind]}"
         for table in TABLES.format(options=options).split(";"):
             connection.exec_driver_sql(table)
@@ -180,7 +179,7 @@ class MySQLServer(DatabaseServer):
         return isinstance(error, _Demoted) or (bool(error.args) and error.args[0] in (1020, 1213, 3101))
 
     def changes(self, stop: threading.Event) -> Iterator[None]:
-        """Yield now and then, since MySQL cannot tell of changes."""
+        """Yield at a fixed interval, because MySQL has no change notifications."""
         yield
         while not stop.wait(LOOK):
             yield

@@ -1,4 +1,4 @@
-"""Waiting until a queue may have changed. One thread listens for all threads of this process that wait."""
+"""Wait until a queue may have changed. One listener thread serves all waiting threads."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from politics.jobs.database import Database
 log = logging.getLogger("politics")
 
 DEAF = 1.0
-"""Seconds for which a thread waits at most while we cannot listen for changes."""
+"""The longest wait while change notifications are unavailable."""
 
 
 class News:
-    """Counts the changes of a database, from the first call of `count` on. Any thread may use it."""
+    """Counts changes to a database, starting at the first call to `count`. Thread-safe."""
 
     def __init__(self, database: Database) -> None:
         self._database, self._stop = database, threading.Event()
@@ -27,11 +27,11 @@ class News:
 
     @property
     def closed(self) -> bool:
-        """Whether `close` was called. Nobody waits any more then."""
+        """Whether `close` was called, after which `wait` returns immediately."""
         return self._stop.is_set()
 
     def count(self) -> int:
-        """Return a number for `wait`. A change after this call ends that wait."""
+        """Return the current change count, to pass to `wait`."""
         with self._changed:
             if self._thread is None and not self.closed:
                 self._thread = threading.Thread(target=self._listen, name="politics-jobs-news", daemon=True)
@@ -39,13 +39,13 @@ class News:
             return self._count
 
     def wait(self, count: int, seconds: float) -> None:
-        """Wait until something has changed since `count` was returned, for so many seconds at most."""
+        """Wait up to `seconds` for a change that happened after `count` was read."""
         with self._changed:
             seconds = min(seconds, threading.TIMEOUT_MAX) if self._live else min(seconds, DEAF)
             self._changed.wait_for(lambda: self._count != count or self.closed, seconds)
 
     def wake(self) -> None:
-        """End the waits now."""
+        """Wake all waiting threads."""
         self._tell(self._live)
 
     def _listen(self) -> None:
@@ -56,7 +56,7 @@ class News:
                     failures = 0
                     self._tell(True)
             except (StoreUnavailable, StoreUnusable) as error:
-                log.debug("no news of jobs: %s", error)
+                log.debug("cannot listen for new jobs: %s", error)
             failures += 1
             self._tell(False)
             clock.wait(self._stop, backoff(failures, random.random(), first=0.1, longest=5.0))
@@ -67,7 +67,7 @@ class News:
             self._changed.notify_all()
 
     def close(self) -> None:
-        """End the thread, and every wait."""
+        """Stop the listener and wake all waiting threads."""
         self._stop.set()
         self._tell(False)
         if self._thread:

@@ -1,8 +1,7 @@
-"""Connections to PostgreSQL, which may pass a pooler such as PgBouncer.
+"""Connections to PostgreSQL, possibly through a pooler such as PgBouncer.
 
-**A pooler lends us a session for one transaction.** What we leave in a session, others find there. So each message is a
-transaction that brings its own settings, and nothing is prepared. PostgreSQL's simple protocol does so in one message:
-several statements, with the values written into them.
+A pooler shares each session between clients, so we leave no state in it: every transaction carries its own settings,
+and there are no prepared statements. With the simple query protocol, the settings and the statement fit in one message.
 """
 
 from __future__ import annotations
@@ -22,27 +21,26 @@ from politics.jobs.server_pool import BUSY, LOOK, SLOW, DatabaseServer
 from politics.jobs.tables import metadata
 
 CHANNEL = "politics_jobs"
-"""The channel on which PostgreSQL notifies workers of changes."""
 BEAT = 5.0
-"""Seconds without a notification after which we ask whether the session still listens."""
+"""How long the listening session may be quiet before we check that it is alive."""
 
 
 class PostgreSQLServer(DatabaseServer):
     """A PostgreSQL server.
 
     Args:
-        parts: the URL, as for leases. `timeout` gives the seconds to wait for a connection, and `connections`
-            how many to have at most.
+        parts: the parsed URL, in the same format as for leases. `timeout` is the connect timeout in seconds, and
+            `connections` is the pool size.
 
     Raises:
-        ValueError: an address or an option makes no sense; the message names it.
+        ValueError: an address or option is invalid.
     """
 
     def __init__(self, parts: SplitResult) -> None:
         self._given = {{"timeout": "connect_timeout"}.get(name, name): value for name, value in parse_qsl(parts.query)}
-        self._given.pop("durable", None)  # it is for leases, which ask whether the server syncs
+        self._given.pop("durable", None)  # applies only to leases
         seconds = float(self._given.pop("connect_timeout", BUSY))
-        # With these, we notice a server whose machine or network is gone.
+        # Detect a dead host or network.
         lost = {"keepalives_idle": 5, "keepalives_interval": 2, "keepalives_count": 3, "tcp_user_timeout": 10_000}
         super().__init__("postgresql+psycopg", seconds, self._given)
         self._conninfo = f"postgresql://{parts.netloc}{parts.path}?{urlencode({**lost, **self._given})}"
@@ -53,8 +51,8 @@ class PostgreSQLServer(DatabaseServer):
         connection = TimeoutConnection.open(self._conninfo, seconds, self._given, **self._more)
         if connection.info.parameter_status("server_encoding") != "SQL_ASCII" or self._more:
             return connection
-        # Such a database keeps texts as they are, and psycopg would return them as bytes. The encoding must be named
-        # while we connect: a `SET` would stay behind in a pooler.
+        # psycopg returns bytes for text in an SQL_ASCII database unless a client encoding is set. Set it when
+        # connecting, because a `SET` would leak into a pooler's session.
         connection.close()
         self._more["client_encoding"] = "UTF8"
         return self._connect(seconds)
@@ -64,9 +62,8 @@ class PostgreSQLServer(DatabaseServer):
         driver.execute("SELECT 1")
 
     def execute(self, driver: TimeoutConnection, sql: str, values: Mapping[str, Any]) -> Any:
-        """Do one statement in a transaction of its own, and return its cursor."""
         driver.response_timeout = self._longest + 2
-        # With a stricter isolation, the second of two workers that claim the same job would fail, and get no other one.
+        # Under stricter isolation, the loser of a race for a job would fail instead of claiming the next one.
         settings = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {_limits(self._longest)}"
         cursor = driver.execute(f"{settings}; {sql}", values)
         while cursor.nextset():
@@ -74,15 +71,13 @@ class PostgreSQLServer(DatabaseServer):
         return cursor
 
     def begin(self, connection: Connection) -> None:
-        """Begin a transaction, which may take longer than a single statement."""
         longest = max(SLOW, self._longest)
         driver: Any = connection.connection.driver_connection
         driver.response_timeout = longest + 2
         driver.execute(f"BEGIN ISOLATION LEVEL READ COMMITTED; {_limits(longest)}")
 
     def make_tables(self, connection: Connection) -> None:
-        """Make the missing tables, within a transaction."""
-        # One of two programs that make the same table at the same time would fail.
+        # Without the lock, one of two processes that create the same table concurrently would fail.
         connection.execute(select(func.pg_advisory_xact_lock(0x706F6C6A)))
         metadata.create_all(connection)
 
@@ -91,10 +86,9 @@ class PostgreSQLServer(DatabaseServer):
         return getattr(error, "sqlstate", None) == "40P01"
 
     def changes(self, stop: threading.Event) -> Iterator[None]:
-        """Yield once, and then whenever a job may have been put, until `stop` is set."""
         with contextlib.closing(self._connect(self._seconds)) as session:
             if session.execute("SELECT pg_backend_pid()").fetchone() != (session.info.backend_pid,):
-                # A pooler does not pass on what its sessions hear, and `LISTEN` would stay behind in one of them.
+                # Behind a pooler, poll: notifications are not forwarded, and `LISTEN` would leak into a shared session.
                 yield
                 while not stop.wait(LOOK):
                     yield
@@ -105,7 +99,7 @@ class PostgreSQLServer(DatabaseServer):
             yield
             while not stop.is_set():
                 if is_readable(session, 0.25) or time.monotonic() - asked > BEAT:
-                    session.execute("SELECT 1")  # this reads the notifications, too
+                    session.execute("SELECT 1")  # also reads pending notifications
                     asked = time.monotonic()
                 if news:
                     news.clear()
@@ -113,5 +107,5 @@ class PostgreSQLServer(DatabaseServer):
 
 
 def _limits(seconds: float) -> str:
-    """Return the settings by which the server gives up before we do, and says what has become of the statement."""
+    """Return settings that make the server time out before the client does, so that the outcome is known."""
     return f"SET LOCAL lock_timeout = {BUSY * 1000:.0f}; SET LOCAL statement_timeout = {(seconds + 1) * 1000:.0f}"

@@ -1,4 +1,4 @@
-"""`Queue`: you put a job now, and any process does it later. If its worker dies, another one does it."""
+"""`Queue`: a durable job queue with at-least-once delivery."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from typing import Any, Self
 from sqlalchemy import func, select
 
 from election.clock import SystemClock
-from election.durations import Duration, total_seconds
+from election.durations import Duration, to_seconds, total_seconds
 from election.errors import StoreUnavailable
 from election.retries import backoff
 from election.runtime.forks import fork_detector
+from election.validation import check_number
 from politics.jobs.admin import JobAdmin, QueueStats, sizes
 from politics.jobs.database import Database, Prepared
 from politics.jobs.errors import BadJob, JobLost
@@ -32,17 +33,16 @@ from politics.jobs.validation import checked_key, checked_priority, checked_time
 log = logging.getLogger("politics")
 
 LOOK = 10.0
-"""Seconds after which an idle worker looks for jobs, even if it was not notified."""
+"""The longest that an idle worker waits between polls when no notification arrives."""
 
 SPOOL = 1 << 24
-"""Characters of data for which `put_many` takes memory."""
+"""How much data `put_many` buffers in memory before it spills to a temporary file."""
 
 OWN = {"_forked", "_table", "_news", "_holds"}
-"""The attributes of a `Queue` that are not pickled."""
 
 
 class Queue:
-    """A durable queue in a database: `sqlite:///jobs.db` on one machine, `postgresql://…` or `mysql://…` for many.
+    """A durable job queue: `sqlite:///jobs.db` for one host, `postgresql://…` or `mysql://…` for several.
 
         queue = Queue("sqlite:////var/lib/app/jobs.db", "letters")
         queue.put({"to": "ann@example.com"})
@@ -51,22 +51,22 @@ class Queue:
             with job:
                 send(job.data)
 
-    A job is held while it runs, and the hold is renewed until the block ends. If its worker dies, another one gets the
-    job when the hold has run out, as its next attempt. So a job is never lost, and may be done twice if its worker has
-    died or was cut off in the middle. Threads and forked children may share a queue, and you can pickle it.
+    A running job is leased, and the lease is renewed until the block ends. If the worker dies, another worker gets the
+    job when the lease expires. Jobs are never lost, but one may run twice after a crash or network partition. Queues
+    are thread-safe, fork-safe and picklable.
 
     Args:
-        url: the database, or a `Database`. The tables are made when they are first used.
-        name: the name of the queue. A database has any number of queues.
-        lease: seconds after which the job of a dead worker is given to another one.
-        retries: how often a job that has failed is tried again, before it becomes a dead letter.
-        backoff: seconds before the first of these tries, at most; each next one waits twice as long, up to an hour.
-        keep: seconds for which a finished job can still be seen; 0 deletes it at once.
-        on_dead: called with a `DeadLetter` when a job has failed for good, in the process that finds out.
+        url: the database URL, or a `Database`. Tables are created on first use.
+        name: the queue's name. A database can hold any number of queues.
+        lease: seconds until a dead worker's job is reassigned.
+        retries: how often a failed job is retried before it is dead-lettered.
+        backoff: the longest delay in seconds before the first retry. It doubles with each retry, up to an hour.
+        keep: seconds to keep a finished job. 0 deletes it immediately.
+        on_dead: called with a `DeadLetter` when a job fails permanently, in the process that detects the failure.
 
     Raises:
-        BadStoreURL: the URL names no database for jobs, or its library is missing.
-        BadJob: the name or a number cannot work.
+        BadStoreURL: the URL is invalid or unsupported, or its driver is not installed.
+        BadJob: the name or another setting is invalid.
     """
 
     def __init__(
@@ -81,21 +81,16 @@ class Queue:
         on_dead: OnDead | None = None,
     ) -> None:
         if not name or not name.isprintable() or len(name.encode()) > 80:
-            raise BadJob(f"{name!r} cannot be the name of a queue: it needs 1 to 80 printable bytes")
-        lease, backoff, keep = total_seconds(lease), total_seconds(backoff), total_seconds(keep)
-        for what, number, least, most in (
-            ("lease", lease, 0.1, 86400.0),
-            ("retries", retries, 0, 1000),
-            ("backoff", backoff, 0.0, 3600.0),
-            ("keep", keep, 0.0, math.inf),
-        ):
-            if not least <= number <= most:
-                raise BadJob(f"{what}={number!r} must be {least:g} to {most:g}")
+            raise BadJob(f"A queue name must be 1 to 80 bytes of printable text, not {name!r}")
+        lease = to_seconds(lease, "lease", minimum=0.1, maximum=86400, error=BadJob)
+        backoff = to_seconds(backoff, "backoff", maximum=3600, error=BadJob)
+        keep = to_seconds(keep, "keep", infinite=True, error=BadJob)
+        check_number(retries, "retries", maximum=1000, error=BadJob)
         self.name, self.lease, self.retries, self.backoff, self.keep = name, lease, retries, backoff, keep
         self.on_dead = on_dead
         self._database = url if isinstance(url, Database) else Database(url)
         self._now = SystemClock().now
-        self._same: set[str | None] = {None}  # the names that the database has for connections of the program
+        self._same: set[str | None] = {None}  # database names of user connections that passed the check
         self._begin()
 
     def _begin(self) -> None:
@@ -105,7 +100,7 @@ class Queue:
         self._settle_at = 0.0
 
     def __getstate__(self) -> dict[str, Any]:
-        """Pickle the settings alone."""
+        """Pickle only the settings."""
         return {name: value for name, value in vars(self).items() if name not in OWN}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -122,21 +117,21 @@ class Queue:
         retries: int | None = None,
         on: Lent | None = None,
     ) -> int:
-        """Put a job. Return its id when the job is on disk.
+        """Enqueue a job and return its id once it is on disk.
 
         Args:
-            data: what JSON can say, dates and times, `Decimal`, `UUID` and `bytes`; at most 1 MB of it. A tuple arrives
-                as a list.
-            priority: jobs with a larger one run earlier. Among equals the oldest job is the first.
-            run_at: a `datetime` with a timezone, or a `timedelta` from now; None: at once.
-            key: while a job with this key waits or runs, no other is put, and you get the id of that one.
-            retries: how often the job is tried again if it fails; None: as often as the queue says.
-            on: a connection or session of SQLAlchemy to the same database, or `django.db.connection`. Then the job is
-                part of its transaction.
+            data: up to 1 MB of JSON-compatible values, dates, times, `Decimal`, `UUID` and `bytes`. Tuples become
+                lists.
+            priority: higher priorities run first. Jobs of equal priority run oldest first.
+            run_at: a timezone-aware `datetime`, or a `timedelta` from now. By default the job is due immediately.
+            key: a deduplication key. While a job with this key is pending or running, its id is returned instead.
+            retries: overrides the queue's `retries` for this job.
+            on: an SQLAlchemy connection or session for the same database, or `django.db.connection`. The job is
+                enqueued as part of its transaction.
 
         Raises:
-            BadJob: the data or the time cannot be put; the message says why.
-            StoreUnavailable: the database did not answer. The job may have been put: with a key, you can put it again.
+            BadJob: an argument is invalid or cannot be serialized.
+            StoreUnavailable: the database did not respond. The job may have been enqueued; a `key` makes retrying safe.
         """
         job = {"data": encoded(data), "priority": checked_priority(priority), "key": checked_key(key)}
         job["retries"] = self.retries if retries is None else retries
@@ -146,30 +141,30 @@ class Queue:
     def put_many(
         self, data: Iterable[Any], *, priority: int = 0, run_at: When = None, on: Lent | None = None
     ) -> list[int]:
-        """Put a job for each of `data`, all or none, and return their ids; raise as `put` does.
+        """Atomically enqueue one job per item of `data` and return their ids. Raises the same errors as `put`.
 
-        `data` may yield millions: what does not fit into some memory waits in a temporary file.
+        `data` may yield millions of items, which are buffered in a temporary file.
         """
         if isinstance(data, str | bytes | Mapping):
-            raise BadJob(f"put_many takes a list of data, a job for each, and not a {type(data).__name__}: use put")
+            raise BadJob(f"put_many takes a list with one item per job, not a {type(data).__name__}. Use put")
         same, when = {"priority": checked_priority(priority), "retries": self.retries}, checked_time(run_at)
         self._refuse_other_database(on)
         with tempfile.SpooledTemporaryFile(SPOOL, "w+", encoding="ascii") as lines:
-            # The first job waits until the last one is here: `data` may take its time, or raise an error.
+            # Consume `data` before starting the transaction, because it may be slow or raise.
             lines.writelines(f"{encoded(each)}\n" for each in data)
             return self._ours().put_many(lines, same, when, on) if lines.tell() else []
 
     def _refuse_other_database(self, on: Lent | None) -> None:
-        """Raise `BadJob` if a connection of yours is one to another database of a server: no worker looks there.
+        """Raise `BadJob` if `on` is connected to another database on the server, where no worker would find the job.
 
-        This asks once for each name, since a pooler may have names of its own.
+        A pooler may alias database names, so the server is queried, once per name.
         """
         if on is None or not self._database.on_server or (name := database_of(on)) in self._same:
             return
         ask = Prepared(select(func.current_database() if self._database.on_postgresql else func.database()))
         ours, theirs = (self._database.run(ask, on=each)[0][0] for each in (None, on))
         if ours != theirs:
-            raise BadJob(f"on= must be a connection to the database of the jobs, {ours}, not to {theirs}")
+            raise BadJob(f"on= must be a connection to the job database {ours}, not to {theirs}")
         self._same.add(name)
 
     def _ours(self) -> JobTable:
@@ -178,19 +173,18 @@ class Queue:
         return self._table
 
     def claim(self, timeout: Duration | None = None) -> Job | None:
-        """Take the next job. Wait for one if there is none: at most `timeout` seconds, or without end if it is None.
+        """Claim the next job, waiting up to `timeout` seconds for one, or forever by default.
 
-        Return None if there was no job in this time, or if another thread has called `close`. While the database does
-        not answer, this goes on asking it.
+        Return None on timeout, or if another thread calls `close`. Database outages are retried.
 
         Raises:
-            StoreUnavailable: the timeout is over, and the database has not answered; or it has refused us from the
-                beginning, for a reason that stays until a person acts.
+            StoreUnavailable: the database is still unreachable at the timeout, or it reports a permanent error before
+                any write has succeeded.
         """
         return self._claim(math.inf if timeout is None else total_seconds(timeout))
 
     def _claim(self, timeout: float, before: Mark | None = None) -> Job | None:
-        """Do what `claim` does. With `before`, take only jobs that were there at that time, each once."""
+        """Implement `claim`. With `before`, claim only jobs that existed at that point, each at most once."""
         table, end = self._ours(), self._now() + timeout
         news, count, failures, vain = self._news, None, 0, 0
         while not news.closed:
@@ -199,7 +193,7 @@ class Queue:
                     if job := self._take(table, before):
                         return job
                     seconds, failures = self._settled(table), 0
-                # If a job waits but we cannot claim it, other workers are claiming it at this moment.
+                # A job that is waiting but cannot be claimed is being claimed by another worker.
                 vain = vain + 1 if seconds <= 0 else 0
                 if vain > 1:
                     seconds = backoff(vain, random.random(), first=0.005, longest=1.0)
@@ -216,38 +210,36 @@ class Queue:
                 return None
             if count is not None:
                 news.wait(count, min(seconds, end - self._now()))
-            count = news.count()  # then look once more before we wait: a job may have been put just before this
+            count = news.count()  # poll once more before waiting, in case a job arrived just before this
         return None
 
     def rest(self) -> float:
-        """Return after how many seconds to call `claim` again, if no job is put before."""
+        """Return the seconds to wait before calling `claim` again, unless a job is enqueued sooner."""
         return max(0.01, self._settled(self._ours()))
 
     def _settled(self, table: JobTable) -> float:
-        """Change states that have ended by themselves; return the seconds until we look again, 0 if a job waits."""
+        """Apply due transitions, and return the seconds until the next poll, or 0 if a job is waiting."""
         look = table.look()
         if look.seconds <= 0:
             self._settle(table)
-        # Look often enough to notice a worker that dies, and a job whose process died before it could notify us.
+        # Poll often enough to notice a dead worker, or a job whose producer crashed before notifying us.
         return 0.0 if look.waiting else max(0.0, min(look.seconds, self.lease / 3, LOOK))
 
     def _settle(self, table: JobTable) -> None:
-        """Change states that have ended by themselves, and say which jobs have lost their worker."""
+        """Apply the transitions that are due, and report the jobs whose lease has expired."""
         for job, state, error in table.settle():
             dead = state is JobState.DEAD
-            outcome = "it is a dead letter now" if dead else "it is tried again"
-            log.warning(
-                "%s: job %d has failed in attempt %d, and %s: %s", self.name, job.id, job.attempt, outcome, error
-            )
+            outcome = "is now a dead letter" if dead else "will be retried"
+            log.warning("%s: job %d failed on attempt %d and %s: %s", self.name, job.id, job.attempt, outcome, error)
             if dead:
                 tell_of_death(self.on_dead, self.name, job, JobLost(f"job {job.id} of {self.name!r}: {error}"))
 
     def _settle_sometimes(self, table: JobTable) -> float:
-        """Change, once a second, the states that have ended by themselves. Return the time after that."""
+        """Apply due transitions at most once a second. Return the current time."""
         begun = self._now()
         if begun < self._settle_at:
             return begun
-        # The first time we always settle: only that finds jobs that were held when the machine restarted.
+        # Always settle the first time: nothing else finds leases from before a reboot.
         ended = not self._settle_at or table.look().seconds <= 0
         self._settle_at = begun + max(1.0, rest(self._now() - begun))
         if ended:
@@ -264,39 +256,39 @@ class Queue:
         return None
 
     def claim_this(self, number: int) -> Job | None:
-        """Take the job with this number, before its turn; None if it does not wait in this queue."""
+        """Claim the job with this id out of turn. Return None unless it is waiting in this queue."""
         table = self._ours()
         begun = self._settle_sometimes(table)
         found = table.claim_this(number, self.lease)
         return self._read(table, found, begun) if found else None
 
     def _read(self, table: JobTable, found: Claimed, begun: float) -> Job | None:
-        """Return a job that was claimed after `begun`. If its data cannot be read, make it a dead letter."""
+        """Wrap a row claimed after `begun` in a `Job`, or dead-letter it if its data cannot be decoded."""
         try:
             hold = JobHold(found, begun + self.lease)
             options: Any = {"backoff": self.backoff, "keep": self.keep, "on_dead": self.on_dead}
             return Job(table, self._holds, hold, **options)
         except (ValueError, RecursionError) as error:
-            log.warning("%s: job %d is a dead letter now: its data cannot be read: %s", self.name, found.id, error)
+            log.warning("%s: job %d is now a dead letter: its data cannot be read: %s", self.name, found.id, error)
             table.fail(found.id, found.attempt, f"its data cannot be read: {error}", None)
             tell_of_death(self.on_dead, self.name, found, error)
             return None
 
     def status(self, job: int) -> JobStatus:
-        """Return what has become of the job with this number, in whichever queue it is."""
+        """Return the status of the job with this id, which may be in any queue."""
         return status(self._database, job)
 
     def find(self, key: str) -> int | None:
-        """Return the number of the newest job with this key; None if there is none, or if it is not kept any more."""
+        """Return the id of the newest job with this key, or None if there is none or it has been deleted."""
         return newest(self._database, self.name, key)
 
     def size(self) -> int:
-        """Return how many jobs wait, including those whose time has not come."""
+        """Return the number of pending jobs, including delayed ones."""
         stats = self.stats()
         return stats.waiting + stats.later
 
     def stats(self) -> QueueStats:
-        """Return how many jobs are in each state, and the age of the oldest waiting job."""
+        """Return the job counts by state, and the age of the oldest waiting job."""
         return JobAdmin(self._database).stats(self.name)[0]
 
     def queues(self) -> list[str]:
@@ -304,22 +296,22 @@ class Queue:
         return [each.queue for each in JobAdmin(self._database).stats()]
 
     def sizes(self) -> dict[str, int]:
-        """Return for each queue in this database that has jobs how many wait, as `size` does."""
+        """Return the `size` of every queue in this database that has jobs."""
         return sizes(self._database)
 
     def flush(self) -> Iterator[Job]:
-        """Yield the jobs that wait now, each once. Do each in a block `with job:`.
+        """Yield each job that is currently waiting, once. Run each in a `with job:` block.
 
-        Jobs that are put meanwhile stay, and so do jobs that have failed here: they wait for their next try.
+        Jobs enqueued during the iteration stay in the queue, as do jobs that fail and await a retry.
         """
         now = self._ours().mark()
         while job := self._claim(0, now):
             yield job
 
     def close(self) -> None:
-        """Close the connections and end the threads. You can go on using the queue, which opens them again.
+        """Close the connections and stop the threads. Using the queue again reopens them.
 
-        Jobs that still run here are not renewed any more.
+        The leases of jobs that are still running are no longer renewed.
         """
         if not self._forked():
             news, holds = self._news, self._holds

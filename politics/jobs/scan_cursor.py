@@ -1,16 +1,14 @@
-"""Where a worker begins its search for the next job in PostgreSQL.
+"""Keep claims fast on PostgreSQL while a long transaction, such as `pg_dump`, holds back VACUUM.
 
-While any transaction is open, such as that of `pg_dump`, VACUUM must not remove what has changed since it began. So the
-index of the waiting jobs keeps an entry for each job that was done since then, and a search from its beginning passes
-them all. When such a search was slow, the next ones begin at marks: the last job that was claimed of each priority.
+The index of waiting jobs then keeps a dead entry for every job finished since that transaction started, and a full
+scan must skip them all. After a slow full scan, claims therefore start at *marks*: the last id claimed per priority.
 
-**What a search from the marks finds** is the first job in the same order: a job that is put now has a larger number
-than all marks. It may leave out a job that waits with a smaller one, since it is tried again or was given back, or
-since the transaction that has put it was committed late. `OVERLAP` allows for those that come a little late.
+**Order is preserved** for new jobs, whose ids are above every mark. A scan from the marks can miss a job with a lower
+id: one that was retried or released, or whose transaction committed late. `OVERLAP` covers slightly late commits.
 
-**No job is left out for long.** After ten times as long as the last search from the beginning took, and after ten
-seconds at most, a worker that wants a job searches from the beginning again, and so it does if it finds none from the
-marks. The job that it finds there is the first of all, and becomes the mark. So the jobs behind it follow.
+**No job is missed for long.** A worker returns to a full scan after ten times the duration of the last one (at most ten
+seconds), or when it finds nothing from the marks. The job found by that scan is the first in the queue and becomes the
+mark, so the jobs behind it follow.
 """
 
 from __future__ import annotations
@@ -20,53 +18,52 @@ from sqlalchemy import BigInteger, ColumnElement, Select, and_, bindparam, func
 from politics.jobs.tables import jobs
 
 OVERLAP = 100
-"""How many numbers before its mark a search begins."""
+"""How many ids before its mark a scan starts."""
 SLOW = 2.0
-"""A search is slow if it takes so many times as long as the quickest one here."""
+"""A scan is slow if it takes this many times as long as the fastest one so far."""
 RATIO = 10.0
-"""For how many times as long the marks are used then."""
+"""The pause after an expensive query, as a multiple of its duration."""
 LONGEST = 10.0
-"""Seconds for which they are used at most."""
 MOST = 4
-"""How many priorities have a mark at most: each makes the statement longer."""
+"""Limit on the priorities that have a mark, because each one lengthens the statement."""
 
 
 def rest(seconds: float) -> float:
-    """Return for how many seconds not to repeat what took so long: it may take a tenth of the time."""
+    """Return how long to wait before repeating a query that took `seconds`, so that it uses a tenth of the time."""
     return min(RATIO * seconds, LONGEST)
 
 
 class Marks:
-    """The number of the last job that was claimed here, for each priority that had one. Threads may share them."""
+    """The id of the last job that this process claimed at each priority. Thread-safe."""
 
     def __init__(self) -> None:
         self._marks, self._made, self._end, self._quickest = dict[int, int](), 0.0, 0.0, 0.0
 
     def get(self, now: float) -> list[tuple[int, int]]:
-        """Return priorities and their marks, the largest first; none if the search is to begin at the beginning."""
+        """Return (priority, mark) pairs, highest priority first, or an empty list if a full scan is due."""
         return sorted(self._marks.items(), reverse=True) if now < self._end else []
 
     def note(self, begun: float, ended: float, found: tuple[int, int] | None, *, whole: bool) -> None:
-        """Note what a search has found.
+        """Record the result of a scan.
 
         Args:
-            begun, ended: when it was.
-            found: the priority and the number of the job, if there was one.
-            whole: whether it began at the beginning, and not at the marks.
+            begun, ended: when the scan started and finished.
+            found: the priority and id of the claimed job, if any.
+            whole: whether it was a full scan.
         """
         marks, seconds = self._marks, ended - begun
         if whole:
             self._made, self._end = ended, ended + rest(seconds) if seconds > SLOW * self._quickest else 0.0
-            if found:  # it has not looked at jobs with a smaller priority
+            if found:  # the scan did not reach lower priorities
                 marks = {priority: job for priority, job in marks.items() if priority > found[0]}
         self._quickest = min(self._quickest or seconds, seconds)
-        if found and (whole or begun >= self._made):  # otherwise it began at marks that count no more
+        if found and (whole or begun >= self._made):  # otherwise it started from obsolete marks
             marks = {**marks, found[0]: found[1]}
             self._marks = marks if len(marks) <= MOST else dict([found])
 
 
 def parameters(marks: list[tuple[int, int]]) -> dict[str, int]:
-    """Return the values for `after`."""
+    """Return the bind values for `after`."""
     return {f"{name}{at}": value for at, mark in enumerate(marks) for name, value in zip(NAMES, mark, strict=True)}
 
 
@@ -74,13 +71,13 @@ NAMES = "priority_", "after_"
 
 
 def after(first: Select[tuple[int]], marks: int) -> ColumnElement[int]:
-    """Return the id of the first job after so many marks.
+    """Return an expression for the id of the first job after the marks.
 
     Args:
-        first: finds the first of all jobs, and locks it.
-        marks: how many there are.
+        first: the query that selects and locks the first job in the queue.
+        marks: the number of marks.
     """
-    # Each part is a piece of the index that PostgreSQL finds at once. It looks at the next one only if this is empty.
+    # Each part is an index range that PostgreSQL can seek to. COALESCE stops at the first range with a job.
     parts, below = list[ColumnElement[bool]](), list[ColumnElement[bool]]()
     for at in range(marks):
         priority, job = (bindparam(f"{name}{at}", type_=BigInteger) for name in NAMES)

@@ -1,6 +1,6 @@
-"""Finding a transaction that waits for itself: somebody writes to an SQLite file, and puts a job there meanwhile.
+"""Detect a thread that enqueues a job while its own transaction holds the write lock on the same SQLite file.
 
-SQLite lets one connection write at a time. So the job waits for the end of the transaction, which waits for the job.
+SQLite allows one writer at a time, so the enqueue would wait for a transaction that is waiting for the enqueue.
 """
 
 from __future__ import annotations
@@ -19,15 +19,12 @@ from sqlalchemy.orm import Session, scoped_session
 
 
 def is_open_here(path: Path) -> bool:
-    """Return whether a function that has called us has a transaction open in this SQLite file.
-
-    This looks where programs keep their connections. So it may miss one.
-    """
+    """Return whether a caller has an open transaction on this SQLite file. A heuristic, which may miss one."""
     return any(_has_open(value, path) for value in _values())
 
 
 def _has_open(value: Any, path: Path) -> bool:
-    with contextlib.suppress(Exception):  # other people's objects may raise anything
+    with contextlib.suppress(Exception):  # arbitrary user objects may raise anything
         if isinstance(value, Session) and value.in_transaction():
             value = value.connection()
         if isinstance(value, Connection) and value.in_transaction():
@@ -39,9 +36,9 @@ def _has_open(value: Any, path: Path) -> bool:
 
 
 def _values() -> Iterator[Any]:
-    """Yield what may be a connection of this thread."""
+    """Yield objects that may be connections used by this thread."""
     if django := sys.modules.get("django.db"):
-        with contextlib.suppress(Exception):  # it has no settings, say
+        with contextlib.suppress(Exception):  # e.g. Django is not configured
             yield from [each.connection for each in django.connections.all(initialized_only=True)]
     frame: FrameType | None = sys._getframe()
     while frame := frame and frame.f_back:

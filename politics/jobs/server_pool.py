@@ -1,9 +1,10 @@
-"""The connections of a `Database` to its server: a few, which all threads share. Idle ones are kept."""
+"""A small pool of connections to a database server, shared by all threads."""
 
 from __future__ import annotations
 
 import abc
 import contextlib
+import functools
 import threading
 import time
 from collections import deque
@@ -14,47 +15,53 @@ from sqlalchemy import Connection, create_engine
 from sqlalchemy.engine import Dialect
 from sqlalchemy.pool import NullPool
 
-from election.runtime.forks import fork_detector
+from election.runtime.forks import ProcessLocal
 from election.stores.idle_connection import is_readable
 from politics.jobs.fair_semaphore import Permits
 
 BUSY = 10.0
-"""Seconds to wait for another program that has locked what we need, and for a connection to a server."""
+"""How long to wait for a lock held by another client, or for a connection."""
 SLOW = 60.0
-"""Seconds to wait for what may take longer: what operators ask, and what changes many jobs."""
+"""The timeout for slow work, such as admin queries and bulk changes."""
 GAP = 0.02
-"""Seconds without use after which a connection is not trusted any more."""
+"""A connection that has been idle for this long is probed before use."""
 PROBE = 2.0
-"""Seconds in which a connection that was idle must answer a question before it is used."""
 HURRY = 3.0
-"""Seconds that a new connection may always take, even if somebody wants to have an answer earlier."""
+"""The time that connecting always gets, even if the caller's deadline is sooner."""
 CONNECTIONS = 5
-"""How many connections a `Database` has at most, beside those that wait for news. Each call needs one briefly."""
+"""The default pool size, excluding connections that listen for notifications. Each call needs one only briefly."""
 LOOK = 0.5
-"""Seconds between two looks for jobs if the server cannot tell us of them."""
+"""The polling interval when the server cannot send notifications."""
+
+
+class _Pool:
+    """One process's idle connections, each with the time of its last use, and the permits to use a connection."""
+
+    def __init__(self, size: int) -> None:
+        self.idle, self.permits = deque[tuple[Connection, float]](), Permits(size)
 
 
 class DatabaseServer(abc.ABC):
-    """A database server.
+    """Base class for PostgreSQL and MySQL, which owns the connection pool.
 
-    A connection may be dead without a sign: a firewall has forgotten it, say. Whoever sends a statement there waits for
-    long, and does not know whether it was done. So a connection that was idle must answer a question first.
+    A connection can die silently, for example when a firewall drops it. A statement sent on it would hang with an
+    unknown outcome, so idle connections are probed before use.
 
     Args:
-        dialect: the scheme of SQLAlchemy's URL.
-        seconds: how long to wait for a connection at most.
-        options: those of the URL. `connections` is taken out: how many to have at most.
+        dialect: the SQLAlchemy URL scheme.
+        seconds: the connect timeout.
+        options: the URL's query parameters. `connections`, the pool size, is removed from them.
 
     Raises:
-        ValueError: that is no number.
+        ValueError: `connections` is not a number.
     """
 
     place = ""
 
     def __init__(self, dialect: str, seconds: float, options: dict[str, str]) -> None:
         self._seconds, self._most = seconds, int(options.pop("connections", CONNECTIONS))
-        self._free = Permits(self._most)
-        # SQLAlchemy would roll back what it gets back, and log an error if the connection is dead. We close it.
+        self._pool = ProcessLocal(functools.partial(_Pool, self._most))
+        # SQLAlchemy's pool would roll back returned connections, and log an error for dead ones. We close those.
         self._engine = create_engine(
             f"{dialect}://",
             creator=lambda: self._connect(max(HURRY, self._remaining(seconds))),
@@ -65,30 +72,28 @@ class DatabaseServer(abc.ABC):
         )
         dbapi: Any = self._engine.dialect.loaded_dbapi
         self.errors: type[Exception] = dbapi.Error
-        self._idle, self._forked = deque[tuple[Connection, float]](), fork_detector()
-        self._left_behind = list[object]()
         self._wanted = threading.local()
 
     @property
     def dialect(self) -> Dialect:
-        """The dialect of the server. It is known after the first connection."""
+        """The server's dialect, which is complete only after the first connection."""
         return self._engine.dialect
 
     @abc.abstractmethod
     def _connect(self, seconds: float) -> Any:
-        """Return a new connection of the driver, which commits each statement."""
+        """Open a driver connection in autocommit mode."""
 
     def _line(self, driver: Any) -> Any:
-        """Return the socket of a connection."""
+        """Return a connection's socket."""
         return driver
 
     @abc.abstractmethod
     def _probe(self, driver: Any, seconds: float) -> None:
-        """Ask a question, and raise an error if there is no answer in so many seconds."""
+        """Send a trivial query, and raise unless it returns within `seconds`."""
 
     @abc.abstractmethod
     def execute(self, driver: Any, sql: str, values: Mapping[str, Any]) -> Any:
-        """Do one statement in a transaction of its own, and return its cursor."""
+        """Run one statement in its own transaction and return the cursor."""
 
     @abc.abstractmethod
     def begin(self, connection: Connection) -> None:
@@ -100,22 +105,21 @@ class DatabaseServer(abc.ABC):
 
     @abc.abstractmethod
     def make_tables(self, connection: Connection) -> None:
-        """Make the missing tables. Others may do the same at this moment."""
+        """Create the missing tables. Other processes may be doing so concurrently."""
 
     @abc.abstractmethod
     def has_undone(self, error: BaseException) -> bool:
-        """Return whether this error says that a whole transaction was undone in favour of another."""
+        """Return whether the error means that a conflict rolled back the whole transaction."""
 
     @abc.abstractmethod
     def changes(self, stop: threading.Event) -> Iterator[None]:
-        """Yield once, and then whenever a job may have been put, until `stop` is set."""
+        """Yield once, then whenever a job may have been enqueued, until `stop` is set."""
 
     @contextlib.contextmanager
     def hurrying(self, seconds: float) -> Iterator[None]:
-        """Let this thread have an answer in so many seconds if possible.
+        """Limit how long this thread waits for a connection inside the block.
 
-        Only a new connection is given up then, which does no harm. A statement that was sent may be done, so we wait
-        for its answer as long as ever.
+        Only connecting is cut short. A statement that has been sent may take effect, so it keeps its full timeout.
         """
         self._wanted.until = time.monotonic() + seconds
         try:
@@ -128,27 +132,23 @@ class DatabaseServer(abc.ABC):
 
     @contextlib.contextmanager
     def use(self) -> Iterator[Connection]:
-        """Lend a connection to this thread. After an error it is closed, which undoes an open transaction."""
-        if self._forked():
-            self._left_behind.append(self._idle)  # closing them would end the parent's sessions
-            self._idle, self._forked = deque(), fork_detector()
-            self._free = Permits(self._most)
-        idle, free = self._idle, self._free
-        if not free.acquire(timeout=max(HURRY, self._remaining(BUSY))):
-            raise TimeoutError(f"all {self._most} connections are busy: allow more with ?connections=20")
+        """Borrow a connection. After an error it is closed, which rolls back any open transaction."""
+        pool = self._pool.get()
+        if not pool.permits.acquire(timeout=max(HURRY, self._remaining(BUSY))):
+            raise TimeoutError(f"all {self._most} connections are busy. Allow more with ?connections=20")
         try:
-            connection = self._kept(idle) or self._engine.connect()
+            connection = self._kept(pool.idle) or self._engine.connect()
             try:
                 yield connection
             except BaseException:
                 _drop(connection)
                 raise
-            idle.append((connection, time.monotonic()))
+            pool.idle.append((connection, time.monotonic()))
         finally:
-            free.release()
+            pool.permits.release()
 
     def _kept(self, idle: deque[tuple[Connection, float]]) -> Connection | None:
-        """Return an idle connection that is alive, if there is one."""
+        """Take a live connection from `idle`, if there is one."""
         with contextlib.suppress(IndexError):
             while True:
                 connection, since = idle.pop()
@@ -156,11 +156,11 @@ class DatabaseServer(abc.ABC):
                 if time.monotonic() - since < GAP:
                     return connection
                 try:
-                    if not is_readable(self._line(driver)):  # there is something to read if the server has closed it
+                    if not is_readable(self._line(driver)):  # readable means closed by the server
                         self._probe(driver, PROBE)
                         return connection
                 except (self.errors, OSError):
-                    self._close(idle)  # the others were idle for longer, on the same way
+                    self._close(idle)  # the others use the same route and have been idle even longer
                 except BaseException:
                     _drop(connection)
                     raise
@@ -173,12 +173,12 @@ class DatabaseServer(abc.ABC):
                 _drop(idle.pop()[0])
 
     def close(self) -> None:
-        """Close the idle connections, if this process has opened them."""
-        if not self._forked():
-            self._close(self._idle)
+        """Close this process's idle connections."""
+        if pool := self._pool.peek():
+            self._close(pool.idle)
 
 
 def _drop(connection: Connection) -> None:
-    """Close a connection that may be dead. SQLAlchemy's `close` alone would send something, and wait."""
+    """Close a possibly dead connection. SQLAlchemy's `close` alone would wait for the server."""
     connection.invalidate()
     connection.close()

@@ -1,4 +1,4 @@
-"""The connection of a process to an SQLite file."""
+"""A process's connection to an SQLite job database."""
 
 from __future__ import annotations
 
@@ -23,32 +23,29 @@ from election.stores.sqlite.register import enable_full_sync
 from politics.jobs.self_deadlock import is_open_here
 from politics.jobs.tables import metadata
 
-BUSY = 10.0
-"""Seconds to wait for another program that has locked the file."""
 SOON = 0.5
-"""Seconds after which we look whether that other program is this one."""
+"""How long to wait for the write lock before checking whether this thread holds it."""
 LOOK = 0.01
-"""Seconds between two looks whether an SQLite file has changed."""
 LOG = 1 << 22
-"""Bytes that the write-ahead log has at most, more or less. SQLite tries to begin it anew a little before that."""
+"""The approximate size limit of the write-ahead log. SQLite attempts its own checkpoint slightly earlier."""
 OWN = (
-    "this thread writes to the same file in a transaction of its own, and would wait for itself: pass its connection, "
-    "as in put(…, on=connection), or end it before"
+    "this thread has its own write transaction on the file and would wait for itself. Pass that connection, "
+    "as in put(…, on=connection), or end the transaction first"
 )
 STEADY = "politics_steady"
-"""The SQL function that returns the machine's steady clock. SQLite calls it when it has locked the file. A program that
-read the clock first, and then waited for the lock, would see the newest holds in its future. It would believe that they
-are from before a restart of the machine, and take their jobs."""
+"""The SQL function that reads the monotonic clock. It is a function, not a parameter, so that it runs after SQLite has
+taken the write lock. With an earlier reading, the newest leases would appear to start in the future, and would be
+expired as leftovers from before a reboot."""
 
 
 class SQLiteFile:
-    """An SQLite file with one connection, which the threads share.
+    """An SQLite file, accessed through one connection that all threads share.
 
-    SQLite lets one connection write at a time. With a connection for each thread, the others would sleep for too long.
+    SQLite allows one writer at a time. With a connection per thread, the others would sleep longer than necessary.
 
     Args:
-        path: the file.
-        create: whether to make the file if it is missing.
+        path: the database file.
+        create: whether to create the file if it is missing.
     """
 
     def __init__(self, path: Path, create: bool) -> None:
@@ -58,7 +55,7 @@ class SQLiteFile:
             URL.create("sqlite", database=str(path)),
             creator=lambda: sqlite3.connect(uri, timeout=0, check_same_thread=False, uri=True),
             poolclass=NullPool,
-            pool_reset_on_return=None,  # what is closed needs no rollback before
+            pool_reset_on_return=None,  # no rollback is needed before closing
             isolation_level="AUTOCOMMIT",
         )
         self.errors = sqlite3.Error
@@ -71,21 +68,20 @@ class SQLiteFile:
         self._connection: Connection | None = None
         self._file: tuple[int, int] | None = None
         self.place: object = None
-        """A new object each time the file is opened, since it may be another file."""
+        """Replaced each time the file is opened, because the path may now refer to a different file."""
 
     @property
     def dialect(self) -> Dialect:
-        """The dialect of SQLite."""
         return self._engine.dialect
 
     @contextlib.contextmanager
     def use(self) -> Iterator[Connection]:
-        """Lend the connection to this thread. After an error it is closed, which undoes an open transaction."""
+        """Borrow the connection. After an error it is closed, which rolls back any open transaction."""
         if self._forked():
-            self._left_behind.append(self._connection)  # SQLite forbids a child even to close its parent's connection
+            self._left_behind.append(self._connection)  # a child must not even close its parent's connection
             self._begin()
         with self._lock:
-            if self._connection is None or self._found() != self._file:  # somebody may have deleted the file
+            if self._connection is None or self._found() != self._file:  # the file may have been replaced
                 self._close()
                 self._open()
             assert self._connection is not None
@@ -102,12 +98,12 @@ class SQLiteFile:
         except BaseException:
             connection.close()
             raise
-        self._log = f"{os.path.realpath(self.path)}-wal"  # SQLite puts it beside the file, not beside a link to it
+        self._log = f"{os.path.realpath(self.path)}-wal"  # SQLite resolves symlinks for the WAL
         self._connection, self._file, self.place = connection, self._found(), object()
 
     def _set_up(self, driver: Any) -> None:
         (mode,) = self.execute(driver, "PRAGMA journal_mode = WAL", {}).fetchone()
-        # With a write-ahead log, we wait for the disk in `sync`. Some network drives allow none: then SQLite must wait.
+        # In WAL mode, `sync` flushes to disk. Some network drives do not support WAL, and there SQLite must flush.
         driver.execute(f"PRAGMA synchronous = {'NORMAL' if mode == 'wal' else 'EXTRA'}")
         driver.execute(f"PRAGMA journal_size_limit = {LOG}")
         enable_full_sync(driver)
@@ -126,15 +122,15 @@ class SQLiteFile:
             connection.close()
 
     def execute(self, driver: Any, sql: str, values: Mapping[str, Any]) -> Any:
-        """Do one statement in a transaction of its own, and return its cursor.
+        """Run one statement in its own transaction and return the cursor.
 
-        If somebody else writes, this tries again for a while. SQLite could do so itself, but would sleep for at least a
-        millisecond. Most locks last for a tenth of that.
+        Retries briefly while another writer holds the lock. SQLite's own busy handler sleeps for at least 1 ms, which
+        is ten times as long as a typical lock is held.
 
         Raises:
-            StoreUnavailable: the program waits for itself.
+            StoreUnavailable: this thread holds the lock through another connection.
         """
-        begun, pause = 0.0, 0.00001  # the system makes some 60 µs of it
+        begun, pause = 0.0, 0.00001  # sleeps for about 60 µs in practice
         while True:
             try:
                 return driver.execute(sql, values)
@@ -150,28 +146,27 @@ class SQLiteFile:
             pause = min(0.01, pause * 1.3)
 
     def begin(self, connection: Connection) -> None:
-        """Begin a transaction, and lock the file."""
+        """Begin a transaction and take the write lock."""
         self.execute(connection.connection.driver_connection, "BEGIN IMMEDIATE", {})
 
     def make_tables(self, connection: Connection) -> None:
-        """Make the missing tables, within a transaction."""
+        """Create the missing tables, inside a transaction."""
         metadata.create_all(connection)
 
     def has_undone(self, error: BaseException) -> bool:
-        """Return whether somebody else had locked the file. Then nothing was changed."""
+        """Return whether another connection held the lock, in which case nothing was changed."""
         return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY
 
     def sync(self) -> None:
-        """Return when everything that was committed is on the disk.
+        """Flush all committed transactions to disk.
 
-        SQLite could wait for the disk itself, but would keep the file locked meanwhile: ten writers would wait for ten
-        writes, one after another. Here they wait together, for one write. The price is that a worker may begin a job
-        just before `put` has returned.
+        SQLite would flush while holding the write lock, so ten writers would need ten sequential flushes. Here they can
+        share one. The trade-off is that a worker may start a job just before `put` returns.
         """
         try:
-            log = os.open(self._log, os.O_RDWR)  # Windows syncs no file that may only be read
+            log = os.open(self._log, os.O_RDWR)  # Windows cannot sync a read-only handle
         except FileNotFoundError:
-            return  # the last program that closed the database has moved the log into the file
+            return  # the WAL was checkpointed and removed when the last connection closed
         try:
             getattr(os, "fdatasync", full_fsync)(log)
             size = os.fstat(log).st_size
@@ -181,22 +176,21 @@ class SQLiteFile:
             self._begin_log_anew()
 
     def _begin_log_anew(self) -> None:
-        """Copy the log into the file while nobody writes. Then the next change begins the log anew.
+        """Run a checkpoint that excludes writers, so that the next write restarts the WAL.
 
-        SQLite copies it while others write. If they always do, it never has the whole log, which grows for ever. This
-        does not wait: if somebody writes or reads at this moment, the next `sync` tries again.
+        SQLite's automatic checkpoints run alongside writers and never catch up under constant load, so the WAL would
+        grow forever. This does not wait: if the database is busy, the next `sync` tries again.
         """
         with self.use() as connection:
             driver: Any = connection.connection.driver_connection
-            with contextlib.suppress(sqlite3.Error):  # what was committed is safe in any case
+            with contextlib.suppress(sqlite3.Error):  # committed data is safe either way
                 driver.execute("PRAGMA wal_checkpoint(RESTART)")
 
     def changes(self, stop: threading.Event) -> Iterator[None]:
-        """Yield once, and then whenever the file may have changed, until `stop` is set.
+        """Yield once, then whenever the file may have changed, until `stop` is set.
 
-        We look at the time at which the log was written: that costs a tenth of asking SQLite for its `data_version`.
-        This time may stand still for 10 ms. So we yield twice more after each change, to find what was written at the
-        same moment.
+        This polls the WAL's mtime, which is ten times cheaper than `PRAGMA data_version`. The mtime has a resolution of
+        up to 10 ms, so each change yields two extra times to catch writes with the same timestamp.
         """
         last, looks = object(), 0
         while not stop.is_set():
@@ -209,10 +203,10 @@ class SQLiteFile:
             if looks:
                 looks -= 1
                 yield
-            time.sleep(LOOK)  # this costs half as much as stop.wait(LOOK)
+            time.sleep(LOOK)  # half the CPU cost of `stop.wait`
 
     def close(self) -> None:
-        """Close the file, if this process has opened it."""
+        """Close the connection, unless it was inherited from a parent process."""
         if not self._forked():
             with self._lock:
                 self._close()

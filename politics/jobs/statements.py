@@ -1,4 +1,4 @@
-"""Statements as `Database` runs them: compiled once, and on databases without `RETURNING` in several steps."""
+"""Statement wrappers that cache compiled SQL and emulate `RETURNING`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sqlalchemy.sql.elements import ColumnElement
 
 
 class Compiled(NamedTuple):
-    """The SQL of a statement, and its parameters: those that are called for each run, and those that stay the same."""
+    """A statement's SQL, with the parameters that are computed on each run and those that are constant."""
 
     sql: str
     called: dict[str, Callable[[], Any]]
@@ -20,24 +20,22 @@ class Compiled(NamedTuple):
 
 
 class Prepared:
-    """A statement that SQLAlchemy compiles once for each kind of database.
+    """A statement that is compiled once per dialect.
 
-    To do so at each call would take as long as SQLite's own work. Parameters and results are not converted: they are
-    numbers and texts, which all drivers know.
+    Compiling on every call would take as long as SQLite needs to run it. Parameters and results skip SQLAlchemy's type
+    conversion, so they must be numbers or strings.
     """
 
     def __init__(self, statement: Any) -> None:
         self.statement = statement
         self.known = dict[str, Compiled]()
-        """What was compiled, by the name of the dialect."""
+        """Compiled forms, by dialect name."""
 
     @property
     def is_select(self) -> bool:
-        """Whether it only reads."""
         return bool(self.statement.is_select)
 
     def compiled(self, dialect: Dialect) -> Compiled:
-        """Return what this kind of database is sent."""
         if dialect.name not in self.known:
             made = self.statement.compile(
                 dialect=sqlite.dialect(paramstyle="named") if dialect.name == "sqlite" else dialect
@@ -49,7 +47,7 @@ class Prepared:
         return self.known[dialect.name]
 
     def run(self, driver: Any, dialect: Dialect, values: Mapping[str, Any], execute: Callable[..., Any]) -> Any:
-        """Run the statement with `execute`; return all rows, or how many rows it has changed."""
+        """Run the statement through `execute`. Return the rows, or the number of rows changed."""
         sql, called, fixed = self.compiled(dialect)
         cursor = execute(driver, sql, fixed | {name: call() for name, call in called.items()} | dict(values))
         if cursor.description:
@@ -58,16 +56,16 @@ class Prepared:
 
 
 class Change:
-    """Changes the rows that a query finds, and returns columns of them; without columns, how many there were.
+    """Updates or deletes the rows that a query selects, and returns `columns` of them, or else their count.
 
-    That is one statement where the database has `RETURNING`, and otherwise a transaction.
+    This is one statement on databases with `RETURNING`, and a transaction on the others.
 
     Args:
-        which: returns the ids of the rows, and locks them.
-        change: an update or a deletion without a condition.
-        columns: what to return, as it is after the change.
-        one: whether `which` finds at most one row.
-        listed: whether a parameter is a list. SQLAlchemy has to write that into the statement each time.
+        which: selects and locks the rows' ids.
+        change: an UPDATE or DELETE without a WHERE clause.
+        columns: the columns to return, with their new values.
+        one: whether `which` selects at most one row.
+        listed: whether a parameter is a list, which SQLAlchemy must expand on every run.
     """
 
     is_select = False
@@ -89,7 +87,7 @@ class Change:
         self._rows = select(*columns).where(these) if columns else None
 
     def run(self, connection: Connection, values: Mapping[str, Any]) -> Any:
-        """Find the rows, change them, and read them, within a transaction that has begun."""
+        """Select, change and read back the rows, inside the caller's transaction."""
         found = {"these": connection.execute(self._which, values).scalars().all()}
         if found["these"]:
             connection.execute(self._change, {**values, **found})
@@ -99,5 +97,5 @@ class Change:
 
 
 def changed(inserted: Any) -> list[tuple[int]]:
-    """Return the row that an insertion would return if the database had `RETURNING`."""
+    """Return what an INSERT would have returned with `RETURNING id`."""
     return [(inserted.lastrowid,)] if inserted.rowcount else []

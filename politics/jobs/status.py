@@ -1,4 +1,4 @@
-"""What has become of a job: for whoever has put it, and for those who look after errors."""
+"""Look up a job's status, and report dead letters."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ c = jobs.c
 _FATE = select(c.state, c.result, c.error, c.failures, c.queue).where(c.id == bindparam("job"))
 _SAME = c.queue == bindparam("its_queue"), c.key == bindparam("its_key")
 _NEWEST = select(
-    func.coalesce(  # an index has the keys of jobs that are not done yet, and only those
+    func.coalesce(  # try unfinished jobs first, because only their keys are indexed
         select(c.id).where(*_SAME, c.state < JobState.DONE.sql).limit(1).scalar_subquery(),
         select(func.max(c.id)).where(*_SAME).scalar_subquery(),
     )
@@ -32,33 +32,33 @@ _NAMES: dict[int, StateName] = {JobState.RUNNING: "running", JobState.DEAD: "dea
 
 
 class JobStatus(NamedTuple):
-    """What has become of a job until now."""
+    """A job's current state, progress and last error."""
 
     state: StateName
-    """`failed`: it is tried again. `dead`: it is not. `gone`: it has been done and is not kept any more, or deleted."""
+    """`failed` awaits a retry, while `dead` does not. `gone` means that the job's row has expired or was deleted."""
     progress: Any = None
-    """What the job has reported last. It is kept when the job fails, until its next try begins."""
+    """The last value passed to `Job.report`. It survives a failure, until the next attempt starts."""
     error: str | None = None
-    """How its last try has failed: the first line. If the job is done, why its result could not be kept."""
+    """The first line of the last error. For a `done` job, the reason why its result could not be stored."""
 
 
 class DeadLetter(NamedTuple):
-    """A job that has failed for good, as `on_dead` gets it. `politics jobs retry` has it tried again."""
+    """A permanently failed job, as passed to `on_dead`. Retry it with `politics jobs retry`."""
 
     id: int
     queue: str
     data: Any
-    """What was put. For a task this is a dictionary, whose `"task"` is the name."""
+    """The job's data. For a task, a dict with the task's name under `"task"`."""
     attempt: int
     error: BaseException
-    """What the job has raised; `JobLost` if its worker has died."""
+    """The exception that the job raised, or `JobLost` if its worker died."""
 
 
 OnDead = Callable[[DeadLetter], object]
 
 
 class Fate(NamedTuple):
-    """What the table says of a job."""
+    """The columns that describe a job's outcome."""
 
     state: int
     result: str | None
@@ -68,14 +68,13 @@ class Fate(NamedTuple):
 
 
 def fate(database: Database, job: int) -> Fate | None:
-    """Return what the table says of a job; None if it is not there. The number may be a text, as in a URL."""
+    """Return a job's row, or None. The id may also be a string, for example from a URL."""
     number = int(job)
-    found = abs(number) < 1 << 63 and database.run(_FATE, {"job": number})  # databases refuse larger ones
+    found = abs(number) < 1 << 63 and database.run(_FATE, {"job": number})  # databases reject larger ids
     return Fate(*found[0]) if found else None
 
 
 def status(database: Database, job: int) -> JobStatus:
-    """Return what has become of a job."""
     if not (found := fate(database, job)):
         return JobStatus("gone")
     why = error_summary(found.error) if found.error else None
@@ -86,16 +85,16 @@ def status(database: Database, job: int) -> JobStatus:
 
 
 def newest(database: Database, queue: str, key: str) -> int | None:
-    """Return the number of the newest job with this key; None if there is none."""
+    """Return the id of the newest job with this key, or None."""
     found: int | None = database.run(_NEWEST, {"its_queue": queue, "its_key": key})[0][0]
     return found
 
 
 def tell_of_death(on_dead: OnDead | None, queue: str, job: Claimed, error: BaseException) -> None:
-    """Call `on_dead`, if there is one. Whatever it raises is logged."""
+    """Call `on_dead` if it is set, and log any exception that it raises."""
     if on_dead is None:
         return
     try:
         on_dead(DeadLetter(job.id, queue, decoded(job.data), job.attempt, error))
     except Exception:
-        log.exception("%s: on_dead has failed for job %d", queue, job.id)
+        log.exception("%s: on_dead failed for job %d", queue, job.id)

@@ -1,4 +1,4 @@
-"""The tables of the queues in a database."""
+"""The job queue's schema. MySQL's variant is in `mysql`."""
 
 from __future__ import annotations
 
@@ -8,34 +8,34 @@ from sqlalchemy import BigInteger, Boolean, Column, Double, Index, Integer, Meta
 from sqlalchemy.sql.elements import ColumnElement
 
 VERSION = 1
-"""The version of these tables, which is kept in the table `politics_jobs_about`.
+"""The schema version, stored in `politics_jobs_about`.
 
-A program that finds a larger version refuses to work with the tables. So increase it only if earlier programs would do
-harm. You need not do so for a new table, which programs make if it is missing, nor for a new column with a default.
+A process rejects a database with a higher version, so increase this only if older releases would corrupt the data. A
+new table (created on demand) or a new column with a default does not need a new version.
 """
 
 
 BATCH = 1000
-"""How many jobs one transaction changes at most if there are many to change. So workers never wait long for it."""
+"""The most jobs that a bulk operation changes per transaction, so that it never blocks workers for long."""
 
 
 class JobState(enum.IntEnum):
-    """The states of a job. `jobtable` says how they follow each other. A job in a state before `DONE` is to be done."""
+    """A job's state. States below `DONE` are unfinished. See `transitions` for the state machine."""
 
     LATER = 0
-    """It waits for its time."""
+    """Delayed until a given time."""
     WAITING = 1
-    """A worker can claim it."""
+    """Ready to be claimed."""
     RUNNING = 2
-    """A worker holds it."""
+    """Leased to a worker."""
     DONE = 3
-    """It has ended well, and is kept for a while."""
+    """Succeeded, and kept for a limited time."""
     DEAD = 4
-    """A dead letter: it has failed too often, or was canceled. It stays until an operator retries or purges it."""
+    """Out of retries, or canceled. A dead letter stays until an operator retries or purges it."""
 
     @property
     def sql(self) -> ColumnElement[int]:
-        """The state as a literal number, not a parameter. Otherwise a database would not use the partial indexes."""
+        """The state as an SQL literal. With a bind parameter, the planner would not use the partial indexes."""
         return literal_column(str(int(self)))
 
     def __str__(self) -> str:
@@ -66,8 +66,7 @@ jobs = Table(
     Column("ended_at", Double),
     sqlite_autoincrement=True,
 )
-"""One row for each job. `until` is when its state ends by itself. For a running job it is on the steady clock of
-`Database`, for others on the time of day."""
+"""One row per job. `until` is when the state expires: on `Database.steady` for running jobs, else on `Database.now`."""
 
 queues = Table(
     "politics_queues",
@@ -75,11 +74,11 @@ queues = Table(
     Column("name", Text, primary_key=True),
     Column("paused", Boolean, nullable=False),
 )
-"""The queues that an operator has paused or resumed. Others have no row."""
+"""One row per queue that has ever been paused or resumed."""
 
 about = Table("politics_jobs_about", metadata, Column("version", Integer, primary_key=True))
 
-# The next job is the first one of this index, however many wait.
+# The next job is the first entry of this index, so a claim is fast however long the queue is.
 Index(
     "politics_jobs_next",
     jobs.c.queue,

@@ -1,41 +1,41 @@
-"""The states of a job, and the statements of clients and workers that change them.
+"""The job state machine, and the SQL statements that implement it.
 
-A job is a row, which a worker holds under a lease. Each change of state is one statement, whose condition says what the
-row must be. So the database decides, and no program acts on what it has read before.
+A job is a row that a worker leases. Every transition is one statement whose WHERE clause checks the precondition, so
+the database decides, and no process acts on a stale read.
 
-    state    becomes  when
-    later    waiting  its time has come
-    waiting  running  a worker claims it: the largest priority first, then the smallest id. Its attempt grows by one
-    running  running  its worker renews it
+    from     to       when
+    later    waiting  the job is due
+    waiting  running  a worker claims it (highest priority, then lowest id), which increments its attempt
+    running  running  its worker renews the lease
              done     its worker completes it
-             later    its worker says that it has failed, and it has tries left; or that it cannot begin it
-             waiting  its worker gives it back, or its hold has run out and it has tries left
-             dead     it has failed, or its hold has run out, and it has no tries left; or no other try can succeed
-    done     no row   it has been kept for long enough
+             later    it fails with retries left, or its worker defers it
+             waiting  its worker releases it, or the lease expires with retries left
+             dead     it fails or the lease expires with no retries left, or it fails with `BadJob`
+    done     deleted  `keep` has elapsed
 
-An operator can cancel a job that is not done, which makes it dead, and let a dead or later one run now (`admin`).
+An operator can also cancel an unfinished job, which makes it dead, or retry a dead or delayed one (see `admin`).
 
-Five rules keep the promises below. In brackets is what goes wrong without each:
+The guarantees below rest on five rules. The parentheses show what would happen without each:
 
-1. To renew, complete, fail or give back a job, a worker names its id *and attempt*, and the job must be running. (A
-   worker that was frozen ends the attempt of the next one.)
-2. Each claim makes a new attempt, and is committed before the worker knows of it. (Two workers have the same fence.)
-3. A hold runs out by the clock that has made it, read when the row can be written. (A worker whose clock is wrong takes
-   the jobs of others.)
-4. A worker counts its hold from before it asked for it. (It believes in its hold for longer than the database does.)
-5. A death counts as a failure. (A job that kills its workers kills them all.)
+1. To renew, complete, fail or release a job, a worker must match its id *and attempt*, and the job must be running.
+   (A frozen worker wakes up and ends its successor's attempt.)
+2. Every claim increments the attempt, and commits before the worker sees it. (Two workers share a fencing token.)
+3. A lease expires on the clock that granted it, read once the row is writable. (A worker with a wrong clock steals
+   jobs.)
+4. A worker measures its lease from before it sent the request. (It trusts the lease for longer than the database does.)
+5. A worker's death counts as a failure. (A job that crashes its worker crashes all of them.)
 
-**No job is lost.** `put` returns when the row is on disk. Only `complete` makes a job done, and only its age or an
-operator deletes it then. Every other state leads on: a waiting job can be claimed, `later` and `running` end by
-themselves, and an idle worker looks for that at least every ten seconds. A dead letter stays until an operator decides.
+**No job is lost.** `put` returns once the row is on disk. Only `complete` makes a job done, and only age or an operator
+deletes it. No other state is a dead end: a waiting job can be claimed, `later` and `running` expire, and idle workers
+check for expiry at least every ten seconds. A dead letter stays until an operator acts.
 
-**A job runs twice only if its worker did not end it in time.** The worker died, dropped the job, or was frozen or cut
-off for longer than its hold. Otherwise rule 1 leaves the row to it. The later attempt has the larger number, and of two
-that call `complete(on=…)` only one can commit. A job can also run again after it has ended well, if the database did
-not answer from then until the hold ran out; the log says so.
+**A job runs twice only if its worker failed to finish it within the lease**, because the worker died, dropped the job,
+froze or was partitioned. Otherwise rule 1 reserves the row for that worker. The later attempt has the higher number,
+and if both call `complete(on=…)`, only one can commit. A job that succeeded also runs again if the database is
+unreachable from then until the lease expires, which is logged.
 
-`tests/jobs/test_rules.py` runs these statements in every order in which two workers can claim, renew, end and lose a
-job, and breaks their conditions one by one. `python -m tests.jobs.attack` kills workers at random.
+`tests/jobs/test_rules.py` runs these statements in every interleaving of two workers, and removes their conditions one
+at a time. `python -m tests.jobs.attack` kills workers at random.
 """
 
 from __future__ import annotations
@@ -81,19 +81,19 @@ from politics.jobs.user_connection import Lent
 c = jobs.c
 GONE = "its worker has died, or has hung for longer than its hold: "
 FOREVER = 1e11
-"""Seconds that stand for infinity in MySQL, which has none."""
+"""Stands in for an infinite duration, which MySQL cannot store."""
 SECONDS: ColumnElement[float] = bindparam("seconds", type_=Double)
 HOPELESS = c.failures >= c.retries
 FREE = {"state": JobState.WAITING.sql, "until": null()}
 
 When = datetime | timedelta | None
-"""When a job is to run: at a time, after a while, or (None) now."""
+"""When a job is due: at a given time, after a delay, or immediately (None)."""
 Name = tuple[int, int]
-"""A job's id and its attempt."""
+"""A job's id and attempt number."""
 
 
 class Claimed(NamedTuple):
-    """A job as the worker that claims it gets it."""
+    """The columns that a claim returns."""
 
     id: int
     data: str
@@ -104,30 +104,24 @@ class Claimed(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """A moment in the life of a queue."""
+    """A point in a queue's history, which separates existing jobs from later ones."""
 
     newest: int
-    """The largest id that a job had."""
+    """The highest job id at that point."""
     moment: float
-    """The time of day, by the clock of the database."""
+    """The database's wall clock at that point."""
 
 
 class Outlook(NamedTuple):
-    """Whether there is something to do, and when there may be."""
 
     waiting: bool
     """Whether a job can be claimed now."""
     seconds: float
-    """Seconds until the state of some job ends by itself. Then it is time to `settle`."""
+    """Seconds until some job's state expires, when `settle` should be called."""
 
 
 class JobTable:
-    """The jobs of one queue. All methods raise as `Database.run` does.
-
-    Args:
-        database: has the table.
-        queue: the name of the queue.
-    """
+    """The state transitions of one queue's jobs. Every method raises the same errors as `Database.run`."""
 
     def __init__(self, database: Database, queue: str) -> None:
         self._database, self.queue, self._idle = database, queue, True
@@ -141,8 +135,8 @@ class JobTable:
         self._prepare_settling(first)
 
     def _prepare_putting(self) -> None:
-        """Make the statements that put a job, and the one that finds the job which has the same key."""
-        # The tables of an early version have no defaults.
+        """Build the statements that enqueue a job and look up a duplicate key."""
+        # Tables created by early versions have no column defaults.
         begun = {"attempt": 0, "failures": 0}
         later = {"queue": self.queue, "state": JobState.LATER.sql, "put_at": self._database.now}
         self._later = self._database.insert(jobs).values(**later, **begun)
@@ -152,14 +146,14 @@ class JobTable:
         self._same_key = Prepared(select(c.id).where(same_key))
 
     def _prepare_claiming(self) -> Select[tuple[int]]:
-        """Make the statements that claim a job and renew claims; return the one that finds the first waiting job."""
+        """Build the statements that claim and renew jobs. Return the query for the first waiting job."""
         now, steady = self._database.now, self._database.steady
         paused = exists().where(queues.c.name == self.queue, queues.c.paused)
         left = (func.substr(c.data, 1, len(beginning)) != beginning for beginning in self._left)
         waiting = select(c.id).where(self._ours, c.state == JobState.WAITING.sql, ~paused, *left)
         this = waiting.where(c.id == bindparam("wanted"))
         if self._database.on_mysql:
-            # With any other index, it would sort all jobs that wait, and lock them.
+            # With any other index, MySQL would sort and lock all waiting jobs.
             waiting = waiting.with_hint(jobs, "FORCE INDEX (politics_jobs_next)")
             first = waiting.order_by(literal_column("urgency"), c.id).limit(1)
         else:
@@ -167,7 +161,7 @@ class JobTable:
         self._first = Prepared(first)
         claimed: dict[str, Any] = {"state": JobState.RUNNING.sql, "attempt": c.attempt + 1, "began_at": now}
         claimed["holder"] = bindparam("worker", callable_=lambda: self._database.holder(os.getpid()), type_=Text)
-        claimed["result"] = null()  # it may have the progress of an earlier attempt
+        claimed["result"] = null()  # clear the previous attempt's progress
         change = update(jobs).values(**claimed, until=steady + SECONDS, lease=SECONDS)
         before = c.id <= bindparam("newest"), func.coalesce(c.began_at, 0.0) < bindparam("moment", type_=Double)
         searches = [each.with_for_update(skip_locked=True) for each in (first, first.where(*before), this)]
@@ -179,7 +173,7 @@ class JobTable:
             lambda marks, before: Prepared(change.where(c.id == after(searches[before], marks)).returning(*columns))
         )
         self._moment_now = Prepared(select(func.max(c.id), now))
-        these = c.id.in_(bindparam("their_ids", expanding=True))  # by which MySQL finds them, and locks no others
+        these = c.id.in_(bindparam("their_ids", expanding=True))  # so that MySQL locks only these rows
         held = and_(these, self._running, tuple_(c.id, c.attempt).in_(bindparam("held", expanding=True)))
         renewed = update(jobs).values(until=steady + c.lease)
         self._renew = Change(_unlocked(held, None), renewed, c.id, c.attempt, listed=True)
@@ -187,7 +181,7 @@ class JobTable:
         return first
 
     def _prepare_ending(self) -> None:
-        """Make the statements that a worker uses when a job of its own has ended."""
+        """Build the statements that a worker runs on a job that it holds."""
         now, said = self._database.now, bindparam("said", type_=Text)
         mine = and_(self._running, c.id == bindparam("job"), c.attempt == bindparam("its_attempt"))
         end = update(jobs).where(mine).values(ended_at=now)
@@ -206,10 +200,10 @@ class JobTable:
         self._free_key = Prepared(update(jobs).where(mine).values(key=null()))
 
     def _prepare_settling(self, first: Select[tuple[int]]) -> None:
-        """Make the statements that change the state of jobs whose time has come, and the one that says when that is."""
+        """Build the statements that apply time-based transitions, and the query for the next one."""
         now, steady = self._database.now, self._database.steady
         expired = and_(self._running, c.until <= steady)
-        if not self._database.on_server:  # a hold from the future was made before a restart: see `Database`
+        if not self._database.on_server:  # a lease that starts in the future predates a reboot: see `Database`
             expired = and_(self._running, or_(c.until <= steady, c.until - c.lease > steady))
         gone = {
             "state": case((HOPELESS, JobState.DEAD.sql), else_=JobState.WAITING.sql),
@@ -224,11 +218,11 @@ class JobTable:
         soonest = select(func.min(c.until)).where(self._ours, c.until.is_not(None))
         clocks = {JobState.LATER: now, JobState.RUNNING: steady, JobState.DONE: now}
         ends = (soonest.where(c.state == state.sql).scalar_subquery() - clock for state, clock in clocks.items())
-        # With `exists`, PostgreSQL would read the whole table, with all jobs that are done.
+        # With EXISTS, PostgreSQL would scan the whole table, including finished jobs.
         self._look = Prepared(select(first.scalar_subquery().is_not(None), *ends))
 
     def _one(self, insert: Any) -> tuple[Prepared, Prepared]:
-        """Return the statement that puts one job, and the one that does so only if its key is free."""
+        """Return two INSERTs for one job: an unconditional one, and one that skips a duplicate key."""
         values = {name: bindparam(name, type_=c[name].type) for name in ("data", "priority", "key", "retries")}
         rows = (row := insert.values(values)), self._database.once(row)
         put, once = (Prepared(each.returning(c.id) if self._database.returning else each) for each in rows)
@@ -240,18 +234,18 @@ class JobTable:
         return self._database.now + when.total_seconds()
 
     def put(self, job: dict[str, Any], when: When, on: Lent | None) -> int:
-        """Put a job and return its id. If its key is taken, return the id of the job that has it."""
+        """Enqueue a job and return its id. If its key is taken, return the existing job's id."""
         put, once = (
             (self._put, self._put_once) if when is None else self._one(self._later.values(until=self._moment(when)))
         )
         while not (found := self._database.run(put if job["key"] is None else once, job, on)):
             if found := self._database.run(self._same_key, {"its_key": job["key"]}, on):
-                return int(found[0][0])  # otherwise the job that had the key has just ended, and we try again
+                return int(found[0][0])  # otherwise the job with that key has just finished, so try again
         self._database.tell(self.queue, on)
         return int(found[0][0])
 
     def put_many(self, lines: IO[str], same: dict[str, Any], when: When, on: Lent | None) -> list[int]:
-        """Put a job without a key for the data in each line, all or none; return their ids. All have the `same`."""
+        """Atomically enqueue one keyless job per line and return their ids. `same` has the other column values."""
 
         def put(connection: Connection) -> list[int]:
             times = self._database.now, null() if when is None else self._moment(when)
@@ -271,19 +265,19 @@ class JobTable:
         return found
 
     def mark(self) -> Mark:
-        """Return what tells the jobs that are there now from those that are put later."""
+        """Return the current point in the queue's history."""
         newest, moment = self._database.run(self._moment_now)[0]
         return Mark(newest or 0, moment)
 
     def claim(self, seconds: float, before: Mark | None = None) -> Claimed | None:
-        """Claim the first waiting job, and hold it for so many seconds; None if no job waits.
+        """Lease the first waiting job for `seconds`, or return None if there is none.
 
-        With `before`, claim only what was there at that time, and has not been claimed since.
+        With `before`, consider only jobs that existed at that point and have not been claimed since.
         """
         if self._left:
             self._leave()
         if self._idle and not self._database.on_postgresql and not self._database.run(self._first):
-            return None  # the update below would lock SQLite's file even if it changed nothing
+            return None  # the update below would lock an SQLite file even if it changed nothing
         values = {"seconds": seconds, **(before._asdict() if before else {})}
         marks = self._marks.get(self._now()) if self._database.on_postgresql else []
         claimed = marks and self._search(self._claim_after(len(marks), before is not None), values | parameters(marks))
@@ -294,26 +288,26 @@ class JobTable:
 
     def _search(self, claim: Prepared | Change, values: Mapping[str, Any], *, whole: bool = False) -> Claimed | None:
         begun = self._now()
-        # After a loss of power, SQLite may give the same attempt again. But the worker that had it is gone, too.
+        # After a power failure SQLite may reissue this attempt number, but its previous holder is dead too.
         found = self._database.run(claim, values, safe=False)
         claimed = Claimed(*found[0]) if found else None
         self._marks.note(begun, self._now(), claimed and (claimed.priority, claimed.id), whole=whole)
         return claimed
 
     def claim_this(self, job: int, seconds: float) -> Claimed | None:
-        """Claim the job with this id, and hold it for so many seconds; None if it does not wait in this queue."""
+        """Lease the job with this id for `seconds`. Return None unless it is waiting in this queue."""
         found = self._database.run(self._claim_this, {"seconds": seconds, "wanted": job}, safe=False)
         return Claimed(*found[0]) if found else None
 
     def look(self) -> Outlook:
-        """Find out what there is to do. This only reads."""
+        """Return whether a job is waiting and when the next transition is due. Read-only."""
         waiting, *ends = self._database.run(self._look)[0]
         return Outlook(bool(waiting), min((end for end in ends if end is not None), default=math.inf))
 
     def settle(self) -> list[tuple[Claimed, JobState, str]]:
-        """Change the states that have ended by themselves: a time has come, a worker has died, a result is old.
+        """Apply time-based transitions: activate due jobs, delete old results and expire leases.
 
-        Return the jobs whose workers have died, with their new state and the error that they have now.
+        Return the jobs whose lease expired, each with its new state and error.
         """
         for statement in self._settle:
             self._database.run(statement, safe=False)
@@ -321,10 +315,10 @@ class JobTable:
         return [(Claimed(*job), JobState(state), error) for *job, state, error in lost]
 
     def renew(self, held: Collection[Name]) -> tuple[set[Name], set[Name]]:
-        """Renew our holds of these jobs and attempts; return those that are renewed, and those that are lost.
+        """Renew these leases. Return the renewed ones and the lost ones.
 
-        A job that is in neither set is still ours, but its row is locked, perhaps by our own transaction that completes
-        it. We do not wait for that, since the other holds could run out meanwhile.
+        A job in neither set is still ours, but its row is locked, perhaps by our own `complete(on=…)`. Waiting for that
+        lock could let the other leases expire.
         """
         names = {"held": list(held), "their_ids": [job for job, _ in held]}
         renewed = {(job, attempt) for job, attempt in self._database.run(self._renew, names, safe=False)}
@@ -335,10 +329,10 @@ class JobTable:
     def complete(
         self, job: int, attempt: int, result: str | None, keep: float, on: Lent | None, unkept: str | None = None
     ) -> bool:
-        """Make a job done, and keep it for `keep` seconds. Return False if it was not ours any more.
+        """Mark a job as done and keep it for `keep` seconds. Return False if the lease was lost.
 
-        `unkept` says why there is no result; it is written into the column of errors. Version 0.2.0 neither writes nor
-        reads it there: if the worker or the caller has that version, the caller gets None as the result.
+        `unkept` explains a missing result and is stored in the error column. Version 0.2.0 neither writes nor reads it,
+        so if the worker or the caller runs that version, the caller sees a result of None.
         """
         mine: dict[str, Any] = {"job": job, "its_attempt": attempt}
         keep = min(keep, FOREVER) if self._database.on_mysql else keep
@@ -348,42 +342,42 @@ class JobTable:
             changed = self._database.run(self._delete, mine, on)
         if changed or on is not None:
             return bool(changed)
-        # Perhaps we did this before, and the answer was lost: then the row has our attempt, or is deleted.
+        # An earlier call may have succeeded and lost its response. The row then has our attempt, or is deleted.
         state, its_attempt, _ = self._found(job) or (JobState.DONE, attempt, None)
         return (state, its_attempt) == (JobState.DONE, attempt)
 
     def _found(self, job: int) -> tuple[int, int, str | None] | None:
-        """Return a job's state, attempt and error; None if it is not there any more."""
+        """Return a job's state, attempt and error, or None if it has been deleted."""
         return next(iter(self._database.run(self._fate, {"job": job})), None)
 
     def fail(self, job: int, attempt: int, error: str, pause: float | None) -> JobState | None:
-        """Let a job that has failed wait for `pause` seconds before its next try.
+        """Record a failure and schedule a retry in `pause` seconds.
 
-        Without a pause, or if it has no tries left, it becomes a dead letter. Return its new state; None if it was not
-        ours any more.
+        If `pause` is None or no retries are left, the job is dead-lettered. Return its new state, or None if the lease
+        was lost.
         """
         mine = {"job": job, "its_attempt": attempt, "seconds": pause}
         try:
             found = self._database.run(self._fail, {**mine, "said": error})
-        except UnicodeEncodeError:  # the database has an old encoding, in which not everything can be said
+        except UnicodeEncodeError:  # the database uses a legacy encoding
             error = error.encode("ascii", "backslashreplace").decode()
             found = self._database.run(self._fail, {**mine, "said": error})
         if found:
             state = found[0][0]
-        else:  # perhaps we did this before, as in `complete`
+        else:  # an earlier call may have succeeded, as in `complete`
             state, *how = self._found(job) or (None,)
             if how != [attempt, error]:
                 return None
-        self._database.tell(self.queue)  # idle workers look again, and learn how long the pause is
+        self._database.tell(self.queue)  # so that idle workers learn when the retry is due
         return JobState(state)
 
     def leave_to_others(self, beginning: str, seconds: float) -> None:
-        """Claim no jobs whose data begin so, for so many seconds, unless there are too many kinds for a statement."""
+        """Skip jobs whose data has this prefix for `seconds`. The number of prefixes is capped to bound the query."""
         if len(self._left) < 100:
             self._leave({beginning: self._now() + seconds})
 
     def _leave(self, more: Mapping[str, float] = {}) -> None:
-        """Leave more jobs to others, and no longer those whose time is over."""
+        """Add skipped prefixes and drop expired ones."""
         with self._leaving:
             now, before = self._now(), self._left
             self._left = {each: end for each, end in {**before, **more}.items() if end > now}
@@ -391,21 +385,21 @@ class JobTable:
                 self._prepare_settling(self._prepare_claiming())
 
     def put_off(self, job: int, attempt: int, why: str, pause: float) -> None:
-        """Let the job wait for `pause` seconds, if it is ours. That does not count as a failure."""
+        """Delay a job that we hold by `pause` seconds, without counting a failure."""
         self._database.run(self._put_off, {"job": job, "its_attempt": attempt, "said": why, "seconds": pause})
         self._database.tell(self.queue)
 
     def report(self, job: int, attempt: int, progress: str) -> bool:
-        """Keep what a job reports while it runs, in the column of its result; return whether it is still ours."""
+        """Store a running job's progress in its result column. Return False if the lease was lost."""
         mine = {"job": job, "its_attempt": attempt, "said": progress}
         return bool(self._database.run(self._report, mine, safe=False))
 
     def free_key(self, job: int, attempt: int) -> bool:
-        """Let another job have the key of this one; return whether it was still ours."""
+        """Clear a running job's deduplication key. Return False if the lease was lost."""
         return bool(self._database.run(self._free_key, {"job": job, "its_attempt": attempt}))
 
     def release(self, job: int, attempt: int) -> bool:
-        """Let another worker claim the job now; return whether it was still ours."""
+        """Return a job to the queue. Return False if the lease was lost."""
         changed = bool(self._database.run(self._release, {"job": job, "its_attempt": attempt}, safe=False))
         if changed:
             self._database.tell(self.queue)
@@ -413,18 +407,17 @@ class JobTable:
 
 
 def _set(**values: Any) -> Update:
-    """Return the update that sets these columns.
+    """Return an UPDATE that assigns the columns in the given order.
 
-    MySQL sets one after the other. So a column from whose old value others are made comes last.
+    MySQL evaluates assignments left to right, so a column whose old value is used by others must come last.
     """
     return update(jobs).ordered_values(*((c[name], value) for name, value in values.items()))
 
 
 def _unlocked(condition: ColumnElement[bool], most: int | None = BATCH) -> Select[tuple[int]]:
-    """Return the query for the ids of the jobs that fulfil the condition, without those that somebody has locked.
+    """Return a query that selects and locks the ids of matching jobs, skipping rows that are already locked.
 
-    So on PostgreSQL nobody waits for the row of a job, except to put a job with the same key. This excludes deadlocks
-    among us, and a long transaction that completes a job holds up nobody. While that is open, its lock keeps the job
-    from others.
+    On PostgreSQL, only enqueueing a duplicate key then waits for a row lock. This rules out deadlocks between workers,
+    and a long transaction that completes a job blocks no one, while its lock still keeps others from taking that job.
     """
     return select(c.id).where(condition).order_by(c.until).limit(most).with_for_update(skip_locked=True)

@@ -1,8 +1,8 @@
-"""Values that JSON does not have, such as a `datetime` or a `Decimal`, in the data of a job.
+"""Serialize job data as JSON, extended with types such as `datetime` and `Decimal`.
 
-Data that JSON can say are kept as JSON. Others are kept as `typed` and JSON, in which each of these values is an object
-with one key: `{"$decimal": "9.99"}`. A worker of an early version does not know this form, and makes the job a dead
-letter. A newer one does it when somebody retries it.
+Data that plain JSON can represent is stored as plain JSON. Other data is stored as the prefix `typed ` followed by
+JSON in which each extended value is a tagged object: `{"$decimal": "9.99"}`. A worker that predates this format
+dead-letters the job, which can then be retried on a newer worker.
 """
 
 from __future__ import annotations
@@ -18,12 +18,11 @@ from typing import Any
 from uuid import UUID
 
 TYPED = "typed "
-"""What is before the JSON if it has such values."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Fields:
-    """An instance of a class of the program: the name of the class, and what to make the instance of."""
+    """A serialized instance of a user's class: the class name and the constructor arguments."""
 
     name: str
     values: dict[str, Any]
@@ -41,7 +40,7 @@ def _unpack_fields(parts: list[Any]) -> Fields:
 
 
 def _moment(value: dt.datetime) -> str:
-    """Return a time with its offset and, as RFC 9557 has it, the name of its time zone."""
+    """Format a datetime with its UTC offset and, following RFC 9557, its time zone name."""
     zone = value.tzinfo
     return value.isoformat() + (f"[{zone.key}]" if isinstance(zone, zoneinfo.ZoneInfo) and zone.key else "")
 
@@ -51,7 +50,7 @@ def _from_moment(text: str) -> dt.datetime:
     found = dt.datetime.fromisoformat(moment)
     try:
         return found.astimezone(zoneinfo.ZoneInfo(zone[:-1])) if zone else found
-    except zoneinfo.ZoneInfoNotFoundError:  # the moment is right all the same
+    except zoneinfo.ZoneInfoNotFoundError:  # the offset still gives the correct instant
         return found
 
 
@@ -70,7 +69,7 @@ _TYPES: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[
     "object": (Fields, _pack_fields, _unpack_fields),
     "dict": ((), dict, lambda items: {key: _made(value) for key, value in items.items()}),
 }
-"""For each key its types, and the functions that make the JSON of a value, and a value of the JSON."""
+"""Tag -> (types, encoder, decoder)."""
 
 
 def _packed(value: Any) -> Any:
@@ -96,12 +95,12 @@ def _made(value: Any) -> Any:
         return {key: _made(item) for key, item in value.items()}
     ((name, packed),) = value.items()
     if name[1:] not in _TYPES:
-        raise ValueError(f"a later version has put {name}: upgrade politics")
+        raise ValueError(f"Unknown type {name}, written by a newer version. Upgrade politics")
     return _TYPES[name[1:]][2](packed)
 
 
 def dumps(data: Any, *, ascii_only: bool = True) -> str:
-    """Return data as text; raise TypeError, ValueError or RecursionError if that is not possible."""
+    """Serialize data. Raise `TypeError`, `ValueError` or `RecursionError` if that is impossible."""
 
     def text(value: Any) -> str:
         return json.dumps(value, allow_nan=False, ensure_ascii=ascii_only, separators=(",", ":"))
@@ -113,15 +112,15 @@ def dumps(data: Any, *, ascii_only: bool = True) -> str:
 
 
 def loads(text: str) -> Any:
-    """Return the data of a text; raise ValueError or RecursionError if it is not one of ours."""
+    """Deserialize data. Raise `ValueError` or `RecursionError` if it is malformed."""
     if not text.startswith(TYPED):
         return json.loads(text)
     try:
         return _made(as_json(text))
-    except (TypeError, ArithmeticError, LookupError, AttributeError) as error:  # somebody has written it by hand
+    except (TypeError, ArithmeticError, LookupError, AttributeError) as error:  # e.g. a hand-edited row
         raise ValueError(f"{text:.99}: {error!r}") from error
 
 
 def as_json(text: str) -> Any:
-    """Return the JSON of a text, for people and other programs: in it, such a value has a key that names its type."""
+    """Parse serialized data as plain JSON, leaving extended values as tagged objects."""
     return json.loads(text.removeprefix(TYPED))

@@ -1,4 +1,4 @@
-"""The connection of your own that you pass as `on=`: what is done to a job is then part of its transaction."""
+"""Support for `on=`: the user's own connection, whose transaction a job operation joins."""
 
 from __future__ import annotations
 
@@ -18,47 +18,43 @@ class DjangoConnection(Protocol):
 
     @property
     def connection(self) -> Any:
-        """The connection of the driver."""
+        """The driver's connection."""
 
     @property
     def settings_dict(self) -> dict[str, Any]:
-        """Its settings."""
+        """The connection's entry in `DATABASES`."""
 
     @property
     def in_atomic_block(self) -> bool:
         """Whether a transaction is open."""
 
     def ensure_connection(self) -> None:
-        """Connect to the database, if that has not been done."""
+        """Connect if necessary."""
 
 
 Lent = Connection | Session | scoped_session[Any] | DjangoConnection
 
 
 def connection_of(on: Lent) -> Connection | DjangoConnection:
-    """Return the connection that a session uses, or the connection itself.
-
-    Raises:
-        BadJob: it is neither.
-    """
+    """Return a session's connection, or `on` itself if it is a connection. Raise `BadJob` for anything else."""
     if isinstance(on, Session | scoped_session):
         return on.connection()
     if isinstance(on, Connection) or hasattr(on, "ensure_connection"):
         return on
-    known = "a connection or a session of SQLAlchemy, or django.db.connection"
+    known = "an SQLAlchemy connection or session, or django.db.connection"
     if hasattr(on, "run_sync"):
-        known += ". One of asyncio lends its own: await session.run_sync(lambda session: queue.put(…, on=session))"
+        known += ". With asyncio, use: await session.run_sync(lambda session: queue.put(…, on=session))"
     raise BadJob(f"on={on!r} must be {known}")
 
 
 def database_of(on: Lent) -> str | None:
-    """Return the name under which a connection of yours knows its database. Ours has none."""
+    """Return the database name that the user's connection was configured with."""
     mine = connection_of(on)
     return mine.engine.url.database if isinstance(mine, Connection) else str(mine.settings_dict["NAME"])
 
 
 def is_open(on: Lent) -> bool:
-    """Return whether a transaction is open there."""
+    """Return whether a transaction is open on `on`."""
     on = on() if isinstance(on, scoped_session) else on
     return on.in_transaction() if isinstance(on, Connection | Session) else on.in_atomic_block
 
@@ -68,20 +64,20 @@ def _kind(mine: Connection | DjangoConnection) -> str:
 
 
 def check_server(mine: Connection | DjangoConnection, *others: str) -> None:
-    """Raise `BadJob` if a connection of yours is one to another kind of database, as in tests with SQLite."""
+    """Raise `BadJob` if the user's connection has one of these dialects, e.g. SQLite in a test suite."""
     if (kind := _kind(mine)) in others:
-        raise BadJob(f"on= must be a connection to the database of the jobs, and not to one of {kind}")
+        raise BadJob(f"on= must be a connection to the job database, not to a {kind} database")
 
 
 def check_file(mine: Connection | DjangoConnection, path: Path) -> None:
-    """Raise `BadJob` unless a connection of yours is one to this SQLite file. No worker would find a job elsewhere."""
+    """Raise `BadJob` unless the user's connection is to this SQLite file. No worker would find a job elsewhere."""
     found = "a server"
     if _kind(mine) == "sqlite":
         execute = mine.exec_driver_sql if isinstance(mine, Connection) else mine.connection.execute
-        found = next(file for _, name, file in execute("PRAGMA database_list") if name == "main") or "one in memory"
+        found = next(file for _, name, file in execute("PRAGMA database_list") if name == "main") or "a database in memory"
         if os.path.realpath(found) == os.path.realpath(path):
             return
-        with contextlib.suppress(OSError):  # one of them is not there yet
+        with contextlib.suppress(OSError):  # one of the files does not exist yet
             if os.path.samefile(found, path):
                 return
-    raise BadJob(f"on= must be a connection to the database of the jobs, {path}, not to {found}")
+    raise BadJob(f"on= must be a connection to the job database {path}, not to {found}")

@@ -1,4 +1,4 @@
-"""Checks of what you put into a job, and the form in which both databases can keep it."""
+"""Validate and encode a job's data, options and errors for storage."""
 
 from __future__ import annotations
 
@@ -12,30 +12,31 @@ from politics.jobs.transitions import When
 from politics.jobs.typed_json import as_json, dumps, loads
 
 MAX_BYTES = 1 << 20
-"""The size of a job's data as JSON in UTF-8, at most. Put larger data into a file, and its name into the job."""
+"""The size limit for a job's data, as UTF-8 JSON."""
 MAX_ERROR = 20_000
-"""Characters of an error that are kept: half of them before its message, and half from there on."""
+"""The limit for a stored error: half for the traceback and half for the message."""
 TRACEBACK = "Traceback (most recent call last):\n"
 
 
 def encoded(data: Any) -> str:
-    """Return data as the text that a database keeps; raise BadJob if they cannot travel, or are too large."""
+    """Serialize job data. Raise `BadJob` if it is unsupported or too large."""
     try:
         text = dumps(data)
     except (TypeError, ValueError, RecursionError) as error:
-        known = "must be what JSON can say, or times, Decimal, UUID and bytes (in the place of an object its id)"
-        raise BadJob(f"the data of a job, and its result, {known}: {error}") from error
-    # The text is in ASCII, since some databases have an old encoding. There 東 takes six bytes, but it counts as three.
+        supported = "JSON values, dates, times, Decimal, UUID and bytes"
+        raise BadJob(f"Cannot serialize job data: {error}. Use {supported}, and pass other objects by id") from error
+    # The stored text is ASCII, for databases with legacy encodings. 東 takes six bytes there, but counts as three.
     if len(text) > MAX_BYTES:
         size = len(dumps(data, ascii_only=False).encode(errors="replace"))
         if size > MAX_BYTES:
-            limit = f"at most {MAX_BYTES} are allowed. Put them into a file, say, and pass its name"
-            raise BadJob(f"{size} bytes are too much for a job: {limit}")
+            raise BadJob(
+                f"The job data has {size} bytes, but at most {MAX_BYTES} are allowed. Store it in a file and pass the path"
+            )
     return text
 
 
 def decoded(text: str, read: Callable[[str], Any] = loads) -> Any:
-    """Return what was put, or the text itself if it is none of ours: somebody may have written it by hand."""
+    """Deserialize job data. Malformed text, such as a hand-edited row, is returned unchanged."""
     try:
         return read(text)
     except (ValueError, RecursionError):
@@ -43,37 +44,37 @@ def decoded(text: str, read: Callable[[str], Any] = loads) -> Any:
 
 
 def to_display_json(text: str) -> Any:
-    """Return what was put as JSON, for people and other programs."""
+    """Return job data as plain JSON values, for display."""
     return decoded(text, as_json)
 
 
 def checked_time(when: When) -> When:
-    """Return `when`; raise BadJob if it is no time, or one without a timezone, which means another moment elsewhere."""
+    """Return `when`. Raise `BadJob` for other types and for a naive datetime, which is ambiguous across hosts."""
     if isinstance(when, datetime) and when.tzinfo is None:
-        raise BadJob(f"run_at={when} needs a timezone: datetime.now(UTC) has one, and .astimezone() adds yours")
+        raise BadJob(f"run_at={when} needs a timezone. Use datetime.now(UTC), or add the local one with .astimezone()")
     if when is not None and not isinstance(when, datetime | timedelta):
         raise BadJob(f"run_at={when!r} must be a datetime with a timezone, or a timedelta from now")
     return when
 
 
 def checked_priority(priority: int) -> int:
-    """Return a number that fits into the column; raise BadJob if it does not."""
+    """Return `priority`, or raise `BadJob` if it does not fit the column."""
     if not isinstance(priority, int) or not -(2**31) <= priority < 2**31:
-        raise BadJob(f"priority={priority!r} must be a whole number of at most 31 bits")
+        raise BadJob(f"priority={priority!r} must be a signed 32-bit integer")
     return int(priority)
 
 
 def checked_key(key: str | None) -> str | None:
-    """Return a key that an index can keep; raise BadJob if it cannot."""
+    """Return `key`, or raise `BadJob` if it cannot be indexed."""
     if key is None or (isinstance(key, str) and key.isprintable() and 0 < len(key.encode()) <= 500):
         return key
-    raise BadJob(f"key={key!r:.99} must be a text of 1 to 500 printable bytes")
+    raise BadJob(f"key={key!r:.99} must be a string of 1 to 500 printable bytes")
 
 
 def legible(error: str) -> str:
-    """Return an error's text, without what a database refuses: null characters and lone surrogates.
+    """Escape the null characters and lone surrogates in an error, which databases reject.
 
-    If it is too long, the middle of the traceback and the end of the message are left out.
+    A long error is truncated by dropping the start of the traceback and the end of the message.
     """
     if len(error) > MAX_ERROR:
         at, half = _raised(error), MAX_ERROR // 2
@@ -83,16 +84,16 @@ def legible(error: str) -> str:
 
 
 def error_summary(error: str) -> str:
-    """Return the first line of the last error in a traceback, or of a text without a traceback.
+    """Return the first line of the last exception in a traceback, or of a plain message.
 
-    The last line would say less: the messages of databases end with a lone `^`, and exception groups with dashes.
+    The last line is often useless: database errors end with a lone `^`, and exception groups with dashes.
     """
     return error[_raised(error) :].partition("\n")[0].strip()
 
 
 def _raised(error: str) -> int:
-    """Return where the message of the last error begins."""
+    """Return the offset of the last exception's message."""
     start = error.rfind(TRACEBACK)
     begin = 0 if start < 0 else start + len(TRACEBACK)
-    found = re.compile(r"^(?: *\| )?([^\s+].*)", re.MULTILINE).search(error, begin)  # exception groups have a margin
+    found = re.compile(r"^(?: *\| )?([^\s+].*)", re.MULTILINE).search(error, begin)  # exception groups are indented
     return found.start(1) if found else begin

@@ -1,6 +1,6 @@
-"""Kill workers at random while they do jobs, and see what has become of the jobs.
+"""Kill workers at random while they run jobs, and check the queue's guarantees.
 
-By hand: python -m tests.jobs.attack sqlite:////tmp/attack.db 10000
+Usage: python -m tests.jobs.attack sqlite:////tmp/attack.db 10000
 """
 
 import collections
@@ -23,24 +23,23 @@ WORKERS = 4
 
 
 def work(url: str, name: str, log: int) -> None:
-    """Do jobs until we are killed, and say which."""
     with Queue(url, name, LEASE) as queue:
         while job := queue.claim():
             with job:
                 os.write(log, f"begun {job.id} {job.attempt}\n".encode())
-            how = "ended" if job.remaining() else "late"  # a busy machine may let us sleep for longer than the lease
+            how = "ended" if job.remaining() else "late"  # a busy machine may stall us past the lease
             os.write(log, f"{how} {job.id} {job.attempt}\n".encode())
 
 
 def attack(url: str, name: str, jobs: int, kills_per_second: float = 10.0) -> str:
-    """Put jobs, kill workers until all are done, and return what was found; AssertionError if a promise is broken."""
+    """Enqueue jobs and kill workers until all are done. Assert the guarantees and return a summary."""
     begun, kills = time.monotonic(), 0
     with tempfile.TemporaryFile() as log, Queue(url, name, LEASE, retries=1000) as queue:
         ids = queue.put_many(range(jobs))
         left = text(f"SELECT 1 FROM politics_jobs WHERE queue = '{name}' AND state < {JobState.DONE:d} LIMIT 1")
 
         def undone() -> bool:
-            with contextlib.suppress(StoreUnavailable):  # somebody may kill the database, too
+            with contextlib.suppress(StoreUnavailable):  # the database may be killed too
                 return bool(queue._database.run(left))
             return True
 
@@ -68,14 +67,14 @@ def attack(url: str, name: str, jobs: int, kills_per_second: float = 10.0) -> st
     assert sorted(attempts) == ids, "jobs are lost"
     assert {state for _, state, _ in rows} == {JobState.DONE}, "jobs are not done"
     seen = collections.Counter((what, int(job), int(attempt)) for what, job, attempt in lines)
-    assert set(seen.values()) == {1}, "two had the same attempt"
+    assert set(seen.values()) == {1}, "two workers ran the same attempt"
     for what, job, attempt in seen:
         assert attempt <= attempts[job], "an attempt was not counted"
-        assert what != "ended" or attempt == attempts[job], "a job that was done was begun again"
+        assert what != "ended" or attempt == attempts[job], "a completed job ran again"
     again = sum(attempts.values()) - jobs
     late = sum(what == "late" for what, *_ in seen)
-    assert again <= kills + late, "a job was begun again although its worker lived"
-    return f"{jobs} jobs, {kills} workers killed, {again} attempts more, {time.monotonic() - begun:.0f} s"
+    assert again <= kills + late, "a job ran again although its worker was alive"
+    return f"{jobs} jobs, {kills} workers killed, {again} extra attempts, {time.monotonic() - begun:.0f} s"
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Queues on all databases: a file of the test's own, and real servers that all tests share."""
+"""Queue fixtures for every database: a temporary SQLite file, or a server shared by all tests."""
 
 import contextlib
 import uuid
@@ -17,7 +17,7 @@ from tests.support.servers.postgresql import PostgreSQLServer
 __all__ = ["old_sqlite"]
 
 ON_POSTGRESQL = pytest.param("postgresql", marks=pytest.mark.one_process("jobs"))
-"""One process of tests starts the server, for all its tests."""
+"""These tests run in one process, so that they share one server."""
 THROUGH_PGBOUNCER = pytest.param("pgbouncer", marks=pytest.mark.one_process("jobs"))
 ON_MYSQL = pytest.param("mysql", marks=pytest.mark.one_process("jobs in mysql"))
 Make = Callable[..., Queue]
@@ -25,28 +25,25 @@ Make = Callable[..., Queue]
 
 @pytest.fixture(scope="package")
 def postgresql() -> Iterator[PostgreSQLServer]:
-    """The server. It may be restarted: it keeps what it has."""
+    """The shared server, which keeps its data across restarts."""
     with PostgreSQLServer() as server:
         yield server
 
 
 @pytest.fixture(scope="package")
 def pgbouncer(postgresql: PostgreSQLServer) -> Iterator[PgBouncer]:
-    """A pooler before it, which lends its sessions for one transaction."""
     with PgBouncer(postgresql) as pooler:
         yield pooler
 
 
 @pytest.fixture(scope="package")
 def mysql() -> Iterator[MySQLServer]:
-    """A MariaDB. It may be restarted, too."""
     with MySQLServer() as server:
         yield server
 
 
 @pytest.fixture(params=["sqlite", "old sqlite", ON_POSTGRESQL, THROUGH_PGBOUNCER, ON_MYSQL])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """Where the jobs are."""
     if "sqlite" in request.param:
         if request.param.startswith("old"):
             request.getfixturevalue("old_sqlite")
@@ -57,7 +54,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 @pytest.fixture(params=["sqlite", ON_POSTGRESQL, ON_MYSQL])
 def empty(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """A database of the test's own, in which there are no tables yet."""
+    """The URL of a fresh database without tables."""
     if request.param == "sqlite":
         return f"sqlite:///{tmp_path}/jobs.db"
     server: PostgreSQLServer | MySQLServer = request.getfixturevalue(request.param)
@@ -67,7 +64,7 @@ def empty(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 @pytest.fixture
 def make(url: str) -> Iterator[Make]:
-    """Make clients of one queue that no other test uses; they are closed at the end."""
+    """A factory for clients of one queue that is unique to this test."""
     name = f"test {uuid.uuid4().hex}"
     with contextlib.ExitStack() as stack:
 
@@ -79,5 +76,5 @@ def make(url: str) -> Iterator[Make]:
 
 @pytest.fixture
 def queue(make: Make) -> Queue:
-    """A queue that gives the jobs of dead workers to others after half a second, and tries failed ones at once."""
+    """A queue with a short lease and immediate retries."""
     return make(lease=0.5, backoff=0.0)

@@ -1,4 +1,4 @@
-"""A scheduler that puts a job for each tick, and is killed before anybody can note that the tick is done.
+"""A scheduler that enqueues a job for a tick, and is killed before it can record the tick as done.
 
 python -m tests.jobs.planner STORE DATABASE
 """
@@ -13,7 +13,7 @@ from politics.jobs import Jobs, Task
 
 
 def plan(store: str, bill: Task[[int], object], then: Callable[[Term], object]) -> Scheduler:
-    """Return a scheduler that puts `bill` each second, and does something `then`."""
+    """Return a scheduler that enqueues `bill` every second and then calls `then`."""
     scheduler = Scheduler("shop", store=store, lease_ttl=0.5)
 
     @scheduler.every(1)
@@ -25,7 +25,6 @@ def plan(store: str, bill: Task[[int], object], then: Callable[[Term], object]) 
 
 
 def main() -> None:
-    """Put the first bill, and die."""
     bill = Jobs(sys.argv[2]).task(keep=0, name="bill")(lambda tick: None)
     plan(sys.argv[1], bill, lambda _: os.kill(os.getpid(), signal.SIGKILL)).run()
 

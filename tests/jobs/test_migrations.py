@@ -1,4 +1,4 @@
-"""Databases whose tables an earlier version has made: a released one, or one that came before."""
+"""Opening databases that earlier versions created."""
 
 import signal
 import subprocess
@@ -35,7 +35,6 @@ with queue.claim():
 
 @pytest.fixture(params=["sqlite", ON_POSTGRESQL])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """A database of the test's own."""
     if request.param == "sqlite":
         return f"sqlite:///{tmp_path}/jobs.db"
     server: PostgreSQLServer = request.getfixturevalue("postgresql")
@@ -44,8 +43,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 
 @pytest.mark.parametrize("commit", ["dfcd785", "d3fde7e", *RELEASED[1:]])
-def test_tables_of_an_earlier_version(url: str, tmp_path: Path, commit: str) -> None:
-    """Whoever opens them at the same time can put jobs, and finds those that are there and the tables that were not."""
+def test_concurrent_clients_upgrade_old_tables_and_keep_their_jobs(url: str, tmp_path: Path, commit: str) -> None:
     run_released(commit, PUT, url, folder=tmp_path)
     gate = threading.Barrier(5)
 
@@ -72,8 +70,7 @@ print(Queue(sys.argv[1]).claim(0))
 """
 
 
-def test_values_that_an_earlier_worker_does_not_know(url: str, tmp_path: Path) -> None:
-    """It refuses the job, and does not do it with other data. A newer worker does it when somebody retries it."""
+def test_old_worker_dead_letters_typed_data_for_a_later_retry(url: str, tmp_path: Path) -> None:
     with Queue(url) as queue:
         job = queue.put(day := date(2030, 1, 2))
         assert b"None" in run_released("f83f0f4", CLAIM, url, folder=tmp_path)
@@ -83,7 +80,7 @@ def test_values_that_an_earlier_worker_does_not_know(url: str, tmp_path: Path) -
 
 
 def lack_tables(url: str, *names: str) -> None:
-    """Make a database that has a job, and lacks these tables, as after an early version."""
+    """Create a database with one job and without these tables, like an early version's."""
     with Queue(url) as queue:
         queue.put("first")
         with queue._database.transaction() as connection:
@@ -102,8 +99,7 @@ Queue(sys.argv[1]).size()
 """
 
 
-def test_whoever_is_killed_between_two_tables_has_made_none(url: str) -> None:
-    """The next one makes both, and finds the jobs."""
+def test_table_creation_is_atomic(url: str) -> None:
     lack_tables(url, "politics_queues", "politics_jobs_ticks")
     assert subprocess.run([sys.executable, "-c", DIE, url]).returncode == -signal.SIGKILL
     with Queue(url) as queue:
@@ -113,14 +109,13 @@ def test_whoever_is_killed_between_two_tables_has_made_none(url: str) -> None:
 
 
 @pytest.mark.one_process("jobs")
-def test_a_user_who_must_not_make_tables(postgresql: PostgreSQLServer) -> None:
-    """It is told which rights it takes. Once an administrator has made them, those to the tables are enough."""
+def test_user_without_create_permission_can_use_existing_tables(postgresql: PostgreSQLServer) -> None:
     name = f"user_{uuid.uuid4().hex}"
     postgresql.sql(f"CREATE ROLE {name} LOGIN")
     postgresql.sql(f"CREATE DATABASE {name}")
     lack_tables(owner := postgresql.url_of(name), "politics_queues")
     with Queue(postgresql.url_of(name, name)) as queue:
-        with pytest.raises(StoreUnavailable, match="CREATE on their schema while a table is missing") as refused:
+        with pytest.raises(StoreUnavailable, match="CREATE") as refused:
             queue.put("second")
         assert refused.value.permanent
         with Queue(owner) as administrator:

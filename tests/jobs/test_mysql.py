@@ -1,4 +1,4 @@
-"""What is special about jobs in MySQL and MariaDB."""
+"""Behaviour specific to MySQL and MariaDB."""
 
 import math
 import threading
@@ -22,13 +22,12 @@ pytestmark = pytest.mark.one_process("jobs in mysql")
 
 @pytest.fixture
 def url(mysql: MySQLServer) -> str:
-    """The server that all tests share."""
     return mysql.url
 
 
 @pytest.fixture
 def settings(mysql: MySQLServer) -> Iterator[MySQLServer]:
-    """The server, whose settings are as before in the end."""
+    """The server, with its global settings restored after the test."""
     names = (
         "time_zone",
         "sql_mode",
@@ -44,8 +43,7 @@ def settings(mysql: MySQLServer) -> Iterator[MySQLServer]:
         mysql.sql(f"SET GLOBAL {name} = %s", value)
 
 
-def test_the_tables_are_those_of_the_other_databases(queue: Queue) -> None:
-    """They have each column, and what only MySQL needs."""
+def test_schema_matches_the_other_databases(queue: Queue) -> None:
     queue.put(1)
     with queue._database.transaction() as connection:
         found = inspect(connection)
@@ -54,8 +52,7 @@ def test_the_tables_are_those_of_the_other_databases(queue: Queue) -> None:
             assert there - {*table.columns.keys()} == ({"urgency", "open_key"} if name == "politics_jobs" else set())
 
 
-def test_keys_are_told_apart(queue: Queue) -> None:
-    """By each letter, accent and space, and they may be of any script."""
+def test_keys_are_compared_byte_for_byte(queue: Queue) -> None:
     keys = ["a", "A", "ä", "a ", "😀", "😁", "ß", "ss", "🔑" * 125]
     numbers = [queue.put(key, key=key) for key in keys]
     assert len(set(numbers)) == len(keys)
@@ -63,8 +60,7 @@ def test_keys_are_told_apart(queue: Queue) -> None:
     assert drained(queue) == keys
 
 
-def test_the_largest_and_the_smallest(make: Make) -> None:
-    """Whatever the other databases keep is kept whole."""
+def test_extreme_values_are_stored_intact(make: Make) -> None:
     queue = make(keep=math.inf)
     large = "é" * 500_000
     queue.put("low", priority=-(2**31))
@@ -76,8 +72,7 @@ def test_the_largest_and_the_smallest(make: Make) -> None:
     assert len(row(queue, job.id).result) > 1_000_000
 
 
-def test_settings_of_the_server_change_nothing(settings: MySQLServer) -> None:
-    """Neither a time zone, a stricter isolation, nor a strange mode."""
+def test_global_server_settings_have_no_effect(settings: MySQLServer) -> None:
     settings.sql("SET GLOBAL time_zone = '+09:00'")
     settings.sql("SET GLOBAL sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES,NO_ZERO_DATE'")
     settings.sql("SET GLOBAL TRANSACTION ISOLATION LEVEL SERIALIZABLE")
@@ -85,7 +80,7 @@ def test_settings_of_the_server_change_nothing(settings: MySQLServer) -> None:
     settings.sql("SET GLOBAL completion_type = 'CHAIN'")
     with Queue(settings.url, "settings", retries=1, backoff=0.0) as queue:
         queue.put("quo\\\"ted' %s 😀")
-        assert settings.sql("SELECT COUNT(*) FROM politics_jobs WHERE queue = 'settings'") == [(1,)]  # others see it
+        assert settings.sql("SELECT COUNT(*) FROM politics_jobs WHERE queue = 'settings'") == [(1,)]  # committed
         with taken(queue) as job:
             assert job.data == "quo\\\"ted' %s 😀"
             raise ValueError("'\\ %d")
@@ -96,8 +91,7 @@ def test_settings_of_the_server_change_nothing(settings: MySQLServer) -> None:
         assert abs(put_at) < 600
 
 
-def test_a_server_that_closes_idle_connections(settings: MySQLServer) -> None:
-    """After `wait_timeout` seconds the next call takes another one."""
+def test_connection_closed_by_wait_timeout_is_replaced(settings: MySQLServer) -> None:
     settings.sql("SET GLOBAL wait_timeout = 1")
     with Queue(settings.url, "idle") as queue:
         queue.put(1)
@@ -107,8 +101,7 @@ def test_a_server_that_closes_idle_connections(settings: MySQLServer) -> None:
         assert drained(queue) == [1, 2]
 
 
-def test_the_next_job_is_the_first_of_an_index(queue: Queue) -> None:
-    """Otherwise a worker would sort all that wait, and lock them for a moment: others would find nothing."""
+def test_claim_uses_the_index_without_sorting(queue: Queue) -> None:
     queue.put_many(range(1000))
     first = queue._ours()._first
     explain = "EXPLAIN FORMAT=TRADITIONAL" if MYSQLD else "EXPLAIN"
@@ -119,8 +112,7 @@ def test_the_next_job_is_the_first_of_an_index(queue: Queue) -> None:
     assert (plan["key"], "filesort" in plan["Extra"]) == ("politics_jobs_next", False)
 
 
-def test_many_workers_get_different_jobs_at_once(make: Make) -> None:
-    """While one claims, the next one gets the next job, and not nothing."""
+def test_concurrent_claims_get_different_jobs(make: Make) -> None:
     one = make()
     one.put_many(range(8))
     gate = threading.Barrier(8)
@@ -136,8 +128,7 @@ def test_many_workers_get_different_jobs_at_once(make: Make) -> None:
         assert sorted(map(repr, pool.map(claim, range(8)))) == [repr(number) for number in range(8)]
 
 
-def test_deadlocks_are_no_errors(make: Make, mysql: MySQLServer) -> None:
-    """If MySQL undoes a change in favour of another, it is done again."""
+def test_deadlocked_transaction_is_retried(make: Make, mysql: MySQLServer) -> None:
     queue = make()
     first, second = queue.put_many([1, 2])
     job = taken(queue)
@@ -166,36 +157,33 @@ def test_deadlocks_are_no_errors(make: Make, mysql: MySQLServer) -> None:
     assert job.remaining() > 0
 
 
-def test_a_user_without_rights(mysql: MySQLServer, queue: Queue) -> None:
-    """It is told which ones it takes, and does not wait for them."""
+def test_missing_permissions_are_a_permanent_error(mysql: MySQLServer, queue: Queue) -> None:
     queue.put(1)
     mysql.sql("CREATE USER reader@127.0.0.1")
     mysql.sql("GRANT SELECT ON politics.* TO reader@127.0.0.1")
     with Queue(mysql.url_of("politics", "reader"), queue.name) as reader:
         for use in (lambda: reader.put(2), reader.claim):
-            with pytest.raises(StoreUnavailable, match="lacks a right") as refused:
+            with pytest.raises(StoreUnavailable, match="permission denied") as refused:
                 use()
             assert refused.value.permanent
     assert drained(queue) == [1]
 
 
-def test_a_server_that_is_too_old(mysql: MySQLServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The error says which version it takes."""
+def test_unsupported_server_version_is_rejected(mysql: MySQLServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("politics.jobs.mysql.OLDEST", {"MariaDB": (99, 1), "MySQL": (99, 1)})
     mysql.sql("CREATE DATABASE old")
-    with Queue(mysql.url_of("old")) as queue, pytest.raises(StoreUnusable, match=r"jobs need 99\.1 or later"):
+    with Queue(mysql.url_of("old")) as queue, pytest.raises(StoreUnusable, match=r"need 99\.1 or later"):
         queue.claim()
 
 
-def test_a_server_that_can_only_be_read(mysql: MySQLServer, queue: Queue) -> None:
-    """Whoever puts is told, and can go on when it is the primary again."""
+def test_put_fails_on_a_replica_and_works_after_promotion(mysql: MySQLServer, queue: Queue) -> None:
     queue.put(1)
     mysql.sql("CREATE USER app@127.0.0.1")
     mysql.sql("GRANT ALL ON politics.* TO app@127.0.0.1")
     with Queue(mysql.url_of("politics", "app"), queue.name) as user:
         mysql.sql("SET GLOBAL read_only = 1")
         try:
-            with pytest.raises(StoreUnavailable, match="as a replica: name the primary"):
+            with pytest.raises(StoreUnavailable, match="replica"):
                 user.put(2)
         finally:
             mysql.sql("SET GLOBAL read_only = 0")

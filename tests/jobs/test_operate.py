@@ -1,4 +1,4 @@
-"""`politics jobs`: what operators see of queues, and what they do about jobs."""
+"""The `politics jobs` commands."""
 
 import json
 import math
@@ -17,25 +17,23 @@ from tests.support.waiting import DEADLINE
 
 @pytest.fixture
 def url(empty: str) -> str:
-    """A database that is not there yet, or empty."""
     return empty
 
 
 @pytest.fixture
 def letters(url: str) -> Iterator[Queue]:
-    """A queue whose jobs are dead letters after their first failure."""
+    """A queue without retries."""
     with Queue(url, "letters", retries=0) as queue:
-        assert queue.size() == 0  # this makes the database
+        assert queue.size() == 0  # creates the database
         yield queue
 
 
 def jobs(url: str, *words: object) -> Result:
-    """Run `politics jobs`."""
     return politics("jobs", *words, POLITICS_JOBS=url)
 
 
 def fail(queue: Queue) -> int:
-    """Let the next job fail, and return its number."""
+    """Fail the next job and return its id."""
     job = queue.claim(DEADLINE)
     assert job
     with job:
@@ -44,7 +42,6 @@ def fail(queue: Queue) -> int:
 
 
 def test_stats_show_each_queue(url: str, letters: Queue) -> None:
-    """How many jobs are in each state, and whether a queue is paused."""
     letters.put_many(["Ann", "Bob", "Cid"])
     letters.put("Dan", run_at=timedelta(hours=1))
     fail(letters)
@@ -65,8 +62,7 @@ def test_stats_show_each_queue(url: str, letters: Queue) -> None:
     assert letters.queues() == ["letters", "parcels"]
 
 
-def test_a_live_view_shows_what_ends(url: str, letters: Queue) -> None:
-    """It looks again each second, until a signal ends it."""
+def test_stats_watch_refreshes_until_a_signal(url: str, letters: Queue) -> None:
     letters.put("Ann")
     with running(
         sys.executable, "-m", "politics", "jobs", "stats", "--watch", "--json", env={"POLITICS_JOBS": url}
@@ -78,8 +74,7 @@ def test_a_live_view_shows_what_ends(url: str, letters: Queue) -> None:
         assert view.stop() == 143
 
 
-def test_a_dead_letter_says_why(url: str, letters: Queue) -> None:
-    """Its data, its attempts and the traceback of its last error."""
+def test_show_prints_the_data_and_error_of_a_dead_letter(url: str, letters: Queue) -> None:
     number = letters.put({"to": "Ann"})
     fail(letters)
     shown = jobs(url, "show", number).out
@@ -90,8 +85,7 @@ def test_a_dead_letter_says_why(url: str, letters: Queue) -> None:
     assert f"No job {number + 1}" in jobs(url, "show", number + 1).err
 
 
-def test_what_is_kept_for_ever_has_no_end(url: str, letters: Queue) -> None:
-    """`--json` is JSON, which has no infinity."""
+def test_infinite_keep_is_null_in_json(url: str, letters: Queue) -> None:
     letters.keep = math.inf
     number = letters.put("Ann")
     for job in letters.flush():
@@ -100,8 +94,7 @@ def test_what_is_kept_for_ever_has_no_end(url: str, letters: Queue) -> None:
     assert "kept for" not in jobs(url, "show", number).out
 
 
-def test_the_list_has_what_is_not_done(url: str, letters: Queue) -> None:
-    """Unless you ask for a state, a queue, or fewer jobs."""
+def test_list_shows_unfinished_and_dead_jobs_unless_filtered(url: str, letters: Queue) -> None:
     letters.put_many(["Ann", "Bob", "Cid"])
     done = letters.claim(DEADLINE)
     assert done
@@ -117,8 +110,7 @@ def test_the_list_has_what_is_not_done(url: str, letters: Queue) -> None:
     assert (wrong.status, "'lost'. Use later, waiting" in wrong.said) == (2, True)
 
 
-def test_people_can_read_a_table(url: str, letters: Queue) -> None:
-    """Names are as they are written, and a megabyte of data is cut. A misspelt queue is named."""
+def test_list_keeps_unicode_and_truncates_large_data(url: str, letters: Queue) -> None:
     number = letters.put({"to": "Jürgen", "in": "東京"})
     letters.put("東京" * 100_000)
     table = jobs(url, "list").out
@@ -129,8 +121,7 @@ def test_people_can_read_a_table(url: str, letters: Queue) -> None:
     assert "Other queues: letters" in jobs(url, "list", "--queue", "leters").err
 
 
-def test_a_dead_letter_is_tried_again(url: str, letters: Queue) -> None:
-    """By its number, or with all others of its queue; what cannot be is refused."""
+def test_retry_by_id_or_by_queue(url: str, letters: Queue) -> None:
     first, second, third = letters.put_many(["Ann", "Bob", "Cid"])
     for _ in range(3):
         fail(letters)
@@ -143,8 +134,7 @@ def test_a_dead_letter_is_tried_again(url: str, letters: Queue) -> None:
     assert jobs(url, "retry").status == 2
 
 
-def test_a_dead_letter_waits_for_another_job_with_its_key(url: str, letters: Queue) -> None:
-    """There are never two of one key that are still to be done."""
+def test_retry_is_rejected_while_the_key_is_taken(url: str, letters: Queue) -> None:
     old = letters.put("Ann", key="ann")
     fail(letters)
     letters.put("Ann again", key="ann")
@@ -152,8 +142,7 @@ def test_a_dead_letter_waits_for_another_job_with_its_key(url: str, letters: Que
     assert jobs(url, "retry", "--dead", "letters").out.endswith(": 0\n")
 
 
-def test_a_canceled_job_is_not_done(url: str, letters: Queue) -> None:
-    """It is a dead letter that says who did it. One that runs is told that it is not its worker's any more."""
+def test_cancel_dead_letters_waiting_and_running_jobs(url: str, letters: Queue) -> None:
     letters.put_many(["Ann", "Bob"])
     running_job = letters.claim(DEADLINE)
     assert running_job
@@ -163,8 +152,7 @@ def test_a_canceled_job_is_not_done(url: str, letters: Queue) -> None:
     assert jobs(url, "cancel", running_job.id).status == 1
 
 
-def test_purge_deletes_dead_letters(url: str, letters: Queue) -> None:
-    """Nothing else, unless you name other states."""
+def test_purge_deletes_only_dead_letters_by_default(url: str, letters: Queue) -> None:
     letters.put_many(["Ann", "Bob", "Cid"])
     fail(letters)
     ended = jobs(url, "purge", "letters")
@@ -174,8 +162,7 @@ def test_purge_deletes_dead_letters(url: str, letters: Queue) -> None:
     )
 
 
-def test_nobody_gets_jobs_of_a_paused_queue(url: str, letters: Queue) -> None:
-    """Jobs can be put meanwhile, and are done when it goes on."""
+def test_pause_and_resume(url: str, letters: Queue) -> None:
     assert jobs(url, "pause", "letters").status == 0
     letters.put("Ann")
     assert letters.claim(0) is None
@@ -183,9 +170,8 @@ def test_nobody_gets_jobs_of_a_paused_queue(url: str, letters: Queue) -> None:
     assert letters.claim(DEADLINE)
 
 
-def test_a_database_must_be_named_and_be_there(tmp_path: Path) -> None:
-    """A wrong path makes no new file, and the message says what to do."""
+def test_missing_database_is_reported_and_not_created(tmp_path: Path) -> None:
     assert "$POLITICS_JOBS" in jobs("", "stats").said
     missing = jobs(f"sqlite:///{tmp_path}/typo.db", "stats")
-    assert (missing.status, "the file cannot be opened" in missing.said) == (1, True)
+    assert (missing.status, "cannot open" in missing.said) == (1, True)
     assert not (tmp_path / "typo.db").exists()

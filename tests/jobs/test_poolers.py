@@ -1,4 +1,4 @@
-"""Jobs in a PostgreSQL behind a pooler, which lends its sessions to whoever asks."""
+"""Jobs in PostgreSQL behind PgBouncer."""
 
 import contextlib
 import re
@@ -25,10 +25,10 @@ SETTINGS = ("lock_timeout", "statement_timeout", "transaction_isolation", "defau
 
 
 def left_behind(pooler: PgBouncer) -> set[object]:
-    """What others find in the sessions that the pooler lends them."""
+    """Return the session state that other clients of the pooler would see."""
     found = set[object]()
     with contextlib.ExitStack() as stack:
-        for _ in range(10):  # all at the same time, so that each has another session
+        for _ in range(10):  # held concurrently, so each gets a different session
             other = stack.enter_context(psycopg.connect(pooler.url, prepare_threshold=None))
             for setting in SETTINGS:
                 found.add((setting, *other.execute(f"SHOW {setting}").fetchone()))  # type: ignore[misc]
@@ -40,13 +40,12 @@ def left_behind(pooler: PgBouncer) -> set[object]:
 
 @pytest.fixture
 def pooler(postgresql: PostgreSQLServer) -> Iterator[PgBouncer]:
-    """A pooler whose sessions nobody has used."""
+    """A pooler with unused sessions."""
     with PgBouncer(postgresql) as pooler:
         yield pooler
 
 
-def test_everything_passes_a_pooler_and_stays_nowhere(pooler: PgBouncer) -> None:
-    """Tasks, results, ticks, commands and waiting workers; others find their sessions as they were."""
+def test_transaction_pooling_works_and_leaks_no_session_state(pooler: PgBouncer) -> None:
     before = left_behind(pooler)
     with contextlib.closing(Jobs(pooler.url)) as jobs, ThreadPoolExecutor(8) as pool:
         double = jobs.task(name="double")(lambda number: 2 * number)
@@ -74,27 +73,24 @@ def test_everything_passes_a_pooler_and_stays_nowhere(pooler: PgBouncer) -> None
     assert left_behind(pooler) == before
 
 
-def test_a_pooler_that_lends_a_session_for_one_statement(postgresql: PostgreSQLServer) -> None:
-    """It is refused at once, and the reason says what to do."""
+def test_statement_pooling_is_rejected(postgresql: PostgreSQLServer) -> None:
     with Queue(postgresql.url) as queue:
-        queue.size()  # the tables are there
+        queue.size()  # creates the tables
     with PgBouncer(postgresql, "statement") as pooler, Queue(pooler.url) as queue:
         for use in (queue.claim, lambda: queue.put(1)):
-            with pytest.raises(StoreUnavailable, match="set pool_mode = transaction there") as refused:
+            with pytest.raises(StoreUnavailable, match="pool_mode = transaction") as refused:
                 use()
             assert refused.value.permanent
 
 
-def test_a_pooler_that_lends_a_session_for_long(postgresql: PostgreSQLServer) -> None:
-    """That works, too."""
+def test_session_pooling_works(postgresql: PostgreSQLServer) -> None:
     with PgBouncer(postgresql, "session") as pooler, Queue(pooler.url, "session") as queue:
         queue.put_many([1, 2])
         assert drained(queue) == [1, 2]
 
 
 @pytest.mark.parametrize("encoding", ["SQL_ASCII", "LATIN1"])
-def test_a_database_in_an_old_encoding(postgresql: PostgreSQLServer, pooler: PgBouncer, encoding: str) -> None:
-    """As `initdb` makes it without a locale. Jobs are whole, and an error that it cannot keep is spelled out."""
+def test_legacy_database_encoding(postgresql: PostgreSQLServer, pooler: PgBouncer, encoding: str) -> None:
     name = f"in_{encoding.lower()}"
     postgresql.sql(f"CREATE DATABASE {name} ENCODING '{encoding}' TEMPLATE template0 LC_COLLATE 'C' LC_CTYPE 'C'")
     for url in (postgresql.url_of(name), pooler.url.replace("/postgres", f"/{name}")):

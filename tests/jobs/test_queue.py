@@ -1,4 +1,4 @@
-"""What every queue promises, on all databases."""
+"""The `Queue` contract, on every database."""
 
 import datetime
 import logging
@@ -29,7 +29,7 @@ SOON = datetime.timedelta(seconds=0.2)
 
 
 def drained(queue: Queue) -> list[Any]:
-    """Do all that waits, and return it."""
+    """Complete all waiting jobs and return their data."""
     done = []
     for job in queue.flush():
         with job:
@@ -38,25 +38,24 @@ def drained(queue: Queue) -> list[Any]:
 
 
 def taken(queue: Queue, timeout: float = DEADLINE) -> Job:
-    """The next job, which must come."""
+    """Claim the next job, or fail."""
     job = queue.claim(timeout)
     assert job is not None
     return job
 
 
 def row(queue: Queue, job: int) -> Any:
-    """What the table says of a job."""
     statement = text(f"SELECT state, attempt, failures, error, result FROM politics_jobs WHERE id = {job}")
     return next(iter(queue._database.run(statement)), None)
 
 
 @pytest.fixture
 def mine(url: str, queue: Queue) -> Iterator[Callable[[], Connection]]:
-    """Open connections of the test's own to the same database, where there is a table `effects`."""
-    options = {"prepare_threshold": None} if url.startswith("postgresql") else {}  # a pooler may be between
+    """A factory for user connections to the job database, which has a table `effects`."""
+    options = {"prepare_threshold": None} if url.startswith("postgresql") else {}  # for PgBouncer
     drivers = url.partition("?")[0].replace("postgresql:", "postgresql+psycopg:").replace("mysql:", "mysql+pymysql:")
     engine = create_engine(drivers, connect_args=options)
-    queue.put("so that the tables are there")
+    queue.put("creates the tables")
     drained(queue)
     with engine.begin() as connection:
         connection.execute(text("DROP TABLE IF EXISTS effects"))
@@ -66,20 +65,17 @@ def mine(url: str, queue: Queue) -> Iterator[Callable[[], Connection]]:
 
 
 def effects(mine: Callable[[], Connection]) -> int:
-    """How many effects there are."""
     with mine() as connection:
         return int(connection.execute(text("SELECT count(*) FROM effects")).scalar() or 0)
 
 
-def test_the_oldest_job_is_the_first(queue: Queue) -> None:
-    """Jobs are claimed in the order in which they were put."""
+def test_jobs_are_claimed_in_fifo_order(queue: Queue) -> None:
     ids = [queue.put(1), *queue.put_many([2, 3]), queue.put(4)]
     assert ids == sorted(ids)
     assert drained(queue) == [1, 2, 3, 4]
 
 
-def test_many_jobs_at_once(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All are there, in their order, however many statements that takes; if the data raise an error, there is none."""
+def test_put_many_is_ordered_and_atomic_across_batches(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bulk_insert, "BATCH", 2)
 
     def broken() -> Iterator[int]:
@@ -96,31 +92,27 @@ def test_many_jobs_at_once(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.parametrize("one", ["letter", b"letter", {"to": "Ann"}])
-def test_one_job_given_to_put_many(make: Make, one: Any) -> None:
-    """It would become a job for each letter, or for each key."""
+def test_put_many_rejects_a_single_job(make: Make, one: Any) -> None:
     queue = make()
-    with pytest.raises(BadJob, match=r"a job for each, .*: use put$"):
+    with pytest.raises(BadJob, match=r"Use put$"):
         queue.put_many(one)
     assert queue.size() == 0
 
 
-def test_priority(queue: Queue) -> None:
-    """Jobs of a larger priority come first, and among equals the oldest."""
+def test_higher_priority_runs_first(queue: Queue) -> None:
     for data, priority in (("low", -1), ("a", 5), ("b", 5), ("high", 9), ("none", 0)):
         queue.put(data, priority=priority)
     assert drained(queue) == ["high", "a", "b", "none", "low"]
 
 
-def test_queues_of_one_database_are_apart(make: Make) -> None:
-    """A job is claimed from the queue into which it was put."""
+def test_queues_in_one_database_are_independent(make: Make) -> None:
     one, other = make(), make(name="other")
     one.put(1)
     assert other.claim(0) is None
     assert drained(one) == [1]
 
 
-def test_a_job_for_later(queue: Queue) -> None:
-    """A job with a time is not claimed before it, and wakes whoever waits for it."""
+def test_delayed_job_is_not_claimed_early(queue: Queue) -> None:
     begun = datetime.datetime.now(datetime.UTC)
     queue.put("much later", run_at=datetime.timedelta(hours=1))
     queue.put("later", run_at=begun + SOON)
@@ -134,8 +126,7 @@ def test_a_job_for_later(queue: Queue) -> None:
     assert queue.claim(0) is None
 
 
-def test_a_key_is_there_once(queue: Queue) -> None:
-    """While a job with a key waits, runs or waits for its time, a second one is not put."""
+def test_key_deduplicates_unfinished_jobs(queue: Queue) -> None:
     first = queue.put("a", key="k")
     assert queue.put("b", key="k") == first
     with taken(queue) as job:
@@ -146,8 +137,7 @@ def test_a_key_is_there_once(queue: Queue) -> None:
     assert queue.put("e", key="k") == second
 
 
-def test_what_changes_while_a_job_runs(queue: Queue) -> None:
-    """A job that frees its key does not stand in the way of the next one; one that is not ours frees nothing."""
+def test_free_key_allows_a_duplicate_while_the_job_runs(queue: Queue) -> None:
     first = queue.put("a", key="k")
     with taken(queue) as job:
         job.free_key()
@@ -158,8 +148,7 @@ def test_what_changes_while_a_job_runs(queue: Queue) -> None:
     assert drained(queue) == ["b"]
 
 
-def test_many_put_the_same_key(make: Make) -> None:
-    """Of many who put the same key while such jobs end, each gets the id of a job, and each job is done once."""
+def test_concurrent_puts_with_one_key_each_get_a_real_job(make: Make) -> None:
     queue, done = make(), list[int]()
     with ThreadPoolExecutor(4) as pool:
         puts = [pool.submit(queue.put, "x", key="k") for _ in range(60)]
@@ -171,8 +160,7 @@ def test_many_put_the_same_key(make: Make) -> None:
     assert sorted(done) == sorted({put.result() for put in puts})
 
 
-def test_a_failed_job_is_tried_again_and_then_a_dead_letter(make: Make, caplog: pytest.LogCaptureFixture) -> None:
-    """Its attempts are counted, the error stays with it, and it is tried as often as was said."""
+def test_failed_job_is_retried_and_then_dead_lettered(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     queue = make(retries=2, backoff=0.01)
     number = queue.put("bad")
     attempts = []
@@ -189,9 +177,8 @@ def test_a_failed_job_is_tried_again_and_then_a_dead_letter(make: Make, caplog: 
     assert "dead letter" in caplog.text
 
 
-def test_any_text_of_an_error_is_kept(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also what PostgreSQL cannot store, and what no encoding has."""
-    monkeypatch.setattr(logging.getLogger("politics"), "disabled", True)  # the log could not be passed on either
+def test_error_with_null_and_surrogate_characters_is_stored(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logging.getLogger("politics"), "disabled", True)  # the test runner cannot serialize this log line
     queue = make(retries=0)
     number = queue.put("bad")
     with taken(queue):
@@ -199,8 +186,7 @@ def test_any_text_of_an_error_is_kept(make: Make, monkeypatch: pytest.MonkeyPatc
     assert "ValueError: zero \\0, half \\ud800" in row(queue, number)[3]
 
 
-def test_a_pause_grows(make: Make, caplog: pytest.LogCaptureFixture) -> None:
-    """After a failure the job waits for its time, and longer after the next one."""
+def test_backoff_grows(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     queue = make(backoff=0.2)
     queue.put("bad")
     begun = []
@@ -210,12 +196,11 @@ def test_a_pause_grows(make: Make, caplog: pytest.LogCaptureFixture) -> None:
             raise ValueError("no")
     assert begun[1] - begun[0] >= 0.1
     assert begun[2] - begun[1] >= 0.2
-    pauses = [float(seconds) for seconds in re.findall(r"again in (\S+) s", caplog.text)]
+    pauses = [float(seconds) for seconds in re.findall(r"retried in (\S+) s", caplog.text)]
     assert 0.1 <= pauses[0] <= 0.2 <= pauses[1] <= 0.4
 
 
-def test_a_hold_is_renewed(make: Make) -> None:
-    """A job that takes longer than the lease is not given to anybody else."""
+def test_lease_is_renewed_while_the_job_runs(make: Make) -> None:
     one, other = make(lease=3.0), make(lease=3.0)
     one.put("long")
     with taken(one) as job:
@@ -224,15 +209,13 @@ def test_a_hold_is_renewed(make: Make) -> None:
     assert other.claim(0) is None
 
 
-def test_a_dropped_job_comes_back(queue: Queue) -> None:
-    """A job that the program has forgotten is not held for ever."""
+def test_dropped_job_is_redelivered(queue: Queue) -> None:
     queue.put("dropped")
     assert taken(queue).attempt == 1
     assert taken(queue).attempt == 2
 
 
-def test_ctrl_c_gives_the_job_to_others(queue: Queue) -> None:
-    """Ctrl-C ends the block, and somebody else gets the job at once; it does not count as a failure."""
+def test_ctrl_c_releases_the_job_without_a_failure(queue: Queue) -> None:
     number = queue.put("stopped")
     with pytest.raises(KeyboardInterrupt), taken(queue):
         raise KeyboardInterrupt
@@ -242,8 +225,7 @@ def test_ctrl_c_gives_the_job_to_others(queue: Queue) -> None:
     assert row(queue, number).failures == 0
 
 
-def test_a_job_that_exits_counts_as_failed(make: Make) -> None:
-    """A job that calls `sys.exit` ends its worker, and does not end all others, one after the other."""
+def test_system_exit_counts_as_a_failure(make: Make) -> None:
     queue = make(retries=0)
     number = queue.put("poison")
     with pytest.raises(SystemExit), taken(queue):
@@ -251,8 +233,7 @@ def test_a_job_that_exits_counts_as_failed(make: Make) -> None:
     assert row(queue, number).state == JobState.DEAD
 
 
-def test_the_job_of_a_dead_worker(queue: Queue, url: str) -> None:
-    """Somebody else gets it when the hold has run out, as the next attempt."""
+def test_job_of_a_killed_worker_is_redelivered(queue: Queue, url: str) -> None:
     queue.put("survivor")
     code = f"from politics.jobs import Queue; job = Queue({url!r}, {queue.name!r}, 0.5).claim(); print('mine'); input()"
     with python(code) as worker:
@@ -262,8 +243,7 @@ def test_the_job_of_a_dead_worker(queue: Queue, url: str) -> None:
     assert (job.data, job.attempt) == ("survivor", 2)
 
 
-def test_a_job_that_kills_its_workers_is_a_dead_letter(make: Make, url: str) -> None:
-    """It is tried as often as one that raises errors, and not for ever."""
+def test_job_that_kills_its_workers_is_dead_lettered(make: Make, url: str) -> None:
     queue = make(lease=0.3, retries=1)
     number = queue.put("poison")
     code = f"""
@@ -277,8 +257,7 @@ with Queue({url!r}, {queue.name!r}, 0.3).claim(): os.kill(os.getpid(), 9)"""
     assert "worker has died" in row(queue, number).error
 
 
-def test_a_frozen_worker_ends_nobody_elses_attempt(queue: Queue, url: str) -> None:
-    """Who wakes up after his hold has run out cannot complete the job that another one does now."""
+def test_frozen_worker_cannot_complete_a_reassigned_job(queue: Queue, url: str) -> None:
     number = queue.put("x")
     code = f"""
 import signal
@@ -301,8 +280,7 @@ except JobLost as error: print("lost:", error)"""
     assert row(queue, number).state == JobState.DONE
 
 
-def test_effects_happen_exactly_once(queue: Queue, mine: Callable[[], Connection]) -> None:
-    """What is written in the transaction that completes a job is there if, and only if, the job is done."""
+def test_side_effects_commit_atomically_with_the_job(queue: Queue, mine: Callable[[], Connection]) -> None:
     number = queue.put("x")
     with taken(queue) as job, mine() as connection, connection.begin():
         connection.execute(text("INSERT INTO effects VALUES (1)"))
@@ -315,8 +293,7 @@ def test_effects_happen_exactly_once(queue: Queue, mine: Callable[[], Connection
     assert (effects(mine), row(queue, number).state, row(queue, number).result) == (1, JobState.DONE, '"done"')
 
 
-def test_a_fence_is_kept_beside_the_effect(mine: Callable[[], Connection]) -> None:
-    """`FenceGuard` takes a connection of SQLAlchemy: the fence counts if, and only if, its transaction is committed."""
+def test_fence_guard_commits_atomically_with_the_side_effect(mine: Callable[[], Connection]) -> None:
     guard = FenceGuard(uuid.uuid4().hex)
     with mine() as connection:
         guard.prepare(connection)
@@ -331,8 +308,7 @@ def test_a_fence_is_kept_beside_the_effect(mine: Callable[[], Connection]) -> No
         guard.check(connection, 7)
 
 
-def test_an_error_in_a_transaction_around_the_job_ends_it(queue: Queue, mine: Callable[[], Connection]) -> None:
-    """Otherwise it would be committed, with a job that has failed."""
+def test_error_after_complete_rolls_back_the_enclosing_transaction(queue: Queue, mine: Callable[[], Connection]) -> None:
     number = queue.put("x")
 
     def work() -> None:
@@ -345,8 +321,7 @@ def test_an_error_in_a_transaction_around_the_job_ends_it(queue: Queue, mine: Ca
     assert taken(queue).id == number
 
 
-def test_who_has_lost_a_job_has_no_effects(queue: Queue, mine: Callable[[], Connection]) -> None:
-    """`complete` refuses, and its error ends the transaction."""
+def test_lost_job_rolls_back_its_side_effects(queue: Queue, mine: Callable[[], Connection]) -> None:
     queue.put("x")
     job = taken(queue)
     job._holds.remove(job._hold)  # as if this process had been frozen
@@ -363,8 +338,7 @@ def test_who_has_lost_a_job_has_no_effects(queue: Queue, mine: Callable[[], Conn
     assert other.attempt == 2
 
 
-def test_a_job_is_put_by_a_transaction(queue: Queue, mine: Callable[[], Connection]) -> None:
-    """It is there when the transaction is committed, and not if it is rolled back; a Session can do it, too."""
+def test_put_joins_the_users_transaction(queue: Queue, mine: Callable[[], Connection]) -> None:
     with mine() as connection:
         with connection.begin():
             queue.put("kept", on=connection)
@@ -378,8 +352,7 @@ def test_a_job_is_put_by_a_transaction(queue: Queue, mine: Callable[[], Connecti
     assert drained(queue) == ["kept", "kept, too", "by a session"]
 
 
-def test_who_waits_is_woken_by_another_process(queue: Queue, url: str) -> None:
-    """`claim` waits until a job is put elsewhere, and looks by itself only after ten seconds."""
+def test_put_in_another_process_wakes_a_waiting_claim(queue: Queue, url: str) -> None:
     code = f"from politics.jobs import Queue; input; Queue({url!r}, {queue.name!r}).put('news')"
     queue = Queue(url, queue.name)
     with queue, ThreadPoolExecutor() as pool:
@@ -389,8 +362,7 @@ def test_who_waits_is_woken_by_another_process(queue: Queue, url: str) -> None:
             assert waiting.result().data == "news"
 
 
-def test_a_paused_queue(queue: Queue) -> None:
-    """Nobody gets a job of it, until it is resumed."""
+def test_paused_queue_yields_no_jobs(queue: Queue) -> None:
     queue.put("x")
     paused = "INSERT INTO politics_queues VALUES ('{}', {})"
     queue._database.run(text(paused.format(queue.name, "true")))
@@ -399,15 +371,13 @@ def test_a_paused_queue(queue: Queue) -> None:
     assert drained(queue) == ["x"]
 
 
-def test_asking_without_waiting_starts_no_thread(make: Make) -> None:
-    """`claim(0)` looks, and that is all."""
+def test_nonblocking_claim_starts_no_thread(make: Make) -> None:
     queue, before = make(), set(threading.enumerate())
     assert queue.claim(0) is None
     assert set(threading.enumerate()) <= before
 
 
-def test_close_ends_threads_and_waits(make: Make) -> None:
-    """Who waits for a job in another thread gets None; a later call opens the database again."""
+def test_close_stops_threads_and_wakes_waiting_claims(make: Make) -> None:
     queue, before = make(), set(threading.enumerate())
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(queue.claim)
@@ -419,8 +389,7 @@ def test_close_ends_threads_and_waits(make: Make) -> None:
     assert drained(queue) == ["again"]
 
 
-def test_many_threads_share_a_queue(make: Make) -> None:
-    """Each job is done once."""
+def test_threads_can_share_a_queue(make: Make) -> None:
     queue, done = make(), list[Any]()
 
     def work(_: int) -> None:
@@ -436,15 +405,14 @@ def test_many_threads_share_a_queue(make: Make) -> None:
     assert sorted(done) == list(range(100))
 
 
-def test_a_forked_child_uses_the_queue(make: Make) -> None:
-    """Parent and child go on, each with connections of its own, and lose nothing when the other ends."""
+def test_forked_child_can_use_the_queue(make: Make) -> None:
     queue = make()
     queue.put("by the parent")
     job = taken(queue)
     if (child := os.fork()) == 0:
         status = 1
         try:
-            with job:  # this is no work of the child's
+            with job:  # must not complete the parent's job
                 queue.put("by the child")
                 status = 0
         finally:
@@ -455,8 +423,7 @@ def test_a_forked_child_uses_the_queue(make: Make) -> None:
     assert drained(queue) == ["by the child", "by the parent again"]
 
 
-def test_a_lost_answer_is_no_lost_job(queue: Queue, monkeypatch: pytest.MonkeyPatch, caplog: Any) -> None:
-    """If the database has noted the end, but could not say so, the second try finds that."""
+def test_outcome_is_recorded_once_when_the_response_is_lost(queue: Queue, monkeypatch: pytest.MonkeyPatch, caplog: Any) -> None:
     caplog.set_level(logging.WARNING)
     real, told = queue._database.run, list[Any]()
 
@@ -478,14 +445,13 @@ def test_a_lost_answer_is_no_lost_job(queue: Queue, monkeypatch: pytest.MonkeyPa
             if error:
                 raise error
     assert told == ends
-    assert "could not be noted" not in caplog.text
+    assert "could not be recorded" not in caplog.text
     assert row(queue, numbers[0]).state == JobState.DONE
     assert row(queue, numbers[1]) is None
     assert row(queue, numbers[2]).failures == 1
 
 
-def test_an_error_after_the_end(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
-    """What is complete stays so, and the error is logged."""
+def test_error_after_complete_is_only_logged(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     number = queue.put("x")
     with taken(queue) as job:
         job.complete()
@@ -497,27 +463,25 @@ def test_an_error_after_the_end(queue: Queue, caplog: pytest.LogCaptureFixture) 
 @pytest.mark.parametrize(
     ("put", "said"),
     [
-        ({"data": object()}, "what JSON can say"),
-        ({"data": float("nan")}, "what JSON can say"),
-        ({"data": "x" * (1 << 20)}, "too much"),
-        ({"data": "東" * 350_000}, "1050002 bytes are too much"),
+        ({"data": object()}, "Cannot serialize"),
+        ({"data": float("nan")}, "Cannot serialize"),
+        ({"data": "x" * (1 << 20)}, "at most 1048576"),
+        ({"data": "東" * 350_000}, "1050002 bytes"),
         ({"data": 1, "run_at": datetime.datetime(2030, 1, 1)}, "needs a timezone"),
         ({"data": 1, "run_at": 5}, "must be a datetime"),
-        ({"data": 1, "key": ""}, "must be a text"),
-        ({"data": 1, "key": "\0"}, "must be a text"),
-        ({"data": 1, "priority": 1 << 40}, "must be a whole number"),
+        ({"data": 1, "key": ""}, "must be a string"),
+        ({"data": 1, "key": "\0"}, "must be a string"),
+        ({"data": 1, "priority": 1 << 40}, "32-bit"),
     ],
 )
-def test_a_bad_job_is_refused(make: Make, put: dict[str, Any], said: str) -> None:
-    """One sentence says what is wrong, and nothing is put."""
+def test_invalid_job_is_rejected(make: Make, put: dict[str, Any], said: str) -> None:
     queue = make()
     with pytest.raises(BadJob, match=said):
         queue.put(**put)
     assert queue.claim(0) is None
 
 
-def test_data_that_are_not_json(queue: Queue) -> None:
-    """A job that somebody has written by hand, wrongly, is a dead letter, and the next one is done."""
+def test_malformed_row_is_dead_lettered(queue: Queue) -> None:
     bad = queue.put("x")
     queue._database.run(text(f"UPDATE politics_jobs SET data = 'no json' WHERE id = {bad}"))
     queue.put("good")
@@ -525,16 +489,14 @@ def test_data_that_are_not_json(queue: Queue) -> None:
     assert "cannot be read" in row(queue, bad).error
 
 
-def test_a_path_may_have_a_number_sign(tmp_path: Path) -> None:
-    """As a folder for C# has."""
+def test_path_may_contain_a_hash_sign(tmp_path: Path) -> None:
     (tmp_path / "C#").mkdir()
     with Queue(f"sqlite:///{tmp_path}/C#/jobs.db") as queue:
         queue.put("here")
     assert (tmp_path / "C#" / "jobs.db").exists()
 
 
-def test_the_log_of_a_busy_file_stays_short(tmp_path: Path) -> None:
-    """Although somebody always writes: four connections write 20 MB."""
+def test_wal_stays_small_under_constant_writes(tmp_path: Path) -> None:
 
     def put(_: int) -> int:
         with Queue(f"sqlite:///{tmp_path}/jobs.db") as queue:

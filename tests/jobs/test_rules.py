@@ -1,6 +1,6 @@
-"""Every order in which two workers can claim, renew, end and lose one job. Each step is the real statement, on SQLite.
+"""Model-check the job state machine: every interleaving of two workers and one job, using the real SQL on SQLite.
 
-Time stands still at `NOW`. A second passes by bringing all moments one second nearer, so that there are few states.
+The clock is fixed at `NOW`. A second passes by moving every deadline closer, which keeps the state space small.
 """
 
 from collections import deque
@@ -16,13 +16,12 @@ from politics.jobs.tables import JobState
 from politics.jobs.transitions import JobTable
 
 NOW, LEASE, RETRIES, ATTEMPTS = 1000.0, 2.0, 1, 3
-"""More attempts are not looked at: only a worker that is stopped gives a job back without a failure."""
+"""`ATTEMPTS` bounds the search. Only a stopping worker uses up an attempt without a failure."""
 
 Held = tuple[int, float] | None
 
 
 class Row(NamedTuple):
-    """The job, as the table has it."""
 
     state: int = JobState.WAITING
     attempt: int = 0
@@ -31,7 +30,7 @@ class Row(NamedTuple):
 
 
 class World(NamedTuple):
-    """The job, which attempt each of two workers believes to hold, and for how long, and the attempt that has ended."""
+    """The job's row, the lease that each worker believes it has, and the attempt that completed the job."""
 
     row: Row = Row()
     workers: tuple[Held, ...] = (None, None)
@@ -39,12 +38,12 @@ class World(NamedTuple):
 
 
 def alike(*workers: Held) -> tuple[Held, ...]:
-    """Put them in an order: it does not matter which of the two is which."""
+    """Sort the workers, which are interchangeable."""
     return tuple(sorted(workers, key=lambda held: held or (0, 0.0)))
 
 
 class Explorer:
-    """Does the statements, and looks at what they have made of the world."""
+    """Explores the reachable states by running the real statements."""
 
     def __init__(self, path: Path) -> None:
         self.database = Database(f"sqlite:///{path}")
@@ -59,10 +58,10 @@ class Explorer:
         )  # fmt: skip
         self.read = Prepared(text("SELECT state, attempt, failures, until FROM politics_jobs"))
         self.known: dict[tuple[str, int, Row], tuple[Any, Row]] = {}
-        """What each step has done to each row."""
+        """Cached results of each step on each row."""
 
     def do(self, name: str, step: Callable[[], Any], row: Row, attempt: int = 0) -> tuple[Any, Row]:
-        """Return what a step returns and makes of the row. What the workers believe does not matter to it."""
+        """Return a step's result and the new row. Neither depends on the workers' beliefs, so they are cached."""
         key = name, attempt, row
         if key not in self.known:
             self.database.run(self.write, row._asdict())
@@ -70,7 +69,7 @@ class Explorer:
         return self.known[key]
 
     def steps(self, world: World) -> Iterator[tuple[str, World]]:
-        """Return all that can happen next."""
+        """Yield every possible next step and the resulting state."""
 
         def done(name: str, step: Callable[[], Any], attempt: int = 0) -> tuple[Any, Row]:
             return self.do(name, step, world.row, attempt)
@@ -103,7 +102,7 @@ class Explorer:
                 yield f"{me} {name}", after(done(name, step, attempt)[1], None)
             yield f"{me} dies", after(world.row, None)
         yield "settle", world._replace(row=done("settle", table.settle)[1])
-        if world.row.state != JobState.DONE:  # it is kept
+        if world.row.state != JobState.DONE:  # a finished job is kept
             until = None if world.row.until is None else max(world.row.until - 1, NOW - 1)
             workers = alike(*(each and (each[0], max(0.0, each[1] - 1)) for each in world.workers))
             yield "a second passes", World(world.row._replace(until=until), workers, world.ended)
@@ -112,13 +111,12 @@ class Explorer:
             yield "the machine restarts", World(begun_anew, (None, None), world.ended)
 
     def check(self, world: World) -> None:
-        """Fail if a promise is broken."""
         state, attempt, failures, until = world.row
         holding = [held[0] for held in world.workers if held and held[1] > 0]
         assert len(holding) < 2, "two hold the job"
-        assert (state == JobState.DONE) == (world.ended is not None), "what was done is to be done again"
+        assert (state == JobState.DONE) == (world.ended is not None), "a completed job is pending again"
         assert state != JobState.DEAD or failures == RETRIES + 1, "a dead letter that has tries left"
-        if state < JobState.DONE and attempt < ATTEMPTS:  # all who hold it die, and time passes
+        if state < JobState.DONE and attempt < ATTEMPTS:  # its holders die, and time passes
             # After a restart the clock is far behind.
             later = until if until is None or until > NOW + 10 else NOW
             _, settled = self.do("settle", self.table.settle, world.row._replace(until=later))
@@ -126,7 +124,7 @@ class Explorer:
             assert dead or self.do("claim", lambda: self.table.claim(LEASE), settled)[0], "the job is lost"
 
     def explore(self) -> int:
-        """Go through all states that can be reached; return how many there are."""
+        """Check every reachable state and return their number."""
         self.known.clear()
         seen = {World(): "in the beginning"}
         following = deque([World()])
@@ -145,19 +143,16 @@ class Explorer:
 
 @pytest.fixture
 def explorer(tmp_path: Path) -> Iterator[Explorer]:
-    """A world with one job that waits."""
     explorer = Explorer(tmp_path / "jobs.db")
     yield explorer
     explorer.database.close()
 
 
-def test_every_order_keeps_the_promises(explorer: Explorer) -> None:
-    """Nobody loses a job that he holds, none is done after its end, and none is lost."""
+def test_invariants_hold_in_every_interleaving(explorer: Explorer) -> None:
     assert explorer.explore() > 300
 
 
-def test_every_order_keeps_them_without_returning(old_sqlite: None, explorer: Explorer) -> None:
-    """Also where a claim is several statements, since an older SQLite has no `RETURNING`."""
+def test_invariants_hold_without_returning(old_sqlite: None, explorer: Explorer) -> None:
     assert explorer.explore() > 300
 
 
@@ -174,8 +169,7 @@ BREAKAGES = [
 
 
 @pytest.mark.parametrize(("name", "rule", "broken", "said"), BREAKAGES)
-def test_a_broken_rule_is_noticed(explorer: Explorer, name: str, rule: str, broken: str, said: str) -> None:
-    """Each condition of the statements is needed."""
+def test_removing_a_condition_breaks_an_invariant(explorer: Explorer, name: str, rule: str, broken: str, said: str) -> None:
     next(iter(dict(explorer.steps(World()))))  # compiles them
     dict(explorer.steps(World(Row(JobState.RUNNING, 1, 0, NOW + 1), ((1, 1.0), None))))
     table: Any = explorer.table

@@ -1,4 +1,4 @@
-"""Jobs in PostgreSQL while another transaction stays open, as during a backup."""
+"""Claims on PostgreSQL while a long transaction, such as a backup, is open."""
 
 import math
 
@@ -17,24 +17,22 @@ pytestmark = pytest.mark.one_process("jobs")
 
 @pytest.fixture
 def url(postgresql: PostgreSQLServer) -> str:
-    """The server that all tests share."""
     return postgresql.url
 
 
 @pytest.fixture
 def slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each search from the beginning counts as slow, and its marks are used until a test ends that."""
+    """Treat every full scan as slow, and never let the marks expire."""
     for name, value in {"SLOW": -1.0, "RATIO": 1e9, "LONGEST": math.inf}.items():
         monkeypatch.setattr(marks, name, value)
 
 
 @pytest.mark.usefixtures("slow")
-def test_a_claim_does_not_pass_all_jobs_that_were_done(postgresql: PostgreSQLServer) -> None:
-    """Only the first one does, though a backup keeps their entries in the index."""
+def test_only_the_first_claim_scans_dead_index_entries(postgresql: PostgreSQLServer) -> None:
     postgresql.sql("CREATE DATABASE backup")
     with postgresql.connection("backup") as backup, Queue(postgresql.url_of("backup")) as queue:
         backup.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-        queue._now = lambda: 0.0  # so it does not look for jobs whose time has come, which it does each second
+        queue._now = lambda: 0.0  # disables the once-a-second check for due jobs
         numbers = queue.put_many(range(3000))
         postgresql.sql(f"UPDATE politics_jobs SET state = 3 WHERE id < {numbers[2900]}", "backup")
         for number in range(2900, 3000):
@@ -42,15 +40,14 @@ def test_a_claim_does_not_pass_all_jobs_that_were_done(postgresql: PostgreSQLSer
                 assert job.data == number
         queue.close()
         others = "SELECT 1 FROM pg_stat_activity WHERE datname = 'backup' AND state <> 'idle in transaction'"
-        until(lambda: not postgresql.sql(others), "the end of the session, which then says what it has read")
+        until(lambda: not postgresql.sql(others), "the session to close and flush its statistics")
         read = "SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'politics_jobs_next'"
         [(entries,)] = postgresql.sql(read, "backup")
         assert 2900 < entries <= 3000 + 100 * OVERLAP
 
 
 @pytest.mark.usefixtures("slow")
-def test_new_jobs_come_in_their_order(make: Make) -> None:
-    """Also those with a priority that no job had, and many of them."""
+def test_new_jobs_keep_their_priority_order(make: Make) -> None:
     queue = make()
     for base in range(0, 60, 10):
         for priority in (0, 5, 5, -5, 7, 0):
@@ -63,8 +60,7 @@ def test_new_jobs_come_in_their_order(make: Make) -> None:
 
 
 @pytest.mark.usefixtures("slow")
-def test_a_job_that_was_given_back_is_not_left_out(make: Make) -> None:
-    """It comes when the marks end, or when there is no other job; and those that follow it come after it."""
+def test_released_job_is_found_by_the_next_full_scan(make: Make) -> None:
     queue = make(lease=600)
     queue.put_many(range(OVERLAP + 10))
     held = [queue.claim(0) for _ in range(OVERLAP + 5)]
@@ -78,8 +74,7 @@ def test_a_job_that_was_given_back_is_not_left_out(make: Make) -> None:
     assert drained(queue) == [OVERLAP + 7, OVERLAP + 8, OVERLAP + 9, 0]
 
 
-def test_how_long_marks_are_used() -> None:
-    """For ten times as long as a slow search took, and for ten seconds at most; not at all after a quick one."""
+def test_marks_expire_in_proportion_to_the_scan_time() -> None:
     marks = Marks()
     for seconds, use in ((0.25, 2.5), (0.375, 0.0), (0.625, 6.25), (3.0, 10.0)):
         marks.note(0.0, seconds, (0, 7), whole=True)
@@ -87,8 +82,7 @@ def test_how_long_marks_are_used() -> None:
         assert not marks.get(seconds + use)
 
 
-def test_marks_of_threads() -> None:
-    """A thread that began before another one searched from the beginning does not undo what that has found."""
+def test_stale_scan_does_not_overwrite_a_newer_full_scan() -> None:
     marks = Marks()
     marks.note(0, 4, (5, 900), whole=True)
     marks.note(4, 5, (0, 800), whole=False)

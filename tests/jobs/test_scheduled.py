@@ -1,4 +1,4 @@
-"""The leader schedules and everyone works: a tick puts its jobs once, whoever dies or wakes up late."""
+"""`once=`: a tick enqueues each call once, despite crashes and pauses."""
 
 import contextlib
 import signal
@@ -21,27 +21,23 @@ from tests.support.waiting import DEADLINE, until
 
 @pytest.fixture
 def jobs(tmp_path: Path) -> Iterator[Jobs]:
-    """Jobs in a file."""
     with contextlib.closing(Jobs(f"sqlite:///{tmp_path}/jobs.db")) as made:
         yield made
 
 
 def term(tick: int, name: str = "shop/bill") -> Any:
-    """The term of a tick, as far as it matters here."""
+    """A stub for the term of a tick."""
     return SimpleNamespace(name=name, iteration=tick, tick=datetime.fromtimestamp(tick, UTC))
 
 
-def test_the_jobs_of_a_tick_are_put_once_although_its_leader_dies(jobs: Jobs, tmp_path: Path) -> None:
-    """The leader is killed between putting a job and noting that the tick is done. The next one runs the tick again.
-
-    By then the job has been done, and has left no trace in its queue.
-    """
+def test_tick_rerun_after_a_crash_enqueues_no_duplicate(jobs: Jobs, tmp_path: Path) -> None:
+    """The first job has finished and been deleted by the time the tick runs again."""
     store, billed, terms = f"sqlite:///{tmp_path}/leases.db", list[int](), list[Term]()
     bill = jobs.task(name="bill", keep=0)(billed.append)
     with JobWorker(jobs):
         with running(sys.executable, "-m", "tests.jobs.planner", store, f"sqlite:///{tmp_path}/jobs.db") as first:
             assert first.result()[0] == -signal.SIGKILL
-        with pytest.raises(NoResult, match="not there any more"):
+        with pytest.raises(NoResult, match="does not exist"):
             jobs.receipt(1).result(DEADLINE)
         with plan(store, bill, terms.append):
             until(lambda: len(terms) > 1)
@@ -50,8 +46,7 @@ def test_the_jobs_of_a_tick_are_put_once_although_its_leader_dies(jobs: Jobs, tm
     assert sorted(billed) == sorted({term.iteration for term in terms})
 
 
-def test_each_call_of_a_tick_is_put_once(jobs: Jobs) -> None:
-    """What tells two calls apart is the task and its arguments, and the schedule that they are for."""
+def test_calls_are_deduplicated_by_arguments_schedule_and_tick(jobs: Jobs) -> None:
     done = list[str]()
     bill = jobs.task(name="bill", keep=0)(done.append)
     first = [bill.later(name, once=term(1000)).id for name in ("Ann", "Bob")]
@@ -66,13 +61,12 @@ def test_each_call_of_a_tick_is_put_once(jobs: Jobs) -> None:
     assert sorted(done) == ["Ann", "Ann", "Ann", "Bob", "Cid"]
 
 
-def test_a_leader_that_wakes_up_late_puts_nothing(jobs: Jobs) -> None:
-    """Once there are jobs for a later tick, those for an earlier one are refused."""
+def test_stale_tick_is_rejected(jobs: Jobs) -> None:
     bill = jobs.task(name="bill")(lambda: None)
     bill.later(once=term(2000))
     with pytest.raises(StaleFence, match="shop/bill: stale fence 1000"):
         bill.later(once=term(1000))
     slot: Any = SimpleNamespace(name="shop", iteration=7, tick=None)
-    with pytest.raises(BadJob, match="wants the term of a tick"):
+    with pytest.raises(BadJob, match="term of a tick"):
         bill.later(once=slot)
     assert len(list(jobs.queue("default").flush())) == 1

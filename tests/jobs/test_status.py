@@ -1,4 +1,4 @@
-"""What has become of a job: whoever has put it can ask, and whoever looks after errors is told."""
+"""Job status, progress and dead-letter notifications."""
 
 import pickle
 import threading
@@ -20,12 +20,10 @@ SHOP.task(len)
 
 @pytest.fixture
 def letters() -> list[DeadLetter]:
-    """The dead letters that we were told of."""
     return []
 
 
-def test_a_job_says_what_has_become_of_it(make: Make) -> None:
-    """From its first moment to its last, by its number and by its key."""
+def test_status_follows_the_job_lifecycle(make: Make) -> None:
     queue = make(retries=1, backoff=0.0)
     number = queue.put("x", key="k")
     assert (queue.find("k"), queue.find("other")) == (number, None)
@@ -47,8 +45,7 @@ def test_a_job_says_what_has_become_of_it(make: Make) -> None:
     assert queue.status(number + 2).state == "gone"
 
 
-def test_a_number_from_a_url(make: Make) -> None:
-    """A web page gets it as a text, and from strangers, too: that is no failure of the database."""
+def test_status_accepts_an_untrusted_id_string(make: Make) -> None:
     queue = make()
     number: Any = str(queue.put("x"))
     assert (queue.status(number).state, queue.status(10**30).state) == ("waiting", "gone")
@@ -57,13 +54,12 @@ def test_a_number_from_a_url(make: Make) -> None:
 
 
 def taken_as_bad(queue: Queue) -> object:
-    """The next job."""
+    """Enqueue a job and claim it."""
     queue.put("bad")
     return taken(queue)
 
 
-def test_all_queues_and_their_sizes(make: Make) -> None:
-    """In one call, also for queues that this program does not know."""
+def test_sizes_covers_all_queues(make: Make) -> None:
     one, other = make(), make(name=f"other {uuid.uuid4().hex}")
     one.put_many([1, 2])
     other.put(1)
@@ -71,8 +67,7 @@ def test_all_queues_and_their_sizes(make: Make) -> None:
     assert (sizes[one.name], sizes[other.name]) == (2, 1)
 
 
-def test_whoever_looks_after_errors_is_told_of_dead_letters(make: Make, letters: list[DeadLetter]) -> None:
-    """Once the last try has failed, with the error itself. If that fails too, the worker goes on."""
+def test_on_dead_is_called_after_the_last_attempt_and_may_raise(make: Make, letters: list[DeadLetter]) -> None:
 
     def tell(letter: DeadLetter) -> None:
         letters.append(letter)
@@ -87,10 +82,9 @@ def test_whoever_looks_after_errors_is_told_of_dead_letters(make: Make, letters:
     assert letters == [(number, queue.name, {"to": "Ann"}, 2, error)]
 
 
-def test_the_death_of_a_worker_is_told(
+def test_on_dead_is_called_when_the_worker_dies(
     make: Make, url: str, letters: list[DeadLetter], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The log names the job that has killed it, and the way of that job into the dead letters."""
     queue = make(lease=0.3, retries=0, on_dead=letters.append)
     number = queue.put("poison")
     code = f"""
@@ -101,13 +95,12 @@ with Queue({url!r}, {queue.name!r}, 0.3).claim(): os.kill(os.getpid(), 9)"""
         worker.result()
     until(lambda: queue.claim(0) or letters, "the end of the hold")
     assert (letters[0].id, letters[0].data, type(letters[0].error)) == (number, "poison", JobLost)
-    said = f"job {number} has failed in attempt 1, and it is a dead letter now: its worker has died"
+    said = f"job {number} failed on attempt 1 and is now a dead letter: its worker has died"
     assert said in caplog.text
     assert f":{worker.popen.pid}\n" in caplog.text
 
 
-def test_a_flush_ends_although_others_put(make: Make) -> None:
-    """It has each job once that waited when it began, whatever becomes of it."""
+def test_flush_yields_each_existing_job_once(make: Make) -> None:
     queue, seen = make(backoff=0.0), list[int]()
     queue.put_many([1, 2, 3])
     for job in queue.flush():
@@ -122,8 +115,7 @@ def test_a_flush_ends_although_others_put(make: Make) -> None:
     assert queue.size() == 6
 
 
-def test_a_receipt_tells_how_far_a_task_is(tmp_path: Path) -> None:
-    """It is found by its key, and another process can have it."""
+def test_receipt_reports_progress(tmp_path: Path) -> None:
     go = threading.Event()
     jobs = Jobs(f"sqlite:///{tmp_path}/jobs.db")
 
@@ -145,21 +137,19 @@ def test_a_receipt_tells_how_far_a_task_is(tmp_path: Path) -> None:
     assert jobs.find("other") is None
 
 
-def test_jobs_are_pickled_by_their_name() -> None:
-    """So another process has all tasks. Those without a name say what to do."""
+def test_jobs_are_pickled_by_name() -> None:
     assert pickle.loads(pickle.dumps(SHOP)) is SHOP
     assert pickle.loads(pickle.dumps(JobWorker(SHOP))).jobs is SHOP
-    with pytest.raises(TypeError, match="global name of a module"):
+    with pytest.raises(TypeError, match="module-level"):
         pickle.dumps(Jobs("sqlite:///shop.db"))
 
 
-def test_a_misspelt_queue_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """The worker begins all the same: somebody may put jobs into that queue without a task."""
+def test_misspelled_queue_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     jobs = Jobs(f"sqlite:///{tmp_path}/jobs.db")
     jobs.task(name="echo")(lambda: 7)
     for name in ("mail", "default", "mial"):
         jobs.queue(name).put(7)
     with JobWorker(jobs, ["defualt", "default"]):
-        until(lambda: "no task has the queue 'defualt', only: default" in caplog.text)
-        until(lambda: "jobs wait in other queues, which are left to others: mail, mial" in caplog.text)
+        until(lambda: "no task uses the queue 'defualt'; tasks use: default" in caplog.text)
+        until(lambda: "does not serve: mail, mial" in caplog.text)

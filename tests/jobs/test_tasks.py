@@ -1,4 +1,4 @@
-"""Tasks: functions and methods that are put by name, done by a worker, and have results."""
+"""Tasks, their workers and their results."""
 
 import asyncio
 import contextlib
@@ -36,13 +36,12 @@ from tests.support.waiting import DEADLINE, until
 
 @pytest.fixture
 def jobs(tmp_path: Path) -> Iterator[Jobs]:
-    """Jobs in a file."""
     with contextlib.closing(Jobs(f"sqlite:///{tmp_path}/jobs.db")) as made:
         yield made
 
 
 def why(jobs: Jobs, data: Any, queue: str = "default") -> str:
-    """Have a worker do what somebody has put by hand; why it leaves that to others."""
+    """Enqueue raw data, and return the reason for which a worker defers it."""
     receipt = jobs.receipt(jobs.queue(queue).put(data))
     with JobWorker(jobs):
         until(lambda: receipt.status().error)
@@ -50,8 +49,7 @@ def why(jobs: Jobs, data: Any, queue: str = "default") -> str:
     return str(receipt.status().error)
 
 
-def test_a_call_runs_here_and_later_elsewhere(jobs: Jobs) -> None:
-    """The same function is called directly on this thread, and by a worker on another."""
+def test_task_runs_directly_or_on_a_worker(jobs: Jobs) -> None:
 
     @jobs.task
     def double(number: int, *, plus: int = 0) -> tuple[int, str]:
@@ -64,8 +62,7 @@ def test_a_call_runs_here_and_later_elsewhere(jobs: Jobs) -> None:
     assert thread.startswith("politics-job-")
 
 
-def test_a_method_of_an_object_is_called_later(jobs: Jobs) -> None:
-    """The fields of a dataclass travel, and the worker makes the object anew."""
+def test_dataclass_method_is_called_later(jobs: Jobs) -> None:
 
     @jobs.task
     @dataclass
@@ -85,8 +82,7 @@ def test_a_method_of_an_object_is_called_later(jobs: Jobs) -> None:
         assert jobs.enqueue(video).result(DEADLINE) == "Tide"
 
 
-def test_an_object_is_found_by_its_id(jobs: Jobs) -> None:
-    """Of a model only the id travels. If it is not there, we look again, before the job is a dead letter."""
+def test_object_is_looked_up_by_id_with_retries(jobs: Jobs) -> None:
 
     class User:
         def __init__(self, number: int | None) -> None:
@@ -113,8 +109,7 @@ def test_an_object_is_found_by_its_id(jobs: Jobs) -> None:
         jobs.later(User(None).greet)
 
 
-def test_a_task_waits_for_others(jobs: Jobs) -> None:
-    """They are done although it has the only thread of the worker, also if they fail at first."""
+def test_task_can_wait_for_subtasks_with_one_thread(jobs: Jobs) -> None:
 
     @jobs.task(backoff=0.01)
     def count(number: int) -> int:
@@ -127,7 +122,6 @@ def test_a_task_waits_for_others(jobs: Jobs) -> None:
 
 
 class Size(Enum):
-    """How large a parcel is."""
 
     SMALL = "S"
     LARGE = "L"
@@ -135,7 +129,6 @@ class Size(Enum):
 
 @dataclass(frozen=True)
 class Parcel:
-    """What an order has."""
 
     size: Size
     sent: datetime | None = None
@@ -143,7 +136,6 @@ class Parcel:
 
 @dataclass(frozen=True)
 class Order:
-    """What is passed to tasks."""
 
     number: UUID
     price: Decimal
@@ -161,8 +153,7 @@ VALUES = [
 ]
 
 
-def test_arguments_are_what_calls_have(jobs: Jobs) -> None:
-    """Times, decimals, ids, bytes, dataclasses and enums arrive as they were; a result may have all but objects."""
+def test_argument_types_survive_the_round_trip(jobs: Jobs) -> None:
     seen = list[object]()
 
     @jobs.task
@@ -204,16 +195,14 @@ def test_dataclasses_keep_their_state(jobs: Jobs) -> None:
         jobs.later(cart.merge, cart)
 
 
-def test_an_object_whose_class_no_parameter_names_is_refused(jobs: Jobs) -> None:
-    """A worker would not know of what class it was; nor is one made because a job names it."""
+def test_unannotated_class_is_rejected(jobs: Jobs) -> None:
     see = jobs.task(name="see")(lambda order: order)
     with pytest.raises(BadJob, match="no Order can travel, unless it is the type of a parameter"):
         see.later(ORDER)
     assert "no parameter of this task has the type Order" in why(jobs, {"task": "see", "args": [Fields("Order", {})]})
 
 
-def test_what_only_a_newer_worker_knows_waits_for_it(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A worker that does not know a task leaves its calls to others, which is no failure; but not for ever."""
+def test_unknown_task_is_deferred_for_a_newer_worker(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
     length = jobs.task(name="length")(len)
     newer = Jobs(jobs.database.url)
     encode = newer.task(retries=0, name="encode")(lambda video: video)
@@ -235,10 +224,10 @@ def test_what_only_a_newer_worker_knows_waits_for_it(jobs: Jobs, monkeypatch: py
         assert [receipt.result(DEADLINE) for receipt in receipts] == [0, 1, 2]
 
 
-def test_a_job_that_nobody_knows_has_not_failed_if_the_database_is_away(
+def test_deferral_is_retried_during_a_database_outage(
     jobs: Jobs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise its hold would run out, as if its worker had died: that may be its last try."""
+    """Otherwise the lease would expire, which counts as a failure."""
     jobs.task(len)
     put_off, away = JobTable.put_off, [StoreUnavailable("restarting")]
 
@@ -272,8 +261,7 @@ def test_a_job_that_nobody_knows_has_not_failed_if_the_database_is_away(
     ],
     ids=str,
 )
-def test_nothing_but_tasks_is_ever_called(jobs: Jobs, data: Any, reason: str) -> None:
-    """Whoever can write into the database can call public methods of known classes and tasks, with plain data."""
+def test_forged_job_cannot_call_arbitrary_code(jobs: Jobs, data: Any, reason: str) -> None:
     called = list[str]()
     jobs.task(name="note")(lambda text: called.append(text))
 
@@ -293,8 +281,7 @@ def test_nothing_but_tasks_is_ever_called(jobs: Jobs, data: Any, reason: str) ->
     assert called == []
 
 
-def test_mistakes_are_told_where_they_are_made(jobs: Jobs) -> None:
-    """A task that could never run is refused when it is defined, and a call when it is put."""
+def test_invalid_tasks_and_calls_are_rejected_immediately(jobs: Jobs) -> None:
 
     @jobs.task
     def encode(video: int) -> None: ...
@@ -329,8 +316,7 @@ def test_mistakes_are_told_where_they_are_made(jobs: Jobs) -> None:
         jobs.task(generator)
 
 
-def test_a_failed_call_is_tried_again(jobs: Jobs) -> None:
-    """The task says how often and how soon; the running job tells the attempt."""
+def test_failed_call_is_retried(jobs: Jobs) -> None:
 
     @jobs.task(retries=2, backoff=0.01)
     def third_time() -> int:
@@ -345,8 +331,8 @@ def test_a_failed_call_is_tried_again(jobs: Jobs) -> None:
 
 
 @pytest.mark.parametrize("error", [CalledProcessError(-signal.SIGTERM, "dump"), BrokenProcessPool()], ids=repr)
-def test_a_task_whose_child_processes_were_stopped_with_its_worker_runs_again(jobs: Jobs, error: Exception) -> None:
-    """systemd sends them the signal, too. The task has not failed, and may have no other try."""
+def test_task_whose_children_were_killed_at_shutdown_runs_again(jobs: Jobs, error: Exception) -> None:
+    """systemd signals the children too. That must not use up the task's only attempt."""
 
     @jobs.task(retries=0)
     def dump() -> int:
@@ -363,8 +349,7 @@ def test_a_task_whose_child_processes_were_stopped_with_its_worker_runs_again(jo
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), asyncio.CancelledError()], ids=repr)
-def test_no_error_of_a_task_ends_the_worker(jobs: Jobs, error: BaseException) -> None:
-    """Otherwise a job could end one worker after the other."""
+def test_base_exception_in_a_task_does_not_stop_the_worker(jobs: Jobs, error: BaseException) -> None:
 
     @jobs.task(retries=0)
     def leave() -> None:
@@ -376,8 +361,7 @@ def test_no_error_of_a_task_ends_the_worker(jobs: Jobs, error: BaseException) ->
         assert worker.running
 
 
-def test_a_task_that_exits_with_status_0_is_done(jobs: Jobs) -> None:
-    """So a command of click ends that has done its work. It is not done again."""
+def test_exit_status_0_counts_as_success(jobs: Jobs) -> None:
     runs = list[int]()
 
     @jobs.task
@@ -390,8 +374,7 @@ def test_a_task_that_exits_with_status_0_is_done(jobs: Jobs) -> None:
     assert runs == [1]
 
 
-def test_an_async_task_that_exits_ends_no_other(jobs: Jobs) -> None:
-    """The loop that they share goes on: those that run, and those that come later."""
+def test_exit_in_an_async_task_does_not_affect_others(jobs: Jobs) -> None:
     left = threading.Event()
 
     @jobs.task(retries=0)
@@ -411,8 +394,7 @@ def test_an_async_task_that_exits_ends_no_other(jobs: Jobs) -> None:
         assert running.result(DEADLINE)
 
 
-def test_async_tasks_share_an_event_loop(jobs: Jobs) -> None:
-    """They run at the same time, in one loop. One that outlasts its timeout is canceled."""
+def test_async_tasks_share_an_event_loop_and_can_time_out(jobs: Jobs) -> None:
     both, loops = threading.Barrier(2), set[Any]()
 
     @jobs.task
@@ -432,8 +414,7 @@ def test_async_tasks_share_an_event_loop(jobs: Jobs) -> None:
     assert len(loops) == 1
 
 
-def test_a_result_is_there_as_long_as_it_is_kept(jobs: Jobs) -> None:
-    """Who asks too early is told so, and who asks too late as well."""
+def test_result_is_unavailable_too_early_and_too_late(jobs: Jobs) -> None:
 
     @jobs.task(keep=0)
     def drop() -> int:
@@ -456,10 +437,9 @@ def test_a_result_is_there_as_long_as_it_is_kept(jobs: Jobs) -> None:
         ("[knot := [], knot.append(knot)]", "must be what JSON can say, .*: Circular reference"),
     ],
 )
-def test_a_result_that_cannot_be_kept_is_not_none(
+def test_unserializable_result_raises_no_result(
     jobs: Jobs, caplog: pytest.LogCaptureFixture, code: str, reason: str
 ) -> None:
-    """The caller learns why there is none. The task is done, and its worker goes on."""
     task = jobs.task(name="task")(eval)
     with JobWorker(jobs):
         receipt = task.later(code)
@@ -470,8 +450,7 @@ def test_a_result_that_cannot_be_kept_is_not_none(
     assert (jobs.queue("default").stats().done, jobs.queue("default").stats().dead) == (2, 0)
 
 
-def test_a_caller_learns_the_first_line_of_a_cause(jobs: Jobs) -> None:
-    """The last one may be a lone `^`, or the frame around a group of errors."""
+def test_no_result_reports_the_first_line_of_the_error(jobs: Jobs) -> None:
 
     @jobs.task(retries=0)
     def ask() -> None:
@@ -491,8 +470,7 @@ def test_a_caller_learns_the_first_line_of_a_cause(jobs: Jobs) -> None:
                 task.later().result(DEADLINE)
 
 
-def test_results_that_waiting_does_not_bring(tmp_path: Path, memcached: Memcached) -> None:
-    """Who waits for a result without an end hears of a mistake, such as TLS for a memcached that has none."""
+def test_result_fails_fast_on_a_permanent_store_error(tmp_path: Path, memcached: Memcached) -> None:
     url = f"sqlite:///{tmp_path}/jobs.db"
     with contextlib.closing(Jobs(url, results=memcached.url)) as jobs:
         receipt = jobs.task(name="echo")(lambda value: value).later("Ann")
@@ -503,8 +481,7 @@ def test_results_that_waiting_does_not_bring(tmp_path: Path, memcached: Memcache
         others.receipt(receipt.id).result()
 
 
-def test_results_in_memcached(tmp_path: Path, own_memcached: Memcached) -> None:
-    """The database only names them. If memcached loses one, that is said; if it is silent, the database keeps them."""
+def test_results_in_memcached_fall_back_to_the_database(tmp_path: Path, own_memcached: Memcached) -> None:
     with contextlib.closing(Jobs(f"sqlite:///{tmp_path}/jobs.db", results=f"{own_memcached.url}?timeout=10")) as jobs:
         echo = jobs.task(name="echo")(lambda value: value)
         with JobWorker(jobs):
@@ -522,8 +499,7 @@ def test_results_in_memcached(tmp_path: Path, own_memcached: Memcached) -> None:
         Jobs("sqlite:///jobs.db", results="memory://x")
 
 
-def test_a_call_is_part_of_your_transaction(jobs: Jobs, tmp_path: Path) -> None:
-    """If you roll back what you wrote to the same database, nothing is called."""
+def test_later_joins_the_users_transaction(jobs: Jobs, tmp_path: Path) -> None:
     echo, engine = jobs.task(name="echo")(lambda value: value), create_engine(f"sqlite:///{tmp_path}/jobs.db")
     assert jobs.queue("default").claim(0) is None  # the tables are there
     with engine.connect() as connection:
@@ -537,8 +513,7 @@ def test_a_call_is_part_of_your_transaction(jobs: Jobs, tmp_path: Path) -> None:
     assert receipt.id == 1
 
 
-def test_queues_are_worked_in_their_order(jobs: Jobs) -> None:
-    """A worker does the jobs of its first queue first, and leaves those of other queues alone."""
+def test_queues_are_served_in_the_given_order(jobs: Jobs) -> None:
     done = list[str]()
     other, slow, quick = (
         jobs.task(name=name, queue=name)(functools.partial(done.append, name)) for name in ("other", "slow", "quick")
@@ -551,8 +526,7 @@ def test_queues_are_worked_in_their_order(jobs: Jobs) -> None:
     assert done == ["quick", "slow"]
 
 
-def test_a_worker_that_gives_up_hands_its_jobs_over(jobs: Jobs, caplog: pytest.LogCaptureFixture) -> None:
-    """A job that does not end within `grace` is done by another worker at once, and what the first returns is void."""
+def test_job_is_released_when_grace_expires(jobs: Jobs, caplog: pytest.LogCaptureFixture) -> None:
     go, begun = threading.Event(), threading.Event()
 
     @jobs.task
@@ -575,10 +549,9 @@ def test_a_worker_that_gives_up_hands_its_jobs_over(jobs: Jobs, caplog: pytest.L
     assert "has not ended in time, and is given to another worker" in caplog.text
 
 
-def test_a_job_that_runs_ends_although_another_thread_has_failed(
+def test_running_job_finishes_when_another_thread_fails(
     jobs: Jobs, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The worker claims no more jobs, and ends when this one has: otherwise it would be done twice."""
     claims = iter([Queue.claim])
 
     def claim(queue: Queue, timeout: float) -> Job | None:

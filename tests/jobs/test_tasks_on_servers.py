@@ -1,4 +1,4 @@
-"""Tasks, their results and the jobs of ticks on real servers."""
+"""Tasks, results and scheduled calls on every database."""
 
 import contextlib
 from collections.abc import Iterator
@@ -15,13 +15,11 @@ from tests.support.waiting import DEADLINE
 
 @pytest.fixture
 def jobs(empty: str) -> Iterator[Jobs]:
-    """Jobs in a database of their own."""
     with contextlib.closing(Jobs(empty)) as made:
         yield made
 
 
-def test_tasks(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tasks, results, failures, dead letters, and tasks that wait for others."""
+def test_results_subtasks_and_dead_letters(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
 
     @jobs.task(retries=1, backoff=0.01)
     def second_time(by: int) -> float:
@@ -36,14 +34,13 @@ def test_tasks(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
         assert wait.later(7).result(DEADLINE) == 1
         with pytest.raises(NoResult, match="division by zero"):
             second_time.later(0).result(DEADLINE)
-        monkeypatch.setattr(politics.jobs.tasks.worker, "TRIES", 3)  # before others may know the task
+        monkeypatch.setattr(politics.jobs.tasks.worker, "TRIES", 3)  # give up on an unknown task quickly
         jobs.queue("default").backoff = 0.01
-        with pytest.raises(NoResult, match="no task 'encode'"):
+        with pytest.raises(NoResult, match="Unknown task 'encode'"):
             jobs.receipt(jobs.queue("default").put({"task": "encode"})).result(DEADLINE)
 
 
-def test_ticks(jobs: Jobs) -> None:
-    """Many who put the same calls of a tick at the same moment put each once."""
+def test_concurrent_calls_for_one_tick_are_enqueued_once(jobs: Jobs) -> None:
     with ThreadPoolExecutor(8) as pool:
         bill = jobs.task(name="bill")(lambda number: None)
         for tick in (1000, 2000):

@@ -1,4 +1,4 @@
-"""A server that does not answer, and connections that are dead without a sign."""
+"""Hung servers and silently dropped connections."""
 
 import signal
 import uuid
@@ -20,27 +20,23 @@ from tests.support.waiting import until
 
 @pytest.fixture(params=[ON_POSTGRESQL, ON_MYSQL])
 def server(request: pytest.FixtureRequest) -> PostgreSQLServer | MySQLServer:
-    """The database."""
     found: PostgreSQLServer | MySQLServer = request.getfixturevalue(request.param)
     return found
 
 
 @pytest.fixture
 def proxy(server: PostgreSQLServer | MySQLServer) -> Iterator[Proxy]:
-    """What lies between us and the server."""
     with Proxy(server.port) as proxy:
         yield proxy
 
 
 @pytest.fixture
 def url(server: PostgreSQLServer | MySQLServer, proxy: Proxy) -> str:
-    """The way to the database."""
     readable = "&ssl-mode=DISABLED" if isinstance(server, MySQLServer) else ""  # for tests that read what is sent
     return f"{server.url.partition('?')[0]}?timeout=1{readable}".replace(str(server.port), str(proxy.port))
 
 
-def test_a_dead_connection_is_replaced(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is put arrives, and whoever claims gets it, although a firewall has forgotten the connections."""
+def test_dead_connection_is_replaced(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_pool, "GAP", 0.0)
     monkeypatch.setattr(server_pool, "PROBE", 0.5)
     with Queue(url, "forgotten") as queue:
@@ -56,8 +52,7 @@ def test_a_dead_connection_is_replaced(proxy: Proxy, url: str, monkeypatch: pyte
         assert drained(queue) == ["after"]
 
 
-def test_a_server_that_hangs(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody waits for ever: each call says that there was no answer, and goes on when the server does."""
+def test_calls_time_out_while_the_server_hangs(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(postgresql, "BUSY", 0.1)
     monkeypatch.setattr(mysql, "BUSY", 1.0)
     with Queue(url, "hanging") as queue:
@@ -70,21 +65,19 @@ def test_a_server_that_hangs(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyP
             assert job.data == "before"
 
 
-def test_a_statement_without_an_answer(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """If a connection dies in the middle of a call, the error says so."""
+def test_connection_that_dies_during_a_statement_is_reported(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(postgresql, "BUSY", 0.1)
     monkeypatch.setattr(mysql, "BUSY", 1.0)
     monkeypatch.setattr(server_pool, "GAP", 60.0)
     with Queue(url, "in the middle") as queue:
         queue.put("before")
         proxy.forget()
-        with pytest.raises(StoreUnavailable, match="it has not answered"):
+        with pytest.raises(StoreUnavailable, match="no response"):
             queue.put("lost")
         assert drained(queue) == ["before"]
 
 
-def test_threads_share_a_few_connections(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """However many put jobs at the same time; if all are busy for too long, the error says what to do."""
+def test_pool_size_is_limited(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with Queue(f"{url}&connections=2", f"shared {uuid.uuid4().hex}") as queue:
         with ThreadPoolExecutor(20) as pool:
             assert len({*pool.map(queue.put, range(100))}) == 100
@@ -96,8 +89,7 @@ def test_threads_share_a_few_connections(proxy: Proxy, url: str, monkeypatch: py
             queue.put("no way")
 
 
-def test_ctrl_c_while_the_server_hangs(proxy: Proxy, url: str) -> None:
-    """The first one ends the program."""
+def test_first_ctrl_c_interrupts_a_hung_call(proxy: Proxy, url: str) -> None:
     code = f"""
 from politics.jobs import Queue
 with Queue({url!r}, "interrupted") as queue:

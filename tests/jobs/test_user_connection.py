@@ -1,4 +1,4 @@
-"""Jobs that are put and completed in a transaction of the program's own."""
+"""`on=`: enqueueing and completing jobs in the user's own transaction."""
 
 import json
 from pathlib import Path
@@ -47,8 +47,7 @@ with Queue(sys.argv[1]) as queue:
 
 
 @pytest.mark.parametrize("empty", ["sqlite", ON_POSTGRESQL], indirect=True)
-def test_the_transaction_of_django(empty: str) -> None:
-    """A job is there if it is committed, also if it is the first one that this database has."""
+def test_django_transaction(empty: str) -> None:
     url = make_url(empty)
     kind = "sqlite3" if url.drivername == "sqlite" else "postgresql"
     where = {"ENGINE": f"django.db.backends.{kind}", "NAME": url.database, "USER": url.username or ""}
@@ -56,8 +55,7 @@ def test_the_transaction_of_django(empty: str) -> None:
         program.line("['first', 'none', 'second', 'third'] done 4")
 
 
-def test_the_first_job_of_a_database(tmp_path: Path) -> None:
-    """A transaction that has locked the file makes the tables itself; a session will do."""
+def test_first_put_creates_the_tables_in_the_users_transaction(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/shop.db"
     with Queue(url) as queue, Session(create_engine(url, poolclass=NullPool)) as session:
         session.execute(text("CREATE TABLE orders (id INTEGER)"))
@@ -69,25 +67,23 @@ def test_the_first_job_of_a_database(tmp_path: Path) -> None:
         assert drained(queue) == ["kept"]
 
 
-def test_a_job_that_ends_while_a_transaction_is_open(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """It cannot be noted that it is done, and the log says at once what to do."""
+def test_self_deadlock_on_complete_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     url = f"sqlite:///{tmp_path}/shop.db"
     with Queue(url) as queue, create_engine(url, poolclass=NullPool).begin() as connection:
         queue.put("a job")
         with taken(queue):
             connection.execute(text("CREATE TABLE orders (id INTEGER)"))
             connection.execute(text("INSERT INTO orders VALUES (1)"))
-    assert "pass its connection, as in put(…, on=connection), or end it before" in caplog.text
+    assert "on=connection" in caplog.text
 
 
-def test_a_connection_to_another_file(tmp_path: Path) -> None:
-    """No worker would find the job there. A link to the file is no other file."""
+def test_connection_to_another_file_is_rejected(tmp_path: Path) -> None:
     place = f"sqlite:///{tmp_path}"
     (tmp_path / "link.db").symlink_to(tmp_path / "jobs.db")
     with Queue(f"{place}/jobs.db") as queue:
         with create_engine(f"{place}/shop.db").begin() as other, pytest.raises(BadJob, match=r"jobs\.db, .*shop\.db$"):
             queue.put("lost", on=other)
-        with create_engine("sqlite://").begin() as other, pytest.raises(BadJob, match=r"not to one in memory$"):
+        with create_engine("sqlite://").begin() as other, pytest.raises(BadJob, match=r"in memory$"):
             queue.put("lost", on=other)
         with create_engine(f"{place}/link.db").begin() as same:
             queue.put("found", on=same)
@@ -95,8 +91,7 @@ def test_a_connection_to_another_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("empty", [ON_POSTGRESQL, ON_MYSQL], indirect=True)
-def test_a_connection_to_another_database_of_the_server(empty: str) -> None:
-    """The same, as in the tests of Django, which make a database of their own."""
+def test_connection_to_another_database_is_rejected(empty: str) -> None:
     url = make_url(empty.partition("?")[0])
     kind, other = ("postgresql+psycopg", "postgres") if url.drivername == "postgresql" else ("mysql+pymysql", "mysql")
     there, here = (
@@ -105,7 +100,7 @@ def test_a_connection_to_another_database_of_the_server(empty: str) -> None:
     with Queue(empty) as queue:
         with there.begin() as wrong, pytest.raises(BadJob, match=f", not to {other}$"):
             queue.put("lost", on=wrong)
-        with create_engine("sqlite://").begin() as file, pytest.raises(BadJob, match="to one of sqlite"):
+        with create_engine("sqlite://").begin() as file, pytest.raises(BadJob, match="not to a sqlite"):
             queue.put("lost", on=file)
         with here.begin() as same:
             queue.put("found", on=same)
@@ -113,45 +108,42 @@ def test_a_connection_to_another_database_of_the_server(empty: str) -> None:
 
 
 class Shop:
-    """A program that has its session in an attribute."""
+    """An application that keeps its session in an attribute."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
 
     def order(self, queue: Queue) -> None:
-        """Put a job in the middle of a transaction, as one does at first."""
         self.session.execute(text("INSERT INTO orders VALUES (1)"))
         queue.put("an order")
 
 
 SESSION = scoped_session(sessionmaker())
-"""The session of each thread, as web frameworks have it."""
+"""A thread-local session, as in web frameworks."""
 
 
-def test_a_job_that_is_put_while_a_transaction_is_open(tmp_path: Path) -> None:
-    """It would wait for itself. Wherever the program has its session, the error says at once what to do."""
+def test_self_deadlock_on_put_is_detected(tmp_path: Path) -> None:
     engine = create_engine(f"sqlite:///{tmp_path}/shop.db", poolclass=NullPool)
     with Queue(f"sqlite:///{tmp_path}/shop.db") as queue, engine.begin() as connection:
         connection.execute(text("CREATE TABLE orders (id INTEGER)"))
     SESSION.configure(bind=engine)
     SESSION.execute(text("INSERT INTO orders VALUES (1)"))
-    with pytest.raises(StoreUnavailable, match="pass its connection"):
+    with pytest.raises(StoreUnavailable, match="on=connection"):
         queue.put("an order")
     SESSION.remove()
     shop = [Shop(Session(engine))]
-    with pytest.raises(StoreUnavailable, match="pass its connection"):
+    with pytest.raises(StoreUnavailable, match="on=connection"):
         shop[0].order(queue)
     shop[0].session.close()
     assert queue.put("an order") == 1
 
 
-def test_what_is_no_connection(tmp_path: Path) -> None:
-    """The error names what would do, also to a program of asyncio."""
+def test_object_that_is_not_a_connection_is_rejected(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/shop.db"
     engine: Any = create_engine(url)
     session: Any = AsyncSession()
     with Queue(url) as queue:
-        with pytest.raises(BadJob, match=r"^on=Engine\(.*\) must be a connection .* django.db.connection$"):
+        with pytest.raises(BadJob, match=r"^on=Engine\(.*\) must be .* django.db.connection$"):
             queue.put("an order", on=engine)
         with pytest.raises(BadJob, match=r"await session.run_sync\(lambda session: queue.put\(…, on=session\)\)"):
             queue.put("an order", on=session)

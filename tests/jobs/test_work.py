@@ -1,4 +1,4 @@
-"""`politics work` with real processes and signals: it stops in order, loses nothing, and outlives what kills a job."""
+"""`politics work`, with real processes and signals."""
 
 import contextlib
 import os
@@ -24,7 +24,7 @@ from tests.support.waiting import DEADLINE, until
 
 
 class Site:
-    """A program with its database, and workers of it."""
+    """An application's database and worker processes."""
 
     def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
         self.url, self.diary, self._stack = f"sqlite:///{folder}/jobs.db", folder / "diary", stack
@@ -32,7 +32,7 @@ class Site:
         self.jobs = stack.enter_context(contextlib.closing(Jobs(self.url)))
 
     def work(self, *options: object, lease: float = 30.0, env: Mapping[str, str] | None = None) -> Process:
-        """Start a worker, and return when it works."""
+        """Start a worker and wait until it is ready."""
         env = {"JOBS": self.url, "DIARY": str(self.diary), "LEASE": str(lease), "PYTHONPATH": str(ROOT), **(env or {})}
         command = [sys.executable, "-m", "politics", "work", "tests.jobs.app:jobs", *options]
         process = self._stack.enter_context(running(*command, env=env))
@@ -40,27 +40,24 @@ class Site:
         return process
 
     def later(self, task: str, *args: Any, queue: str = "default", **options: Any) -> Any:
-        """Put a call of one of the tasks, which are defined in the workers only."""
+        """Enqueue a call by name, because only the workers import the tasks."""
         return self.jobs.receipt(self.jobs.queue(queue).put({"task": task, "args": args}, **options))
 
     def wait(self, line: str) -> None:
-        """Return when the diary has this line."""
+        """Wait until a task has logged this line."""
         until(lambda: line in self.lines(), line)
 
     def lines(self) -> list[str]:
-        """The diary."""
         return self.diary.read_text().splitlines()
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    """A program without workers."""
     with contextlib.ExitStack() as stack:
         yield Site(tmp_path, stack)
 
 
-def test_the_first_signal_lets_jobs_end(site: Site) -> None:
-    """What runs ends well, and nothing new is begun. The exit status is 0."""
+def test_first_signal_lets_running_jobs_finish(site: Site) -> None:
     job, worker = site.later("rest"), site.work("--processes", 1)
     site.wait("rest")
     worker.popen.terminate()
@@ -74,8 +71,7 @@ def test_the_first_signal_lets_jobs_end(site: Site) -> None:
         left.result(0)
 
 
-def test_the_second_signal_gives_jobs_to_others(site: Site) -> None:
-    """The job that ran is done again at once, and not only when its hold has run out."""
+def test_second_signal_releases_running_jobs(site: Site) -> None:
     job, worker = site.later("rest"), site.work("--queues", "default")
     site.wait("rest")
     worker.popen.send_signal(signal.SIGINT)
@@ -83,17 +79,16 @@ def test_the_second_signal_gives_jobs_to_others(site: Site) -> None:
     worker.popen.send_signal(signal.SIGINT)
     code, log = worker.result()
     assert code == 124
-    assert "is given to another worker" in log
+    assert "releasing it" in log
     site.jobs.task(name="rest")(lambda: current_job().attempt)
     with JobWorker(site.jobs):
         assert job.result(DEADLINE) == 2
 
 
-def test_a_timeout_ends_the_process_and_not_the_worker(site: Site) -> None:
-    """The job has failed, and another process does the next one. The metrics tell of both."""
+def test_timeout_kills_the_child_but_not_the_worker(site: Site) -> None:
     hang = site.later("hang", queue="alone", retries=0)
     worker = site.work("--processes", 1, "--metrics-port", 0)
-    with pytest.raises(NoResult, match=r"longer than its timeout of 0\.3 s"):
+    with pytest.raises(NoResult, match=r"timeout of 0\.3 s"):
         hang.result(DEADLINE)
     assert site.later("whoami", queue="alone").result(DEADLINE) != worker.popen.pid
     port = re.search(r"metrics on port (\d+)", worker.line("metrics on port"))
@@ -107,12 +102,11 @@ def test_a_timeout_ends_the_process_and_not_the_worker(site: Site) -> None:
     assert 'politics_jobs_total{result="failed",task="hang"} 1.0' in metrics()
 
 
-def test_a_job_that_kills_its_process_is_a_dead_letter_in_the_end(site: Site) -> None:
-    """It has as many attempts as others, and the worker goes on."""
+def test_job_that_kills_its_process_is_dead_lettered(site: Site) -> None:
     poison = site.later("poison", queue="alone", retries=1)
     worker = site.work("--processes", 1, "--queues", "alone", lease=0.5)
     worker.line(f"was killed by SIGKILL in job {poison.id} (poison): starting another one")
-    until(lambda: len(site.lines()) == 2)  # a new process each time, and a third one that notes the end
+    until(lambda: len(site.lines()) == 2)  # two attempts; a third process then dead-letters the job
     with pytest.raises(NoResult, match="its worker has died"):
         poison.result(DEADLINE)
     assert len(site.lines()) == 2
@@ -120,20 +114,19 @@ def test_a_job_that_kills_its_process_is_a_dead_letter_in_the_end(site: Site) ->
     assert worker.stop() == 0
 
 
-def test_the_hold_of_a_busy_process_is_renewed(site: Site) -> None:
-    """A call in C may keep its interpreter for longer than the hold. Here the process is stopped instead."""
+def test_parent_renews_the_lease_of_a_blocked_child(site: Site) -> None:
+    """SIGSTOP stands in for a C call that holds the GIL."""
     job, worker = site.later("rest"), site.work("--processes", 1, lease=6.0)
     site.wait("rest")
     admin = JobAdmin(site.jobs.database)
 
     def end() -> float:
-        """When the hold runs out."""
         held: Any = admin.show(job.id)
         return time.monotonic() + float(held.seconds)
 
     holder: Any = admin.show(job.id)
     child = int(holder.holder.rpartition(":")[2])
-    assert not [*admin.held_by(child)], "the dead process of a container has the same number as one that lives here"
+    assert not [*admin.held_by(child)], "a pid alone must not match, because containers reuse pids"
     os.kill(child, signal.SIGSTOP)
     try:
         before = end()
@@ -145,8 +138,8 @@ def test_the_hold_of_a_busy_process_is_renewed(site: Site) -> None:
     assert worker.stop() == 0
 
 
-def test_a_process_that_dies_is_replaced_on_a_mac_too(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Imitated: there, Python 3.11 and 3.12 cannot wait for the end of a process without forgetting its number."""
+def test_dead_child_is_replaced_without_waitid(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Simulates macOS with Python 3.11 or 3.12."""
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     worker = site.work("--processes", 1, "--queues", "alone", env=elsewhere("darwin"))
     first = site.later("whoami", queue="alone").result(DEADLINE)
@@ -156,16 +149,14 @@ def test_a_process_that_dies_is_replaced_on_a_mac_too(site: Site, monkeypatch: p
     assert worker.stop() == 0
 
 
-def test_processes_end_with_the_one_that_started_them(site: Site) -> None:
-    """If that is killed, they end their jobs, and do no others."""
+def test_children_exit_when_the_parent_is_killed(site: Site) -> None:
     worker = site.work("--processes", 1)
     child = site.later("tell", "hello").result(DEADLINE)
     worker.kill()
     until(lambda: not alive(child))
 
 
-def test_a_wrong_command_is_refused_with_one_line(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It says what to write instead."""
+def test_invalid_arguments_are_rejected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("JOBS", site.url)
     monkeypatch.setenv("DIARY", str(site.diary))
     for target, options, message in (
@@ -173,7 +164,7 @@ def test_a_wrong_command_is_refused_with_one_line(site: Site, monkeypatch: pytes
         ("C:/shop/app.py", {}, "Invalid target 'C:/shop/app.py'"),
         ("tests.jobs.app:Jobs", {}, "Jobs in tests.jobs.app is not a Jobs"),
         ("tests.jobs.app", {}, "Invalid target"),
-        ("tests.jobs.app:jobs", {"queues": "alone"}, "hang has a timeout, and no thread can be ended"),
+        ("tests.jobs.app:jobs", {"queues": "alone"}, "hang has a timeout"),
         ("tests.jobs.app:jobs", {"processes": 2, "concurrency": 2}, "--concurrency"),
     ):
         with pytest.raises(typer.BadParameter) as caught:

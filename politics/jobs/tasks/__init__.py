@@ -1,1 +1,1 @@
-"""Tasks: functions that a worker calls later. Their calls are jobs in a queue."""
+"""Tasks: deferred function calls, stored as jobs in a queue. Start reading at `jobs`, then `worker`."""

@@ -1,4 +1,4 @@
-"""`Jobs`: the tasks of a program. You call their functions and methods later, and a worker does it."""
+"""`Jobs`: an application's task registry, which enqueues function and method calls for workers to run."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class TaskCall:
-    """The call that a job describes. `work()` makes it; if the task is async, this returns a coroutine."""
+    """A task call rebuilt from a job. `work()` runs it, or returns a coroutine if the task is async."""
 
     name: str
     options: TaskOptions
@@ -39,7 +39,7 @@ class TaskCall:
 
 
 class Task(Generic[P, R]):
-    """A function that you can call as usual, or `later`: then a worker calls it."""
+    """A task function. Call it directly, or use `later` to run it on a worker."""
 
     def __init__(self, jobs: Jobs, function: Callable[P, R], name: str) -> None:
         functools.update_wrapper(self, function)
@@ -49,7 +49,7 @@ class Task(Generic[P, R]):
         return self._function(*args, **kwargs)
 
     def __reduce__(self) -> str:
-        """Pickle the name alone, as for a function."""
+        """Pickle by name, like a function."""
         return self._function.__qualname__
 
     def later(
@@ -63,7 +63,7 @@ class Task(Generic[P, R]):
         on: Lent | None = None,
         **kwargs: Any,
     ) -> Receipt:
-        """Have a worker call the function with these arguments; see `Jobs.later`."""
+        """Enqueue a call with these arguments. See `Jobs.later`."""
         return self.jobs.later(self, *args, priority=priority, run_at=run_at, key=key, once=once, on=on, **kwargs)
 
     def __repr__(self) -> str:
@@ -71,7 +71,7 @@ class Task(Generic[P, R]):
 
 
 class Decorator(Protocol):
-    """The decorator that `Jobs.task` returns if you call it with options."""
+    """The decorator that `Jobs.task` returns when it is called with options."""
 
     @overload
     def __call__(self, work: type[T]) -> type[T]: ...  # type: ignore[overload-overlap]  # a class is callable, too
@@ -80,7 +80,7 @@ class Decorator(Protocol):
 
 
 class Jobs:
-    """The tasks of a program, and the queues in which their calls wait for a worker.
+    """An application's tasks, and the queues that hold their pending calls.
 
         jobs = Jobs("sqlite:////var/lib/app/jobs.db")
 
@@ -89,16 +89,16 @@ class Jobs:
 
         encode.later(7)
 
-    `politics work app.jobs:jobs` starts a worker. Constructing does no I/O.
+    Start a worker with `politics work app.jobs:jobs`. The constructor does no I/O.
 
     Args:
-        url: the database, as for `Queue`.
-        results: where to keep what tasks return: `memcached://host:port`; None: in the database.
-        lease: seconds after which the job of a dead worker is given to another one.
-        on_dead: called with a `DeadLetter` when a call has failed for good, in the worker that finds out.
+        url: the database URL, as for `Queue`.
+        results: a `memcached://host:port` URL for storing task results. By default they are stored in the database.
+        lease: seconds until a dead worker's job is reassigned.
+        on_dead: called with a `DeadLetter` when a call fails permanently, in the worker that detects the failure.
 
     Raises:
-        BadStoreURL: the URL names no database for jobs, or its library is missing.
+        BadStoreURL: the URL is invalid or unsupported, or its driver is not installed.
     """
 
     def __init__(
@@ -140,24 +140,23 @@ class Jobs:
         timeout: Duration | None = None,
         keep: Duration = 3600.0,
     ) -> Any:
-        """Make a function a task, or a class, so that you can call the methods of its objects later.
+        """Register a function, or a class whose methods can be called later. Use it as a decorator.
 
-        Use it as a decorator, with options or without. The function may be async. For an object of a dataclass, the job
-        has its fields, and the worker makes the object anew. For other classes the job has only the object's `id`, and
-        `find` returns the object.
+        The function may be async. A dataclass instance is stored field by field and rebuilt by the worker. For other
+        classes only the object's `id` is stored, and the worker loads it with `find`.
 
         Args:
-            work: the function or the class.
-            name: the name of the task in its jobs, which the worker must know; None: that of the function or class.
-            find: for a class: takes an `id`, and returns the object, or None if it is gone.
-            queue: the queue in which the calls wait.
-            retries: how often a call that has raised an error is tried again, before it becomes a dead letter.
-            backoff: seconds before the first of these tries, at most; each next one waits twice as long.
-            timeout: seconds after which a call is ended and counts as failed; None: never.
-            keep: seconds for which the result is kept; 0: it is dropped at once.
+            work: the function or class.
+            name: the task name stored in jobs. Defaults to the name of the function or class.
+            find: for a class, takes an `id` and returns the object, or None if it does not exist.
+            queue: the queue for this task's calls.
+            retries: how often a failed call is retried before it is dead-lettered.
+            backoff: the longest delay in seconds before the first retry. It doubles with each retry.
+            timeout: seconds after which a call is aborted and counts as failed. Unlimited by default.
+            keep: seconds to keep the result. 0 discards it immediately.
 
         Raises:
-            BadJob: `work` cannot be called later, or there is another task of this name; the message says why.
+            BadJob: `work` cannot be a task, an option is invalid, or the name is taken.
         """
         options = TaskOptions(queue, retries, total_seconds(backoff), total_seconds(timeout), total_seconds(keep))
         if work is None:
@@ -167,22 +166,22 @@ class Jobs:
     def _add(self, work: Any, name: str | None, options: TaskOptions, find: Callable[[Any], Any] | None) -> Any:
         known = Known(name or str(getattr(work, "__name__", "")), work, options, find)
         if known.name in self._known:
-            raise BadJob(f"there is a task {known.name!r} already: give one of the two another name=")
-        # A `Queue` raises BadJob for options that cannot work.
+            raise BadJob(f"A task named {known.name!r} already exists. Pass a different name= for one of them")
+        # Validate the options.
         Queue(self.database, options.queue, retries=options.retries, backoff=options.backoff, keep=options.keep)
         self._known[known.name] = known
         return work if isinstance(work, type) else Task(self, work, known.name)
 
     @property
     def tasks(self) -> Mapping[str, Known]:
-        """All tasks, by their names."""
+        """The registered tasks, by name."""
         return MappingProxyType(self._known)
 
     def queue(self, name: str) -> Queue:
-        """Return one of the queues.
+        """Return the queue with this name.
 
         Raises:
-            BadJob: the name cannot be that of a queue.
+            BadJob: the name is invalid.
         """
         with self._lock:
             if name not in self._queues:
@@ -201,25 +200,25 @@ class Jobs:
         on: Lent | None = None,
         **kwargs: Any,
     ) -> Receipt:
-        """Have a worker call a task, or a method of an object whose class is a task. Return when the job is on disk.
+        """Enqueue a call to a task, or to a method of a task class. Returns once the job is on disk.
 
             jobs.later(video.encode, "720p", priority=5)
 
         Args:
-            work: the task or the method.
-            args, kwargs: the arguments: what `Queue.put` takes, and dataclasses and enums that are the type of a
-                parameter.
+            work: the task or bound method.
+            args, kwargs: the arguments: anything that `Queue.put` accepts, plus dataclasses and enums that appear in
+                the task's type annotations.
             priority, run_at, key, on: as for `Queue.put`.
-            once: the term of a tick of a `Scheduler`. The same call is put once for this tick, even if several
+            once: the term of a `Scheduler` tick. The same call is enqueued only once per tick, even if several
                 processes run the tick.
 
         Returns:
-            A receipt, from which you can get the result.
+            A receipt for getting the result.
 
         Raises:
-            BadJob: the call cannot be put; the message says why.
-            StaleFence: calls for a later tick than that of `once` have been put: another process has taken over.
-            StoreUnavailable: the database did not answer; the call may have been put.
+            BadJob: the call is invalid or cannot be serialized.
+            StaleFence: another process has taken over and enqueued calls for a later tick than `once`.
+            StoreUnavailable: the database did not respond. The call may have been enqueued.
         """
         known = self._find(work)
         data = known.describe(work, args, kwargs)
@@ -228,30 +227,30 @@ class Jobs:
         if once is None:
             return self.receipt(put(on=on))
         if on is not None:
-            raise BadJob("once= has a transaction of its own: leave out on=")
+            raise BadJob("once= uses its own transaction. Omit on=")
         return self.receipt(put_once(self.database, once, [queue.name, data], lambda on: put(on=on)))
 
     def enqueue(self, work: Any, **options: Any) -> Receipt:
-        """Have a worker call the method `perform` of an object. The options are those of `later`."""
+        """Enqueue a call to `work.perform()`. Takes the same options as `later`."""
         if not callable(getattr(work, "perform", None)):
             raise BadJob(f"{work!r} has no method perform()")
         return self.later(work.perform, **options)
 
     def receipt(self, number: int) -> Receipt:
-        """Return the receipt of the job with this id. Another process may have put it."""
+        """Return a receipt for the job with this id, which another process may have enqueued."""
         return Receipt(self.database, number, self.results)
 
     def find(self, key: str, queue: str = "default") -> Receipt | None:
-        """Return the receipt of the newest call with this key in a queue; None if there is none any more."""
+        """Return a receipt for the newest call with this key in `queue`, or None if none is stored."""
         number = self.queue(queue).find(key)
         return None if number is None else self.receipt(number)
 
     def sizes(self) -> dict[str, int]:
-        """Return for each queue that has jobs how many of them wait, including those whose time has not come."""
+        """Return the number of pending jobs, including delayed ones, for each queue that has jobs."""
         return sizes(self.database)
 
     def _find(self, work: Any) -> Known:
-        """Return the task that was made of this function, or of the class that has this method."""
+        """Return the registered task for a function, or for the class of a bound method."""
         if isinstance(work, Task) and work.jobs is self:
             return self._known[work.name]
         owner = type(getattr(work, "__self__", None))
@@ -259,34 +258,34 @@ class Jobs:
             if known.work is owner:
                 return known
         what = getattr(work, "__qualname__", repr(work))
-        raise BadJob(f"{what} is no task: write @jobs.task above the function, or above the class of a method")
+        raise BadJob(f"{what} is not a task. Put @jobs.task on the function, or on the method's class")
 
     def call(self, data: Any) -> TaskCall:
-        """Return the call that the data of a job describe. It never calls anything but tasks of ours.
+        """Rebuild the call that a job's data describes. Only registered tasks can be called.
 
         Raises:
-            BadJob: there is no such task, or it cannot be called so.
+            BadJob: the task is unknown, or the arguments do not match it.
         """
         known = self.task_of(data)
         return TaskCall(known.name, known.options, known.call(data))
 
     def task_of(self, data: Any) -> Known:
-        """Return the task that the data of a job name; raise BadJob if there is no such task."""
+        """Return the task that a job's data refers to. Raise `BadJob` if it is unknown."""
         name = data.get("task") if isinstance(data, dict) else None
         if not isinstance(name, str):
-            raise BadJob("this job was not put by a task: claim it by a Queue of your own")
+            raise BadJob("This job is not a task call. Process it with Queue.claim()")
         return self._known.get(name) or refuse_unknown(name, self._known)
 
     def __reduce__(self) -> tuple[Callable[[str, str], Any], tuple[str, str]]:
-        """Pickle the name alone, as for a function: another process imports the module, and so has all tasks."""
+        """Pickle by name, like a function. Importing the module registers the tasks in the other process."""
         for module in tuple(sys.modules.values()):
             for name, value in tuple(vars(module).items()) if isinstance(module, ModuleType) else ():
                 if value is self:
                     return _imported, (module.__name__, name)
-        raise TypeError("only Jobs that are a global name of a module can be pickled, as in jobs = Jobs(url)")
+        raise TypeError("Jobs can be pickled only if it is a module-level variable, as in jobs = Jobs(url)")
 
     def close(self) -> None:
-        """Close the connections, and end the threads."""
+        """Close the connections and stop the threads."""
         if self.results:
             self.results.close()
         for queue in self._queues.values():

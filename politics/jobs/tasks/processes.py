@@ -1,4 +1,4 @@
-"""`WorkerProcesses`: many processes that do one job at a time, and are replaced when one of them has ended."""
+"""`WorkerProcesses`: supervises worker processes that each run one job at a time."""
 
 from __future__ import annotations
 
@@ -20,26 +20,25 @@ from politics.runtime.run import Run
 log = logging.getLogger("politics")
 
 LATER = 2.0
-"""Seconds that the processes have, beyond their own grace, to give their jobs to others."""
+"""Extra time, beyond their own grace period, that the processes get to release their jobs."""
 LOOK = 0.05
-"""Seconds between two looks whether a process has ended, where the system cannot tell us."""
+"""The polling interval for a process's exit, on platforms without `os.waitid`."""
 SETTLED = 10.0
-"""Seconds after which a process counts as one that has started well."""
+"""A process that runs for this long has started successfully, which resets the restart backoff."""
 
 
 class WorkerProcesses(Run):
-    """Keeps so many processes of one command running.
+    """Keeps `count` copies of a command running.
 
-    They are started and not forked, since a fork would inherit connections and locks of the program. Each leads a
-    process group of its own, so that Ctrl-C reaches it only through us. Its standard input ends when we are gone, and
-    then it must stop.
+    They are spawned rather than forked, so that they inherit no connections or locks. Each has its own process group,
+    so Ctrl-C reaches it only through us. Its stdin closes if we die, and it must then exit.
 
     Args:
-        command: what they run.
-        count: how many.
-        grace: seconds that each leaves its job after SIGTERM.
-        passed: file descriptors that they inherit.
-        doing: takes the number of a process that has died, and returns what it was doing, for the log.
+        command: the command line.
+        count: the number of processes.
+        grace: seconds that each process gives its job after SIGTERM.
+        passed: file descriptors for the processes to inherit.
+        doing: takes the pid of a dead process and describes the job that it was running, for the log.
     """
 
     manages_children = True
@@ -59,17 +58,17 @@ class WorkerProcesses(Run):
 
     @property
     def numbers(self) -> list[int]:
-        """The numbers of the processes that live."""
+        """The pids of the live processes."""
         with self._lock:
             return [child.pid for child in self._children]
 
     def ask_to_stop(self, reason: str) -> None:
-        """Ask the processes to end. When they are asked a second time, they leave their jobs no more time."""
+        """Send SIGTERM to the processes. A second call ends their grace period."""
         super().ask_to_stop(reason)
         self._send(signal.SIGTERM)
 
     def give_up(self) -> bool:
-        """Kill what has not ended in time; return whether there was anything."""
+        """Kill the processes that have not exited in time. Return whether there were any."""
         if not self.is_inside():
             self.thread.join(LATER)
         self._send(signal.SIGKILL)
@@ -89,11 +88,11 @@ class WorkerProcesses(Run):
         return bool(self._threads)
 
     def _end(self) -> None:
-        if self._outlasted:  # and not before, since the other processes have their time, too
+        if self._outlasted:  # reported only now, so that the other processes get their full grace period
             self.failure = self.failure or SystemExit(EXIT_TIMED_OUT)
 
     def _keep(self) -> None:
-        """Start a process whenever the last one has ended, until we are to stop."""
+        """Restart one process whenever it exits, until we are asked to stop."""
         now, failures = self._clock.now, 0
         while not self._stop.is_set():
             began = now()
@@ -108,21 +107,21 @@ class WorkerProcesses(Run):
                 self._stop.wait(backoff(failures - 1, random.random(), first=0.2, longest=5.0))
 
     def _run_one(self) -> tuple[str, int]:
-        """Start a process, and wait for its end; return how it has ended, and its status."""
+        """Start a process and wait for it. Return a description of its exit, and its status."""
         with self._lock:
             if self._stop.is_set():
                 return "", 0
             try:
                 child = subprocess.Popen(self._command, stdin=subprocess.PIPE, pass_fds=self._passed, process_group=0)
-            except OSError as error:  # no memory, say
-                return f"a process cannot be started: {error}", 1
+            except OSError as error:  # e.g. out of memory
+                return f"cannot start a process: {error}", 1
             self._children.add(child)
         status = self._end_of(child)
-        how = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"has ended with status {status}"
+        how = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"exited with status {status}"
         return f"process {child.pid} {how}{'' if self._stop.is_set() else self._doing(child.pid)}", status
 
     def _end_of(self, child: subprocess.Popen[bytes]) -> int:
-        """Wait until a process has ended, and return its status. If it was cut short, what it has started ends too."""
+        """Wait for a process to exit and return its status. If it failed, its process group is killed too."""
         if hasattr(os, "waitid"):  # Python 3.11 and 3.12 lack it on macOS
             os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         while (status := self._reap(child)) is None:
@@ -132,12 +131,12 @@ class WorkerProcesses(Run):
         return status
 
     def _reap(self, child: subprocess.Popen[bytes]) -> int | None:
-        """Return the status of a process that has ended, or None. Another process may get its pid after this."""
-        with self._lock:  # so that `_send` does not signal that other process
+        """Return a process's exit status, or None if it is still running. Afterwards its pid may be reused."""
+        with self._lock:  # keeps `_send` from signalling a reused pid
             if (status := child.poll()) is None:
                 return None
             self._children.remove(child)
             if status:
-                with contextlib.suppress(OSError):  # as long as its group has members, no other process gets its pid
+                with contextlib.suppress(OSError):  # the pid is not reused while its group has members
                     os.killpg(child.pid, signal.SIGKILL)
             return status

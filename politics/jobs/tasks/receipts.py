@@ -1,4 +1,4 @@
-"""`Receipt`: the id of a job that you have put, and later its result. `ResultStore` keeps results in memcached."""
+"""`Receipt`: a handle for a task's status and result. `ResultStore`: optional result storage in memcached."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from politics.jobs.validation import error_summary
 log = logging.getLogger("politics")
 
 ELSEWHERE = "politics.result"
-"""If memcached has a result, the database has this key in its place, with the name under which memcached has it."""
+"""For a result in memcached, the database stores a dict that maps this key to the memcached key."""
 
 
 def _is_elsewhere(result: Any) -> bool:
@@ -40,13 +40,13 @@ def _may_pass(error: BaseException) -> bool:
 
 
 class ResultStore:
-    """Keeps the results of tasks in memcached. It drops a result when its time is over, or when it needs the memory.
+    """Stores task results in memcached, which drops them on expiry or under memory pressure.
 
     Args:
-        url: `memcached://host:port`, as for leases.
+        url: `memcached://host:port`, in the same format as for leases.
 
     Raises:
-        BadStoreURL: the URL is malformed, or names another kind of store.
+        BadStoreURL: the URL is malformed or is not a memcached URL.
     """
 
     def __init__(self, url: str) -> None:
@@ -56,46 +56,46 @@ class ResultStore:
     def _server(self, name: str) -> MemcachedRegister:
         server = self._register.shard(name)
         if not isinstance(server, MemcachedRegister):
-            raise BadStoreURL("results= must be memcached://host:port; without it the database keeps them")
+            raise BadStoreURL("results= must be memcached://host:port. Omit it to store results in the database")
         return server
 
     def put(self, job: int, result: Any, seconds: float) -> Any:
-        """Keep a result for so many seconds. Return what to write into the database.
+        """Store a result for `seconds`, and return the value to write to the database.
 
-        That is the name of the result, or the result itself if memcached does not answer.
+        That is a reference to the result, or the result itself if memcached is unreachable.
         """
         name = f"result-{job}-{uuid.uuid4().hex}"  # several databases may share this memcached
         try:
             self._server(name).keep(name, dumps(result).encode(), seconds)
         except StoreUnavailable as error:
-            log.warning("the result of job %d is kept in the database: %s", job, error)
+            log.warning("storing the result of job %d in the database instead: %s", job, error)
             return result
         return {ELSEWHERE: name}
 
     def get(self, result: Any) -> Any:
-        """Return the result, where `result` is what `put` has returned.
+        """Resolve a value that `put` returned.
 
         Raises:
-            NoResult: memcached does not have it any more.
-            StoreUnavailable: memcached did not answer.
+            NoResult: memcached has dropped the result.
+            StoreUnavailable: memcached is unreachable.
         """
         if not _is_elsewhere(result):
             return result
         name = str(result[ELSEWHERE])
         if found := self._server(name).read(name):
             return loads(found.data.decode())
-        raise NoResult("the result is not in memcached any more")
+        raise NoResult("The result is no longer in memcached")
 
     def close(self) -> None:
         self._register.close()
 
 
 helper: ContextVar[Callable[[int, str], None]] = ContextVar("politics_helper")
-"""In a task: has a job of a queue done at once, if it waits and this worker may do it."""
+"""Set inside a task. Takes a job id and queue name, and starts that job now if this worker can claim it."""
 
 
 class Receipt:
-    """A job that was put. `id` is its number. In another process, `Jobs.receipt(id)` returns the same receipt."""
+    """A handle for an enqueued call. In another process, get the same handle with `Jobs.receipt(receipt.id)`."""
 
     def __init__(self, database: Database, number: int, results: ResultStore | None) -> None:
         self._database, self.id, self._results = database, number, results
@@ -104,27 +104,26 @@ class Receipt:
         return f"<receipt of job {self.id}>"
 
     def status(self) -> JobStatus:
-        """Return what has become of the job until now: its state, its progress, and how it has failed.
+        """Return the job's current state, progress and last error.
 
         Raises:
-            StoreUnavailable: the database has not answered.
+            StoreUnavailable: the database is unreachable.
         """
         return status(self._database, self.id)
 
     def result(self, timeout: Duration | None = None) -> Any:
-        """Wait until the job is done, and return what the task has returned. A tuple arrives as a list.
+        """Wait for the job and return the task's result. Tuples become lists.
 
-        If you call this in a task, the worker begins the job at once, in a thread more. Otherwise tasks that wait for
-        others could take all threads, and nobody would do the others.
+        When this is called inside a task, the worker starts the awaited job immediately on an extra thread. Otherwise
+        waiting tasks could occupy every thread and deadlock.
 
         Args:
-            timeout: seconds to wait at most; None: as long as it takes.
+            timeout: the most seconds to wait. Unlimited by default.
 
         Raises:
-            NoResult: the job is a dead letter, or its result could not be kept, or is not kept any more; the message
-                says which.
-            TimeoutError: it is not done yet.
-            StoreUnavailable: the time is over, and the database has not answered, or waiting would not help.
+            NoResult: the job is a dead letter, or its result could not be stored or has expired.
+            TimeoutError: the job has not finished.
+            StoreUnavailable: the database is still unreachable at the timeout, or reports a permanent error.
         """
         now = SystemClock().now
         end = now() + (math.inf if timeout is None else total_seconds(timeout))
@@ -139,23 +138,23 @@ class Receipt:
         )(self._find)
 
     def _find(self) -> Any:
-        """Return the result if it is there now; raise as `result` does."""
+        """Return the result without waiting. Raises the same errors as `result`."""
         found = fate(self._database, self.id)
         if not found:
-            why = "a result is kept for `keep` seconds, and a job put with on= is there once you have committed"
-            raise NoResult(f"job {self.id} is not there any more, or not yet: {why}")
+            why = "Results expire after `keep` seconds, and a job enqueued with on= exists only after you commit"
+            raise NoResult(f"Job {self.id} does not exist. {why}")
         state, text, error, _, queue = found
         if state == JobState.DEAD:
-            raise NoResult(f"job {self.id} is a dead letter: {error_summary(error or 'canceled')}")
+            raise NoResult(f"Job {self.id} is a dead letter: {error_summary(error or 'canceled')}")
         if state < JobState.RUNNING and (begin := helper.get(None)):
             begin(self.id, queue)
         if state != JobState.DONE:
-            raise TimeoutError(f"job {self.id} is not done yet{f': {error_summary(error)}' if error else ''}")
+            raise TimeoutError(f"Job {self.id} is not done yet{f': {error_summary(error)}' if error else ''}")
         if error:
-            raise NoResult(f"job {self.id} is done, but {error}")
+            raise NoResult(f"Job {self.id} is done, but {error}")
         result = None if text is None else loads(text)
         if self._results:
             return self._results.get(result)
         if _is_elsewhere(result):
-            raise NoResult(f"the result of job {self.id} is in memcached: give your Jobs the results= of its worker")
+            raise NoResult(f"The result of job {self.id} is in memcached. Pass the same results= as the worker")
         return result

@@ -1,20 +1,19 @@
-"""Putting each job of a schedule's tick once, even if several processes run the tick.
+"""Enqueue each call of a scheduled tick exactly once, even if several processes run the tick.
 
-A `Scheduler` runs a tick again if the process that ran it has died, and that process may have put some of the jobs. The
-`key` of a job does not help, since it is free again when the job has ended. So a table has one row for each call that
-was put for the last tick of a schedule, and one row that names this tick. `put_once` uses them in one transaction:
+A `Scheduler` reruns a tick after a crash, when some of its jobs may already be enqueued. A job's `key` does not prevent
+duplicates, because it is freed when the job finishes. So each schedule has one row per call enqueued for its latest
+tick, plus a header row with that tick. `put_once` does the following in one transaction:
 
-1. It writes its tick into that one row, unless a later one is there: then it fails. This locks the row until the
-   transaction ends.
-2. It deletes the rows of earlier ticks.
-3. If there is a row for the same call, it returns the id of that job. Otherwise it puts the job, and a row for it.
+1. Write its tick to the header row, which locks it. Fail if the row has a later tick.
+2. Delete the rows of earlier ticks.
+3. If this call has a row, return its job id. Otherwise enqueue the job and add the row.
 
-**There is one job**, whichever process died where, and however late a paused one wakes up. Let two processes put the
-same call for the same tick. Because of the lock, one begins step 2 after the transaction of the other has ended. If
-that was committed, its row is there, because only a later tick deletes it; and after a later tick, step 1 fails. If it
-was not committed, there is neither a row nor a job.
+**Exactly one job results**, regardless of crashes and pauses. Suppose two processes enqueue the same call for the same
+tick. The lock makes one start step 2 after the other's transaction has ended. If that transaction committed, its row
+still exists, because only a later tick deletes it, and step 1 fails after a later tick. If it rolled back, there is
+neither a row nor a job.
 
-For each schedule, the table has at most the calls of one tick.
+The table never holds more than one tick's calls per schedule.
 """
 
 from __future__ import annotations
@@ -40,25 +39,25 @@ ticks = Table(
     Column("tick", BigInteger, nullable=False),
     Column("job", BigInteger, nullable=False),
 )
-"""The calls that were put for the last tick of each schedule. The row with an empty `call` names that tick."""
+"""The calls enqueued for each schedule's latest tick. The header row has an empty `call`."""
 Index("politics_jobs_ticks_old", ticks.c.schedule, ticks.c.tick)
 
 
 def put_once(database: Database, term: Term, call: object, put: Callable[[Connection], int]) -> int:
-    """Put a job for the tick of this term, unless this call was put for it already; return the job's id.
+    """Enqueue a job for this term's tick unless the same call already was, and return the job's id.
 
     Args:
-        database: the database of the jobs.
-        term: the term that the scheduler has passed to the function that calls this.
-        call: what tells this job from the others of the same tick.
-        put: puts the job as part of the connection's transaction, and returns its id.
+        database: the job database.
+        term: the term that the scheduler passed to the running function.
+        call: identifies this job among those of the same tick.
+        put: enqueues the job in the given connection's transaction and returns its id.
 
     Raises:
-        BadJob: the term is not for a tick.
-        StaleFence: jobs for a later tick have been put. This process was paused, and another has taken over.
+        BadJob: the term does not belong to a tick.
+        StaleFence: this process was paused, and another has already enqueued jobs for a later tick.
     """
     if term.tick is None:
-        raise BadJob("once= wants the term of a tick: that of a Scheduler, or of a worker with a schedule")
+        raise BadJob("once= needs the term of a tick, from a Scheduler or a worker with a schedule")
     name, tick = term.name, term.iteration
     digest = hashlib.sha256(json.dumps(as_json(dumps(call)), sort_keys=True).encode()).hexdigest()
     largest = case((ticks.c.tick < tick, tick), else_=ticks.c.tick)
@@ -66,7 +65,7 @@ def put_once(database: Database, term: Term, call: object, put: Callable[[Connec
     ours = ticks.c.schedule == name
 
     def put_in(connection: Connection) -> int:
-        # This locks the row, so other processes that put jobs for this schedule wait until we commit.
+        # Locks the header row, so other processes with the same schedule wait for our commit.
         connection.execute(last)
         latest = connection.execute(select(ticks.c.tick).where(ours, ticks.c.call == "")).scalar()
         if latest != tick:

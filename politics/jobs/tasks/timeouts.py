@@ -1,7 +1,6 @@
-"""Ending a job that takes too long, by ending its process.
+"""Enforce a job's timeout by exiting its process.
 
-Python cannot end a thread. An error that is raised in it from outside does not reach a call that hangs in C, and may
-leave locks held.
+Python cannot kill a thread. An asynchronously raised exception does not interrupt a C call, and may leave locks held.
 """
 
 from __future__ import annotations
@@ -19,30 +18,30 @@ from politics.runtime.daemon import EXIT_TIMED_OUT
 log = logging.getLogger("politics")
 
 STUCK = 5.0
-"""Seconds after the timeout at which the kernel ends a process that could not end itself."""
+"""How long after the timeout SIGALRM kills a process that has failed to exit by itself."""
 
 
 class Outlasted(TimeoutError):
-    """A job has taken longer than its `timeout`."""
+    """Raised when a job exceeds its `timeout`."""
 
     def __init__(self, seconds: float) -> None:
-        super().__init__(f"it has taken longer than its timeout of {seconds:g} s")
+        super().__init__(f"The job exceeded its timeout of {seconds:g} s")
 
 
 @contextlib.contextmanager
 def process_ends_after(seconds: float, job: Job, tell: Callable[[], None]) -> Iterator[None]:
-    """End this process if the block takes longer. Before that, write down that the job has failed, and call `tell`.
+    """Exit the process if the block takes longer than `seconds`, after recording the failure and calling `tell`.
 
-    Use this only in a process that does nothing else.
+    Use this only in a process that runs nothing else.
     """
-    first = threading.Lock()  # taken by the end of the block or by the timer: the second one does nothing
+    first = threading.Lock()  # the timer and the end of the block race for this lock
 
     def end() -> None:
         if first.acquire(blocking=False):
             error = Outlasted(seconds)
             job.__exit__(Outlasted, error, None)
             tell()
-            log.error("%r: the process ends, since the job still runs", job)
+            log.error("%r: exiting the process to stop the job", job)
             os._exit(EXIT_TIMED_OUT)
 
     timer = threading.Timer(seconds, end)
@@ -53,5 +52,5 @@ def process_ends_after(seconds: float, job: Job, tell: Callable[[], None]) -> It
         yield
     finally:
         timer.cancel()
-        first.acquire()  # if the timer was first, this waits until it ends the process
+        first.acquire()  # if the timer won, block until it exits the process
         signal.setitimer(signal.ITIMER_REAL, 0)

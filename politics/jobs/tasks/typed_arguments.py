@@ -1,7 +1,7 @@
-"""Dataclasses and enums as arguments of tasks.
+"""Dataclasses and enums as task arguments.
 
-A job has their attributes alone. The worker makes an object of them only if the task names its class as the type of a
-parameter, or of a field of such a class: `def bill(order: Order)`. So nothing else can be made, whoever writes the job.
+A job stores only their attributes. The worker instantiates a class only if it appears in the task's annotations, as in
+`def bill(order: Order)`, or in the fields of such a class. A forged job therefore cannot create any other object.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from politics.jobs.typed_json import Fields, dumps
 
 @functools.lru_cache(maxsize=1000)
 def classes_of(*works: Callable[..., Any]) -> Mapping[str, type]:
-    """Return the dataclasses and enums that the annotations of functions and classes name, by their names."""
+    """Return the dataclasses and enums reachable from the annotations of these callables, by name."""
     found = dict[str, type]()
 
     def see(hint: Any) -> None:
@@ -34,7 +34,7 @@ def classes_of(*works: Callable[..., Any]) -> Mapping[str, type]:
             see(each)
 
     def see_all(work: Any) -> None:
-        with contextlib.suppress(Exception):  # a name that only type checkers import, say
+        with contextlib.suppress(Exception):  # e.g. a name imported only under TYPE_CHECKING
             for hint in get_type_hints(work).values():
                 see(hint)
 
@@ -44,12 +44,12 @@ def classes_of(*works: Callable[..., Any]) -> Mapping[str, type]:
 
 
 def apart(value: Any, classes: Mapping[str, type]) -> Any:
-    """Return the value with `Fields` in the place of objects; raise BadJob if their class is none of these."""
+    """Replace the dataclasses and enums in `value` with `Fields`. Raise `BadJob` for a class not in `classes`."""
     if isinstance(value, dict):
         return {key: apart(item, classes) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [apart(item, classes) for item in value]
-    if isinstance(value, enum.Enum) and not isinstance(value, str | int | float):  # these travel as what they are
+    if isinstance(value, enum.Enum) and not isinstance(value, str | int | float):  # those are plain JSON values
         parts = {"value": value.value}
     elif dataclasses.is_dataclass(value) and not isinstance(value, type):
         parts = {each.name: getattr(value, each.name) for each in dataclasses.fields(value) if each.init}
@@ -57,7 +57,7 @@ def apart(value: Any, classes: Mapping[str, type]) -> Any:
         return value
     name = type(value).__name__
     if classes.get(name) is not type(value):
-        raise BadJob(f"no {name} can travel, unless it is the type of a parameter: def task(name: {name})")
+        raise BadJob(f"Cannot serialize {name}. Annotate a parameter with it: def task(name: {name})")
     return Fields(name, apart(parts, classes), {} if isinstance(value, enum.Enum) else extra_state(value, classes))
 
 
@@ -90,10 +90,10 @@ def restored(cls: type, fields: dict[str, Any], state: dict[str, Any], classes: 
 
 
 def together(value: Any, classes: Mapping[str, type]) -> Any:
-    """Return what was passed to `apart`; raise BadJob if an object is of another class."""
+    """Reverse `apart`. Raise `BadJob` for a class not in `classes`."""
     if isinstance(value, Fields):
         if not (made := classes.get(value.name)):
-            raise BadJob(f"no parameter of this task has the type {value.name}: upgrade the worker")
+            raise BadJob(f"No parameter of this task has the type {value.name}. Upgrade the worker")
         return restored(made, together(value.values, classes), together(value.state, classes), classes)
     if isinstance(value, dict):
         return {key: together(item, classes) for key, item in value.items()}

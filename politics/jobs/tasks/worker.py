@@ -1,4 +1,4 @@
-"""`JobWorker`: does the jobs of some queues, in threads; async tasks share an event loop."""
+"""`JobWorker`: runs the jobs of one or more queues on threads. Async tasks share one event loop."""
 
 from __future__ import annotations
 
@@ -32,25 +32,25 @@ from politics.runtime.validation import is_async, trim_traceback
 log = logging.getLogger("politics")
 
 LOOKS = 3
-"""How often we look for an object before the job is a dead letter."""
+"""Attempts before a job whose object cannot be found is dead-lettered."""
 TRIES = 200
-"""How often workers may not know a task, or its arguments, before the job is a dead letter. That takes about a day.
-During a deployment, the old workers get calls that only the new ones know."""
+"""Attempts (about a day's worth) before a job with an unknown task or arguments is dead-lettered. During a deployment,
+old workers claim calls that only new workers understand."""
 
 _current: ContextVar[Job] = ContextVar("politics_job")
 
 
 def current_job() -> Job:
-    """Return the job that runs here. Its `attempt` serves as a fence, and you can `extend` it.
+    """Return the job that the current task is running for. Its `attempt` can be used as a fencing token.
 
     Raises:
-        LookupError: no job runs here, since the task was called directly.
+        LookupError: the task was called directly, not by a worker.
     """
     return _current.get()
 
 
 class JobResult(NamedTuple):
-    """How a job has ended here. `task` is empty if no such task is known."""
+    """The outcome of one attempt at a job. `task` is empty if the task is unknown."""
 
     task: str
     done: bool
@@ -58,22 +58,22 @@ class JobResult(NamedTuple):
 
 
 def _count_none(_: JobResult) -> None:
-    """Do nothing. Unlike a lambda, this can be pickled."""
+    """The default `on_end`. Unlike a lambda, it can be pickled."""
 
 
 class JobWorker(Daemon):
-    """Does jobs in the background: `with JobWorker(jobs):`, or `run()` until a signal.
+    """Runs jobs in the background (`with JobWorker(jobs):`) or in the foreground (`JobWorker(jobs).run()`).
 
     Args:
-        jobs: the tasks.
-        queues: the queues to work on; jobs of an earlier one come first. None: those of all tasks.
-        concurrency: how many jobs run at the same time.
-        grace: seconds that jobs may take to end once we are asked to stop, with the last one to give them to others.
-        alone: this process does nothing else. So a job that outlasts its `timeout` may end it.
-        on_end: called with each job that has ended, on its thread, to count it for instance.
+        jobs: the task registry.
+        queues: the queues to serve, in priority order. Defaults to the queues of all tasks.
+        concurrency: the number of jobs to run concurrently.
+        grace: seconds allowed for a graceful stop. Up to the last second is reserved for releasing unfinished jobs.
+        alone: whether this process runs nothing else, and may therefore exit to enforce a job's `timeout`.
+        on_end: called on the job's thread with each `JobResult`, for example to update metrics.
 
     Raises:
-        BadJob: there are no tasks, or one has a `timeout` that cannot be kept.
+        BadJob: there are no tasks, or a task's `timeout` cannot be enforced.
     """
 
     _run: JobRun | None = None
@@ -89,24 +89,26 @@ class JobWorker(Daemon):
         on_end: Callable[[JobResult], object] = _count_none,
     ) -> None:
         if not jobs.tasks:
-            raise BadJob("there are no tasks: write @jobs.task above a function, in a module that is imported here")
+            raise BadJob("There are no tasks. Decorate a function with @jobs.task, and import its module")
         warn_of_class_settings(self, {"queues": queues, "concurrency": concurrency, "grace": grace, "alone": alone})
         self.jobs, self.concurrency, self.grace = jobs, concurrency, total_seconds(grace)
         self.alone, self.on_end = alone, on_end
         self.queues = tuple(queues or dict.fromkeys(known.options.queue for known in jobs.tasks.values()))
         for name, known in jobs.tasks.items():
             if known.options.timeout and known.options.queue in self.queues and not (alone or is_async(known.work)):
-                what = f"{name} has a timeout, and no thread can be ended"
-                raise BadJob(f"{what}: add --processes 4, or make it async, or leave it to others with --queues")
+                raise BadJob(
+                    f"{name} has a timeout, which cannot be enforced in a thread. "
+                    "Add --processes 4, make it async, or exclude its queue with --queues"
+                )
 
     def run(self) -> None:
-        """Do jobs until `stop`, SIGTERM or SIGINT; call it on the main thread to have signals handled.
+        """Run jobs until `stop()`, SIGTERM or SIGINT. Signals are handled only on the main thread.
 
-        The first signal lets the jobs that run end, for `grace` seconds. The second does not. Jobs that have not ended
-        are given to other workers.
+        The first signal gives running jobs `grace` seconds to finish, and a second signal ends the wait. Unfinished
+        jobs are released to other workers.
 
         Raises:
-            SystemExit: a job has not ended within `grace` (status 124), and ends with the process.
+            SystemExit: a job did not finish within `grace` (status 124), and dies with the process.
         """
         run_in_foreground([self], "run()")
 
@@ -119,13 +121,13 @@ class JobWorker(Daemon):
 
 
 class JobRun(Run):
-    """One run of a worker. One of its threads at a time asks for the next job, and then does that job itself.
+    """One run of a `JobWorker`. Its threads take turns claiming a job, and each runs the job that it claimed.
 
-    So no job is claimed before it can begin, a new job wakes one thread, and no job is handed from thread to thread.
+    As a result, no job is claimed before it can start, a new job wakes only one thread, and there is no handoff.
     """
 
     def __init__(self, worker: JobWorker) -> None:
-        # Docker kills after ten seconds. A job that we have given to others by then begins again at once.
+        # Release jobs before `grace` is over: Docker sends SIGKILL after ten seconds.
         grace = worker.grace - min(1.0, 0.1 * worker.grace)
         super().__init__(", ".join(worker.queues), grace, SystemClock())
         self._worker, self._jobs = worker, worker.jobs
@@ -136,19 +138,19 @@ class JobRun(Run):
         self._running = dict[Job, None]()
 
     def ask_to_stop(self, reason: str) -> None:
-        """Claim no more jobs, and end when those that run have ended."""
+        """Stop claiming jobs, and finish when the running ones have."""
         super().ask_to_stop(reason)
         self._news.wake()
 
     def give_up(self) -> bool:
-        """Let other workers have the jobs that still run; return whether there were any."""
+        """Release the jobs that are still running. Return whether there were any."""
         late = list(self._running)
         for job in late:
-            log.warning("%r has not ended in time, and is given to another worker", job)
+            log.warning("%r did not finish in time: releasing it to another worker", job)
             with contextlib.suppress(StoreUnavailable):
                 job.release()
         if self.loop:
-            self.loop.leave(self)  # which cancels them, if they are async
+            self.loop.leave(self)  # cancels async jobs
         return bool(late)
 
     def _main(self) -> None:
@@ -156,22 +158,22 @@ class JobRun(Run):
         log.info("%s: waiting for jobs, %d at a time; tasks: %s", *about)
         theirs = {known.options.queue for known in self._jobs.tasks.values()}
         for queue in self._worker.queues:
-            if queue not in theirs:  # it may be right: a job can be put into any queue
-                log.warning("no task has the queue %r, only: %s", queue, ", ".join(sorted(theirs)))
+            if queue not in theirs:  # not an error, because a job can be enqueued in any queue
+                log.warning("no task uses the queue %r; tasks use: %s", queue, ", ".join(sorted(theirs)))
         for number in range(self._worker.concurrency):
             self._add_thread(self._work, f"politics-job-{number + 1}")
         self._say_what_is_left()
         self._stop.wait()
 
     def _say_what_is_left(self) -> None:
-        """Log in which other queues jobs wait: the name may be misspelt, or the task has another queue now."""
+        """Log other queues with waiting jobs, in case a name is misspelled or a task has moved to a new queue."""
         with contextlib.suppress(ElectionError), self._jobs.database.hurrying(1.0):
             if others := [name for name in waiting(self._jobs.database) if name not in self._worker.queues]:
-                log.info("%s: jobs wait in other queues, which are left to others: %s", self.group, ", ".join(others))
+                log.info("%s: jobs are waiting in other queues that this worker does not serve: %s", self.group, ", ".join(others))
 
     def _wait_for_work(self) -> None:
-        """Wait for the jobs that run, also if another thread has failed: other workers would do them again."""
-        while threads := tuple(self._threads):  # a job may have begun another one
+        """Wait for running jobs even if another thread has failed, so that other workers do not repeat them."""
+        while threads := tuple(self._threads):  # a job may have started another one
             for thread in threads:
                 thread.join()
 
@@ -188,20 +190,20 @@ class JobRun(Run):
         try:
             self._do(job)
         except Exception:
-            log.warning("%r has ended here after it was given to another worker", job, exc_info=True)
+            log.warning("%r finished after it was released to another worker", job, exc_info=True)
         finally:
             del self._running[job]
 
     def _help(self, number: int, queue: str) -> None:
-        """Do a job for which another one waits here, unless somebody else does it.
+        """Start a job that one of our tasks is waiting for, unless another worker has claimed it.
 
-        It has a thread of its own, and so its own connections to the databases of the program.
+        It runs on a new thread, so that it gets its own connections to the application's databases.
         """
         if queue in self._worker.queues and (job := self._jobs.queue(queue).claim_this(number)):
             self._add_thread(functools.partial(self._run_job, job), f"politics-job-{number}")
 
     def _claim(self) -> Job | None:
-        """Return the next job; None when we are asked to stop."""
+        """Wait for the next job. Return None when asked to stop."""
         with self._claiming:
             while not self._stop.is_set():
                 count = self._news.count()
@@ -214,21 +216,21 @@ class JobRun(Run):
                     self._silence.record_success()
                 except StoreUnavailable as error:
                     if error.permanent and not self._silence.answered:
-                        raise  # as it is: programs of earlier versions expect this class
+                        raise  # unwrapped, because existing applications catch this class
                     seconds = self._silence.record_failure(error)
                 if not self._stop.is_set():
                     self._news.wait(count, seconds)
         return None
 
     def _do(self, job: Job) -> None:
-        """Do a job, and tell how it has ended."""
+        """Run a job and report its outcome."""
         name, done, began = "", False, self._clock.now()
 
         def tell() -> None:
             ended = JobResult(name, done, self._clock.now() - began)
             if done:
                 fields = {"job": job.id, "task": name, "attempt": job.attempt, "seconds": ended.seconds}
-                log.info("%s: job %d is done after %.3g s", name, job.id, ended.seconds, extra=fields)
+                log.info("%s: job %d done in %.3g s", name, job.id, ended.seconds, extra=fields)
             self._worker.on_end(ended)
 
         with job:
@@ -240,9 +242,9 @@ class JobRun(Run):
                 gone = isinstance(error, ObjectGone)
                 if job.attempt >= (LOOKS if gone else TRIES):
                     raise
-                why = f"{error}, or the transaction that makes it is still open" if gone else str(error)
+                why = f"{error}, or the transaction that creates it is still open" if gone else str(error)
                 if self._unknown.due("unknown"):
-                    log.warning("%r cannot begin here, and is left to others, as are all such jobs: %s", job, why)
+                    log.warning("%r cannot start here: leaving it and similar jobs to other workers: %s", job, why)
                 job.put_off(why, "" if gone else same_task(job.data))
                 return
             token, help_token = _current.set(job), helper.set(self._help)
@@ -251,13 +253,13 @@ class JobRun(Run):
             except BaseException as error:
                 trim_traceback(error)
                 if child_was_killed(error) and self._stop.wait(SIGNAL_SPREAD_SECONDS):
-                    log.warning("%r was interrupted, and is given to another worker", job, exc_info=True)
+                    log.warning("%r was interrupted: releasing it to another worker", job, exc_info=True)
                     job.release()
                     return
                 if isinstance(error, Exception):
                     raise
-                if not (isinstance(error, SystemExit) and is_success_exit(error)):  # it would end all workers in turn
-                    raise RuntimeError(f"the task raised {error!r}") from error
+                if not (isinstance(error, SystemExit) and is_success_exit(error)):  # it would stop every worker
+                    raise RuntimeError(f"The task raised {error!r}") from error
                 result = None
             finally:
                 _current.reset(token)
@@ -267,16 +269,16 @@ class JobRun(Run):
         tell()
 
     def _keep(self, result: Any, job: Job) -> None:
-        """Keep what a task has returned with its job, or in memcached."""
+        """Store a task's result with its job, or in memcached."""
         try:
             job.keep_result(result)
             if self._jobs.results and job.keep:
                 job.keep_result(self._jobs.results.put(job.id, result, job.keep))
-        except BadJob as error:  # the job has been done, and to do it again would not help
-            log.warning("%r is done, but its result is not kept: %s", job, error)
+        except BadJob as error:  # the job succeeded, and running it again would not help
+            log.warning("%r is done, but its result could not be stored: %s", job, error)
 
     def _call(self, call: TaskCall, job: Job, tell: Callable[[], None]) -> Any:
-        """Call a task, and return what it returns in the end."""
+        """Call a task, enforce its timeout and return its result."""
         limit = call.options.timeout
         hard = limit and self._worker.alone and not is_async(call.work)
         with process_ends_after(limit, job, tell) if limit and hard else contextlib.nullcontext():
@@ -284,8 +286,8 @@ class JobRun(Run):
             return self._await(result, limit, call.name) if inspect.iscoroutine(result) else result
 
     def _await(self, work: Any, limit: float | None, name: str) -> Any:
-        """Run a coroutine of a task in the event loop that all of them share."""
-        import asyncio  # here, since only async tasks need it
+        """Run a task's coroutine in the shared event loop."""
+        import asyncio  # only async tasks need it
 
         from politics.runtime.event_loop import event_loop_for
 

@@ -1,4 +1,4 @@
-"""`ElectedConsumer`: of many identical daemons one consumes a queue of a real RabbitMQ, in order."""
+"""`ElectedConsumer` against a real RabbitMQ."""
 
 import contextlib
 import itertools
@@ -24,11 +24,11 @@ from tests.support.servers.proxy import Proxy
 from tests.support.servers.rabbitmq import RabbitMQ
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.one_process("rabbitmq")  # which share one server
+pytestmark = pytest.mark.one_process("rabbitmq")  # these tests share one server
 
 TTL = 1.0
 CALM = 4.0
-"""The lease where nobody has to fall silent: RabbitMQ then waits longer for a sign of life from a busy machine."""
+"""The TTL for tests without a failover. It gives a busy machine more time between heartbeats."""
 
 PROGRAM = """
 import logging, os, sys, time
@@ -46,7 +46,7 @@ def work(message, term):
     while message.payload == "hold" and term.valid and not os.path.exists(released):
         time.sleep(0.01)
     say("ends", message.payload, term.fence, "valid" if term.valid else "late")
-    term.check()  # what ends late goes back to the queue
+    term.check()  # requeue a message that finished late
 
 ElectedConsumer(broker, queue, work, store=store, lease_ttl=float(ttl)).process()
 """
@@ -56,7 +56,6 @@ _names = (f"queue {number}" for number in itertools.count(1))
 
 @pytest.fixture
 def queue(rabbitmq: RabbitMQ) -> Iterator[str]:
-    """The name of an empty durable queue, which is deleted after the test."""
     name = next(_names)
     publish(rabbitmq, name)
     yield name
@@ -66,7 +65,6 @@ def queue(rabbitmq: RabbitMQ) -> Iterator[str]:
 
 
 def publish(rabbitmq: RabbitMQ, queue: str, *bodies: object) -> None:
-    """Put messages into a queue; they are there when this returns."""
     with rabbitmq.connection() as connection:
         Queue(queue)(connection.default_channel).declare()
         for body in bodies:
@@ -74,18 +72,18 @@ def publish(rabbitmq: RabbitMQ, queue: str, *bodies: object) -> None:
 
 
 def size(rabbitmq: RabbitMQ, queue: str) -> int:
-    """How many messages a queue has that no consumer has been given."""
+    """Return the number of undelivered messages."""
     with rabbitmq.connection() as connection:
         return int(connection.default_channel.queue_declare(queue, passive=True).message_count)
 
 
 def once(seen: Iterable[str]) -> list[str]:
-    """What was seen, without what came again at once."""
+    """Drop consecutive duplicates."""
     return [body for body, _ in itertools.groupby(seen)]
 
 
 class Diary:
-    """Work that notes each message, and may do something with it."""
+    """A handler that records each message and then calls `act`."""
 
     def __init__(self, act: Callable[[Any, LeaseTerm], object] = lambda _message, _term: None) -> None:
         self.seen: list[Any] = []
@@ -93,26 +91,20 @@ class Diary:
         self._act = act
 
     def __call__(self, message: Any, term: LeaseTerm) -> None:
-        """Note it first."""
         self.seen.append(message.payload)
         self.again.append(message.delivery_info["redelivered"])
         self._act(message, term)
 
 
-def test_when_the_consumer_is_killed_or_frozen_another_goes_on(
+def test_failover_keeps_order_after_kill_and_freeze(
     rabbitmq: RabbitMQ, queue: str, old_memcached: Memcached, tmp_path: Path
 ) -> None:
-    """All messages are done in their order, and what was under way is done again by the next, with a larger fence.
-
-    The one that was frozen learns from its term that it is late.
-    """
     publish(rabbitmq, queue, 1, "hold", 2)
 
     def said(process: Process) -> list[list[str]]:
         return [line.split() for line in process.lines if line.startswith(("begins", "ends"))]
 
     def holder(processes: Sequence[Process]) -> Process:
-        """Who waits in the middle of a message."""
         waits = ["begins", "hold"]
         return until(lambda: next((p for p in processes if [line[:2] for line in said(p)][-1:] == [waits]), None))
 
@@ -140,15 +132,14 @@ def test_when_the_consumer_is_killed_or_frozen_another_goes_on(
     assert int(fence) < done[-1][0]
 
 
-def test_it_ends_its_message_before_it_hands_over(rabbitmq: RabbitMQ, queue: str, old_store: str) -> None:
-    """Work that takes longer than RabbitMQ waits for a sign of life keeps its message; nothing is done twice."""
+def test_stop_finishes_a_long_message_before_handing_over(rabbitmq: RabbitMQ, queue: str, old_store: str) -> None:
     publish(rabbitmq, queue, "long", "next")
     begun, pause = threading.Event(), threading.Event()
     ttl = 2.9  # the longest lease with a heartbeat every second
 
     def work(_message: object, _term: object) -> None:
         begun.set()
-        pause.wait(3.5)  # three heartbeats, after which RabbitMQ would take it for dead
+        pause.wait(3.5)  # three heartbeats, after which RabbitMQ would close a silent connection
 
     one, other = Diary(work), Diary()
     with ElectedConsumer(rabbitmq.url, queue, one, store=old_store, lease_ttl=ttl) as consumer:
@@ -160,8 +151,7 @@ def test_it_ends_its_message_before_it_hands_over(rabbitmq: RabbitMQ, queue: str
     assert (one.seen, other.seen) == (["long"], ["next"])
 
 
-def test_who_hangs_with_a_message_and_loses_the_lease_loses_the_queue(rabbitmq: RabbitMQ, queue: str) -> None:
-    """No heartbeat is sent without a lease, so RabbitMQ gives the message to the next leader."""
+def test_hung_consumer_loses_the_queue_with_its_lease(rabbitmq: RabbitMQ, queue: str) -> None:
     publish(rabbitmq, queue, "a", "b")
     store, free = FaultyStore(SystemClock()), threading.Event()
     hanging, other, link = Diary(lambda _message, _term: free.wait(60)), Diary(), store.link()
@@ -174,10 +164,9 @@ def test_who_hangs_with_a_message_and_loses_the_lease_loses_the_queue(rabbitmq: 
     assert (hanging.seen, once(other.seen), other.again[0]) == (["a"], ["a", "b"], True)
 
 
-def test_a_message_that_fails_is_tried_again_and_then_set_aside(
+def test_failing_message_is_retried_and_then_dead_lettered(
     rabbitmq: RabbitMQ, queue: str, old_store: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The next message waits for it; what failed is in a queue of its own, with the error."""
     publish(rabbitmq, queue, {"n": "bad"}, {"n": "good"})
 
     def work(message: Any, _term: object) -> None:
@@ -189,8 +178,8 @@ def test_a_message_that_fails_is_tried_again_and_then_set_aside(
         until(lambda: len(diary.seen) == 3)
     assert [each["n"] for each in diary.seen] == ["bad", "bad", "good"]
     assert [r.getMessage() for r in caplog.records if r.levelno == logging.ERROR] == [
-        f"{queue}: the work on a message of {queue} failed (attempt 1): trying again",
-        f"{queue}: a message failed 2 times and is put into the queue {queue}.failed",
+        f"{queue}: a message from {queue} failed (attempt 1): retrying",
+        f"{queue}: a message failed 2 times and is being moved to the queue {queue}.failed",
     ]
     with rabbitmq.connection() as connection:
         failed = connection.SimpleQueue(f"{queue}.failed").get(timeout=10)
@@ -198,10 +187,9 @@ def test_a_message_that_fails_is_tried_again_and_then_set_aside(
     assert size(rabbitmq, queue) == 0
 
 
-def test_a_message_that_rabbitmq_takes_back_is_not_done_again(
+def test_redelivered_message_keeps_its_progress(
     rabbitmq: RabbitMQ, queue: str, old_store: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It closes the channel of work that takes longer than `consumer_timeout`. Failures count on; the log says why."""
     publish(rabbitmq, queue, "bad", "long", "last")
     back = {"bad": 3, "long": 2}
 
@@ -220,8 +208,7 @@ def test_a_message_that_rabbitmq_takes_back_is_not_done_again(
     assert size(rabbitmq, f"{queue}.failed") == 1
 
 
-def test_the_work_may_settle_a_message_itself_or_give_it_back(rabbitmq: RabbitMQ, queue: str, old_store: str) -> None:
-    """A rejected one is gone to where the queue sends them; after `LeadershipLost` the next leader has it."""
+def test_handler_can_reject_or_requeue_a_message(rabbitmq: RabbitMQ, queue: str, old_store: str) -> None:
     publish(rabbitmq, queue, "reject", "back", "rest")
 
     def work(message: Any, term: LeaseTerm) -> None:
@@ -236,10 +223,9 @@ def test_the_work_may_settle_a_message_itself_or_give_it_back(rabbitmq: RabbitMQ
     assert (diary.seen, diary.again) == (["reject", "back", "back", "rest"], [False, False, True, False])
 
 
-def test_it_goes_on_when_rabbitmq_is_back(
+def test_consumer_reconnects_after_an_outage(
     rabbitmq: RabbitMQ, queue: str, old_store: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """One line says that it is away, another that messages arrive again."""
     diary = Diary()
     with Proxy(rabbitmq.port) as proxy:
         url = rabbitmq.url.replace(str(rabbitmq.port), str(proxy.port))
@@ -248,18 +234,17 @@ def test_it_goes_on_when_rabbitmq_is_back(
             until(lambda: diary.seen)
             proxy.refuse()
             publish(rabbitmq, queue, "two")
-            until(lambda: "trying again" in caplog.text)
+            until(lambda: "retrying" in caplog.text)
             proxy.accept()
             until(lambda: "two" in diary.seen)
     assert once(diary.seen) == ["one", "two"]
     warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
     assert len(warnings) == 2
     assert "guest:**@" in warnings[0]
-    assert warnings[1] == f"{queue}: gets messages again"
+    assert warnings[1] == f"{queue}: consuming again"
 
 
-def test_a_quorum_queue_and_another_worker(rabbitmq: RabbitMQ, old_store: str) -> None:
-    """One process runs both until one of them ends; a subclass has the work."""
+def test_subclass_consumes_a_quorum_queue_alongside_another_worker(rabbitmq: RabbitMQ, old_store: str) -> None:
     arguments = {"x-queue-type": "quorum", "x-single-active-consumer": True}
     queue = Queue(next(_names), queue_arguments=arguments)
     with rabbitmq.connection() as connection:
@@ -283,8 +268,7 @@ def test_a_quorum_queue_and_another_worker(rabbitmq: RabbitMQ, old_store: str) -
     assert seen == ["last"]
 
 
-def test_a_quorum_queue_drops_only_what_was_begun_too_often(rabbitmq: RabbitMQ, old_store: str) -> None:
-    """It may come again once here. What waited behind such a message, or in another queue, is not counted."""
+def test_quorum_delivery_limit_drops_only_the_poison_message(rabbitmq: RabbitMQ, old_store: str) -> None:
     arguments = {"x-queue-type": "quorum", "x-single-active-consumer": True, "x-delivery-limit": 1}
     queues = [Queue(next(_names), queue_arguments=arguments) for _ in range(2)]
     with rabbitmq.connection() as connection:
@@ -304,19 +288,19 @@ def test_a_quorum_queue_drops_only_what_was_begun_too_often(rabbitmq: RabbitMQ, 
 
 
 async def coroutine(_message: object, _term: object) -> None:
-    """Nobody would await it."""
+    pass
 
 
 @pytest.mark.parametrize(
     ("error", "says", "change"),
     [
-        (BadPolicy, "broker must be a URL that begins with amqp", {"broker": "redis://localhost"}),
+        (BadPolicy, "broker must be a URL that starts with amqp", {"broker": "redis://localhost"}),
         (BadPolicy, "Port could not be cast", {"broker": "amqp://localhost:port"}),
         (BadPolicy, "No such transport: rabbit", {"broker": "rabbit://localhost"}),
-        (BadPolicy, "queue must be the name", {"queue": ""}),
-        (BadPolicy, "queue must be the name", {"queue": []}),
+        (BadPolicy, "queue must be", {"queue": ""}),
+        (BadPolicy, "queue must be", {"queue": []}),
         (BadPolicy, "single-active-consumer", {"queue": Queue("q", queue_arguments={"x-queue-type": "quorum"})}),
-        (BadPolicy, "has no work", {"work": None}),
+        (BadPolicy, "has no handler", {"work": None}),
         (BadPolicy, "async function", {"work": coroutine}),
         (BadPolicy, "prefetch must be", {"prefetch": 0}),
         (BadPolicy, "attempts must be", {"attempts": True}),
@@ -325,7 +309,6 @@ async def coroutine(_message: object, _term: object) -> None:
         (TypeError, "lease_tll", {"lease_tll": 3}),
     ],
 )
-def test_mistakes_are_told_at_once(error: type[Exception], says: str, change: dict[str, Any]) -> None:
-    """Before anything is started, in a sentence that names the value."""
+def test_invalid_settings_are_rejected(error: type[Exception], says: str, change: dict[str, Any]) -> None:
     with pytest.raises(error, match=says):
         ElectedConsumer(**{"broker": "amqp://", "queue": "orders", "work": print} | change)

@@ -1,4 +1,4 @@
-"""APScheduler's own schedulers in several processes: the leader's runs jobs, and no time is left out or run twice."""
+"""`run_on_leader` with real APScheduler schedulers."""
 
 import calendar
 import contextlib
@@ -29,7 +29,7 @@ from tests.support.waiting import SOON, until
 
 LEASE = 3.0
 LONG = 600.0
-"""The lease where nobody falls silent, and whoever ends hands over."""
+"""The TTL for tests in which leases are released and never expire."""
 STEP = 0.5
 """Seconds between two runs of the job."""
 
@@ -66,7 +66,7 @@ if jobs != "memory":
     scheduler.add_jobstore("sqlalchemy", url=jobs)
 function = work_async if kind == "asyncio" else work
 when = {"seconds": STEP, "start_date": "2026-01-01"}
-if jobs == "memory" or not joins:  # at the moment of a run, to add it again to a shared store causes another one
+if jobs == "memory" or not joins:  # adding it to a shared store again could cause an extra run
     scheduler.add_job(function, "interval", **when, id="job", **options)
 scheduler.add_listener(lambda event: write("ran", event.scheduled_run_time.timestamp()), EVENT_JOB_EXECUTED)
 
@@ -96,18 +96,18 @@ else:
 
 
 def entries(path: Path) -> list[tuple[int, str, float]]:
-    """Of each line the process, what it did, and for which time."""
-    *lines, _ = path.read_text().split("\n") if path.exists() else [""]  # the last one may not be whole yet
+    """Parse the journal into (pid, event, scheduled time)."""
+    *lines, _ = path.read_text().split("\n") if path.exists() else [""]  # the last one may be incomplete
     return [(int(pid), what, float(at)) for pid, what, at in map(str.split, lines)]
 
 
 def ran(path: Path) -> list[tuple[int, int]]:
-    """The processes and the scheduled times, in steps, of all runs that came to their end."""
+    """Return the pid and step number of every finished run."""
     return [(pid, round(at / STEP)) for pid, what, at in entries(path) if what == "ran"]
 
 
 def recorded(store: str) -> int:
-    """The last of the scheduled times, in steps, of which a leader has written down that it has begun them."""
+    """Return the last step that the lease record shows as submitted."""
     with contextlib.closing(open_register(store)) as register:
         record = look(register, "jobs")
     assert record is not None
@@ -115,7 +115,7 @@ def recorded(store: str) -> int:
 
 
 def verify_no_overlap(path: Path, killed: int) -> None:
-    """Verify that no run began while one of another process had begun and not ended; a killed one never ends."""
+    """Assert that runs in different processes never overlap, ignoring the killed process."""
     inside = Counter[int]()
     for pid, what, _ in entries(path):
         if what == "begins":
@@ -128,7 +128,7 @@ def verify_no_overlap(path: Path, killed: int) -> None:
 
 @pytest.fixture
 def shared_jobs(tmp_path: Path) -> str:
-    """The address of a job store for several processes, whose table is there: APScheduler's would race to create it."""
+    """The URL of a shared job store. Its table is created here, because the schedulers would race to create it."""
     store = SQLAlchemyJobStore(url=f"sqlite:///{tmp_path}/jobs.db")
     store.jobs_t.create(store.engine)
     store.engine.dispose()
@@ -139,13 +139,9 @@ KINDS = [("background", "memory"), ("blocking", "memory"), ("asyncio", "memory")
 
 
 @pytest.mark.parametrize(("kind", "jobs"), KINDS)
-def test_the_jobs_go_on_though_the_leader_is_killed(
+def test_failover_catches_up_and_repeats_no_recorded_run(
     kind: str, jobs: str, old_store: str, shared_jobs: str, tmp_path: Path
 ) -> None:
-    """Every time is run by one of three processes; those in which nobody led are made up for, and none runs twice.
-
-    Only what the process that is killed has not yet written down may be run again.
-    """
     path = tmp_path / "journal.txt"
     with contextlib.ExitStack() as stack:
         where = "memory" if jobs == "memory" else shared_jobs
@@ -172,8 +168,7 @@ def test_the_jobs_go_on_though_the_leader_is_killed(
     assert not [at for at, count in times.items() if count > 1 and (at <= safe or (first, at) not in ran(path))]
 
 
-def test_a_leader_that_was_stopped_for_too_long_begins_nothing(old_memcached: Memcached, tmp_path: Path) -> None:
-    """When it goes on, another leads: what came due meanwhile is not run by both, not even for a moment."""
+def test_frozen_leader_starts_no_job_after_waking(old_memcached: Memcached, tmp_path: Path) -> None:
     path = tmp_path / "journal.txt"
     store = old_memcached.url  # a file would stay locked if its writer is stopped
     command = (sys.executable, "-c", PROGRAM, "background", store, path, "memory")
@@ -183,7 +178,7 @@ def test_a_leader_that_was_stopped_for_too_long_begins_nothing(old_memcached: Me
         stopped, leader = (one, other) if one.popen.pid == first else (other, one)
 
         def rests() -> bool:
-            """Stop the leader, unless a run is due that it may have begun and not yet written down."""
+            """Freeze the leader, unless it may have an unrecorded run."""
             suspend(stopped.popen)
             last = ran(path)[-1][1]
             if time.time() < (last + 1) * STEP and recorded(f"{store}?timeout={SOON:g}") >= last:
@@ -203,7 +198,7 @@ def test_a_leader_that_was_stopped_for_too_long_begins_nothing(old_memcached: Me
 
 
 class Recorder:
-    """A scheduler of this process whose job runs every tenth of a second."""
+    """An in-process scheduler with a job that runs every 0.1 s."""
 
     def __init__(self, store: str, options: dict[str, Any]) -> None:
         self.ran, self.missed = list[datetime](), list[datetime]()
@@ -215,8 +210,7 @@ class Recorder:
         self.scheduler.add_listener(lambda event: self.missed.append(event.scheduled_run_time), EVENT_JOB_MISSED)
 
 
-def test_what_the_leader_has_run_does_not_come_due_on_the_next(old_store: str) -> None:
-    """A standby whose own jobs have waited runs none of the times that were run, though each may be late for ever."""
+def test_new_leader_neither_repeats_nor_skips_runs(old_store: str) -> None:
     options = {"misfire_grace_time": None, "coalesce": False, "max_instances": 100}
     one, other = Recorder(old_store, options), Recorder(old_store, options)
     one.scheduler.start()
@@ -233,8 +227,8 @@ def test_what_the_leader_has_run_does_not_come_due_on_the_next(old_store: str) -
     assert min(other.ran) - max(one.ran) == timedelta(seconds=0.1), "and none was left out"
 
 
-def test_a_job_begins_when_every_clock_shows_its_time(old_store: str) -> None:
-    """`time.strftime()` looks at a clock that is some milliseconds late: at midnight it would say yesterday."""
+def test_job_starts_only_when_every_clock_shows_its_time(old_store: str) -> None:
+    """`time.gmtime()` lags by a few milliseconds, so at midnight it could show yesterday."""
     scheduler: Any = BackgroundScheduler(timezone=UTC)
     run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LONG)
     begun, due = list[int](), list[float]()
@@ -246,8 +240,7 @@ def test_a_job_begins_when_every_clock_shows_its_time(old_store: str) -> None:
     assert min(shown - at for shown, at in zip(begun, due, strict=True)) >= 0
 
 
-def test_missed_times_are_as_apscheduler_has_them(old_store: str) -> None:
-    """What came due while nobody ran jobs is run if it is not too late, and else missed, which is an event."""
+def test_runs_without_a_leader_follow_the_misfire_rules(old_store: str) -> None:
     recorder = Recorder(old_store, {"misfire_grace_time": 1, "coalesce": False, "max_instances": 100})
     with contextlib.closing(open_register(old_store)) as register, Candidate(register, "jobs").campaign():
         recorder.scheduler.start()
@@ -261,8 +254,7 @@ def test_missed_times_are_as_apscheduler_has_them(old_store: str) -> None:
     assert {later - earlier for earlier, later in itertools.pairwise(times)} == {timedelta(seconds=0.1)}
 
 
-def test_a_restart_drops_nothing_for_all(old_store: str, shared_jobs: str) -> None:
-    """A time comes while the leader waits for its last job to end. It is run after the restart, which adds the job."""
+def test_replacing_a_job_keeps_its_overdue_run(old_store: str, shared_jobs: str) -> None:
 
     def scheduler() -> Any:
         made: Any = BackgroundScheduler(timezone=UTC)
@@ -295,8 +287,7 @@ def test_a_restart_drops_nothing_for_all(old_store: str, shared_jobs: str) -> No
     assert ran == [due]
 
 
-def test_a_standby_may_add_a_job(old_store: str, shared_jobs: str) -> None:
-    """The leader looks into the job store, although it has nothing to do itself."""
+def test_leader_runs_a_job_added_by_a_standby(old_store: str, shared_jobs: str) -> None:
     one, other = BackgroundScheduler(timezone=UTC), BackgroundScheduler(timezone=UTC)
     leader = run_on_leader(one, "jobs", store=old_store, lease_ttl=LONG)
     run_on_leader(other, "jobs", store=old_store, lease_ttl=LONG)
@@ -310,13 +301,11 @@ def test_a_standby_may_add_a_job(old_store: str, shared_jobs: str) -> None:
     other.shutdown()
 
 
-def test_a_job_store_may_fail(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """As a database that is restarted. The leader goes on, and the log says why it was late."""
+def test_leader_survives_a_job_store_error(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     answers, ran = iter([OSError("away")]), list[datetime]()
 
     class Store(MemoryJobStore):
         def get_next_run_time(self) -> Any:
-            """APScheduler does not expect an error here."""
             for error in answers:
                 raise error
             return super().get_next_run_time()
@@ -328,14 +317,13 @@ def test_a_job_store_may_fail(old_store: str, caplog: pytest.LogCaptureFixture) 
     scheduler.start()
     until(lambda: len(ran) > 1)
     scheduler.shutdown()
-    assert "while a job store fails: away" in caplog.text
+    assert "while a job store is failing: away" in caplog.text
 
 
 @pytest.mark.parametrize("query", ["get_next_run_time", "get_due_jobs"])
-def test_a_job_store_may_be_silent(
+def test_hung_job_store_causes_a_handover_without_duplicates(
     query: str, old_store: str, shared_jobs: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another scheduler leads if one has a dead connection. What is due is run once, though the answer comes later."""
     silent, answer, ran = threading.Event(), threading.Event(), list[datetime]()
     stores = [SQLAlchemyJobStore(url=shared_jobs) for _ in range(2)]
     respond = getattr(stores[0], query)
@@ -367,20 +355,18 @@ def test_a_job_store_may_be_silent(
     assert len(ran) == 1
 
 
-def test_a_clock_that_is_behind_is_named(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    """Jobs of an instant that an earlier leader has passed are not run, and the log says until when."""
+def test_lagging_clock_is_logged(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     note = {"submitted_ms": math.ceil(1000 * (datetime.now(UTC) + timedelta(hours=1)).timestamp())}
     with contextlib.closing(open_register(old_store)) as register:
         Candidate(register, "jobs").campaign(plan=lambda _view: note).resign()
     recorder = Recorder(old_store, {})
     recorder.scheduler.start()
-    until(lambda: "s behind that: jobs in memory are not run before then" in caplog.text)
+    until(lambda: "s behind that" in caplog.text)
     recorder.scheduler.shutdown()
     assert recorder.ran == []
 
 
-def test_one_time_jobs_that_were_run_are_gone(old_store: str) -> None:
-    """A job for one moment that the leader has run is not run by the next one."""
+def test_one_off_job_is_not_repeated_by_the_next_leader(old_store: str) -> None:
     moment = datetime.now(UTC) + timedelta(seconds=0.5)
     runs, recorders = list[str](), list[Recorder]()
     for name in ("one", "other"):
@@ -403,8 +389,7 @@ def test_one_time_jobs_that_were_run_are_gone(old_store: str) -> None:
     assert runs == ["one"]
 
 
-def test_running_jobs_end_before_the_lease_is_handed_over(old_store: str) -> None:
-    """Asked for the lease, the scheduler is paused, and the lease held until the job has ended."""
+def test_running_jobs_finish_before_a_handover(old_store: str) -> None:
     scheduler: Any = BackgroundScheduler(timezone=UTC)
     jobs = run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LONG)
     began, release, held = threading.Event(), threading.Event(), list[bool]()
@@ -427,8 +412,7 @@ def test_running_jobs_end_before_the_lease_is_handed_over(old_store: str) -> Non
     assert held == [True]
 
 
-def test_mistakes_are_named(old_store: str) -> None:
-    """When it is called, and not in a log."""
+def test_invalid_settings_are_rejected(old_store: str) -> None:
     with pytest.raises(BadPolicy):
         run_on_leader(BackgroundScheduler(), "jobs", store=old_store, lease_ttl=math.nan)
     with pytest.raises(BadStoreURL):
@@ -436,17 +420,16 @@ def test_mistakes_are_named(old_store: str) -> None:
     scheduler: Any = BackgroundScheduler()
     scheduler.start()
     try:
-        with pytest.raises(RuntimeError, match=r"comes before scheduler\.start"):
+        with pytest.raises(RuntimeError, match=r"before scheduler\.start"):
             run_on_leader(scheduler, "jobs", store=old_store)
     finally:
         scheduler.shutdown()
 
 
-def test_without_the_extra_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where APScheduler 4 is, which has no such schedulers."""
+def test_missing_library_names_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
     for missing in ("apscheduler.events", "apscheduler.schedulers.base"):
         with monkeypatch.context() as patch:
             patch.delitem(sys.modules, "politics.integrations.apscheduler")
             patch.setitem(sys.modules, missing, None)
-            with pytest.raises(ModuleNotFoundError, match=r"this needs APScheduler 3: pip install 'apscheduler>=3\.10"):
+            with pytest.raises(ModuleNotFoundError, match=r"pip install 'apscheduler>=3\.10"):
                 importlib.import_module("politics.integrations.apscheduler")

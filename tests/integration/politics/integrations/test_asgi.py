@@ -1,4 +1,4 @@
-"""The lifespan of an ASGI application: who is entered when, what is passed on, and which mistakes are named."""
+"""The `leading` lifespan for ASGI applications."""
 
 import asyncio
 import contextlib
@@ -12,25 +12,23 @@ from politics.integrations.asgi import AsyncTerm, Lifespan, leading
 from tests.integration.politics.leading.test_lead import free, run
 
 TTL = 600.0
-"""No lease ends here but by being handed over."""
+"""Long enough that no lease expires during a test."""
 
 
 class Application:
-    """An application that remembers what happens to it, with a lifespan of its own."""
+    """A fake application that records its lifecycle."""
 
     def __init__(self) -> None:
         self.story: list[str] = []
 
     @contextlib.asynccontextmanager
     async def lifespan(self, app: Any) -> AsyncIterator[dict[str, int]]:
-        """The application's own."""
         assert app is self
         self.story.append("opened")
         yield {"connections": 3}
         self.story.append("closed")
 
     async def work(self, term: AsyncTerm) -> None:
-        """Work until cancelled, and take a moment to clean up."""
         self.story.append("works")
         try:
             await asyncio.Event().wait()
@@ -39,23 +37,21 @@ class Application:
             self.story.append("cleaned up" if term.valid else "too late")
 
     async def serve(self, lifespan: Lifespan, until: str) -> Any:
-        """Be entered, wait for something to happen, and be left; return the state."""
+        """Run the lifespan until the event `until` is recorded, and return its state."""
         async with lifespan(self) as state:
             while until not in self.story:
                 await asyncio.sleep(0.005)
         return state
 
 
-def test_your_own_lifespan_is_open_while_the_work_runs(old_store: str) -> None:
-    """It is entered first and left last, and its state is passed on; the work cleans up while it leads."""
+def test_inner_lifespan_wraps_the_work_and_passes_its_state(old_store: str) -> None:
     app = Application()
     lifespan = leading("billing", app.work, lifespan=app.lifespan, store=old_store, lease_ttl=TTL)
     assert run(old_store, lambda: app.serve(lifespan, "works")) == {"connections": 3}
     assert app.story == ["opened", "works", "cleaned up", "closed"]
 
 
-def test_several_tasks_are_nested(old_store: str) -> None:
-    """Each under a name of its own; and a lifespan can be entered again, as in tests of an application."""
+def test_lifespans_can_be_nested_and_reentered(old_store: str) -> None:
     app, seen = Application(), list[str]()
 
     async def other(term: AsyncTerm) -> None:
@@ -77,8 +73,7 @@ def test_several_tasks_are_nested(old_store: str) -> None:
         seen.clear()
 
 
-def test_an_error_of_the_application_is_passed_on(old_store: str) -> None:
-    """From its own lifespan before anything begins, and from within: the work is cancelled then."""
+def test_application_errors_propagate(old_store: str) -> None:
     app = Application()
 
     @contextlib.asynccontextmanager
@@ -103,8 +98,7 @@ def test_an_error_of_the_application_is_passed_on(old_store: str) -> None:
     assert app.story == ["works", "cleaned up"]
 
 
-def test_mistakes_are_named_when_the_application_is_made() -> None:
-    """And not in the log of one that serves on without its work."""
+def test_invalid_settings_are_rejected_at_start_up() -> None:
     work = Application().work
     with pytest.raises(BadPolicy, match="lease_ttl"):
         leading("billing", work, lease_ttl=0)

@@ -1,4 +1,4 @@
-"""Several real `celery beat` with a real broker, of which one sends: killed, stopped, paused, and their servers too."""
+"""Real `celery beat` processes with a real broker, under failures."""
 
 import contextlib
 import itertools
@@ -46,7 +46,7 @@ LEADER = "politics.integrations.celery:LeaderScheduler"
 
 
 class Beats:
-    """The beats of one test, their broker and their store."""
+    """The beat processes of one test, with their broker and store."""
 
     def __init__(self, folder: Path, broker: RedisServer, store: str, steps: dict[str, float] = STEPS) -> None:
         self.broker, self.store, self.folder, self.steps = broker, store, folder, steps
@@ -55,23 +55,21 @@ class Beats:
         (self.folder / "shop.py").write_text(APP.format(app=self.app, steps=steps))
 
     def start(self, *words: str, settings: str = '{"politics_lease_ttl": 1.0}', within: Sequence[str] = ()) -> Process:
-        """Start one, and wait until it is a candidate; `within` goes before the command."""
+        """Start a beat and wait until it is ready. `within` is a command prefix."""
         words = words or ("beat", "-S", LEADER)
         self.running.append(Process(*within, *self.command(*words), env=self.environment(settings)))
         self.running[-1].line("Starting..." if "beat" in words else "ready.")
         return self.running[-1]
 
     def command(self, *words: str) -> list[str]:
-        """A command line of Celery."""
         return [sys.executable, "-m", "celery", "--workdir", str(self.folder), "-A", "shop", *words, "-l", "INFO"]
 
     def environment(self, settings: str) -> dict[str, str]:
-        """What the app reads."""
         path = f"{self.folder}{os.pathsep}{Path.cwd()}"
         return {"BROKER": self.broker.url, "POLITICS_STORE": self.store, "SETTINGS": settings, "PYTHONPATH": path}
 
     def sender(self, *others: Process) -> Process:
-        """Wait until one of them leads that is none of these, and return it."""
+        """Wait for a leader that is not one of `others`, and return it."""
 
         def found() -> Process | None:
             pid = self.leader()
@@ -81,29 +79,27 @@ class Beats:
         return until(found, "a beat that sends")
 
     def leader(self) -> int:
-        """The process that leads; 0 if nobody does."""
+        """Return the leader's pid, or 0."""
         patient = f"?timeout={SOON:g}" if self.store.startswith("memcached:") else ""
         with contextlib.closing(open_register(self.store + patient)) as register:
             record = look(register, f"{self.app}.beat")
         return record.pid if record and record.state == "held" else 0
 
     def ticks(self, name: str) -> list[datetime]:
-        """The ticks of an entry that were sent and are in the queue."""
         return [datetime.fromisoformat(task["politics_tick"]) for task in self.broker.tasks() if task["task"] == name]
 
     def wait_for_more(self, count: int = 3) -> None:
-        """Wait until so many more ticks were sent of the entry that has the most."""
         enough = len(self.ticks("quick")) + count
         until(lambda: len(self.ticks("quick")) >= enough, f"{count} more ticks")
 
     def changes(self) -> int:
-        """End them all, and return how often another one began to send: one tick may have been under way each time."""
+        """Kill all beats and return the number of leader changes, each of which may duplicate one tick."""
         for beat in self.running:
             beat.kill()
-        return sum(beat.result()[1].count("this beat sends") for beat in self.running) - 1
+        return sum(beat.result()[1].count("is the leader") for beat in self.running) - 1
 
     def verify(self, doubles: int, tasks: list[dict[str, Any]] | None = None) -> None:
-        """Check that no tick of any entry is missing, and that only so many were sent twice."""
+        """Assert that no tick is missing and that at most `doubles` were duplicated."""
         tasks = tasks or self.broker.tasks()
         ticks = Counter((task["task"], datetime.fromisoformat(task["politics_tick"])) for task in tasks)
         assert sum(count - 1 for count in ticks.values()) <= doubles
@@ -117,10 +113,9 @@ class Beats:
         assert len(starts) == 1
 
     def end(self) -> None:
-        """End them all."""
         for beat in self.running:
             if beat.popen.poll() is None and "worker" in beat.popen.args:
-                beat.stop()  # takes what it started with it
+                beat.stop()  # also stops its children
             beat.kill()
             beat.result()
             assert beat.popen.stdout
@@ -132,14 +127,12 @@ MakeBeats = Callable[..., Beats]
 
 @pytest.fixture
 def broker() -> Iterator[RedisServer]:
-    """A Redis for this test alone."""
     with RedisServer() as server:
         yield server
 
 
 @pytest.fixture
 def make_beats(tmp_path: Path, broker: RedisServer) -> Iterator[MakeBeats]:
-    """Make the beats of this test, with a store."""
     with contextlib.ExitStack() as stack:
 
         def make(*options: Any) -> Beats:
@@ -152,12 +145,10 @@ def make_beats(tmp_path: Path, broker: RedisServer) -> Iterator[MakeBeats]:
 
 @pytest.fixture
 def beats(make_beats: MakeBeats, old_store: str) -> Beats:
-    """Beats that share a file."""
     return make_beats(old_store)
 
 
-def test_killed_again_and_again(beats: Beats) -> None:
-    """When the beat that sends is killed at any moment, another goes on: it misses none, and repeats one at most."""
+def test_repeated_kills_lose_no_tick(beats: Beats) -> None:
     for _ in range(3):
         beats.start()
     rng = random.Random()
@@ -172,8 +163,7 @@ def test_killed_again_and_again(beats: Beats) -> None:
     beats.verify(doubles=beats.changes())
 
 
-def test_killed_among_many(make_beats: MakeBeats, old_store: str) -> None:
-    """Of a hundred and fifty entries that are due at once none is missing when their sender dies among them."""
+def test_kill_in_the_middle_of_a_large_batch_loses_no_tick(make_beats: MakeBeats, old_store: str) -> None:
     beats = make_beats(old_store, {f"entry {number}": 2.0 for number in range(150)})
     for _ in range(2):
         beats.start()
@@ -193,8 +183,7 @@ def test_killed_among_many(make_beats: MakeBeats, old_store: str) -> None:
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "Ctrl-C"])
-def test_stopped(beats: Beats, how: signal.Signals) -> None:
-    """A beat that is told to end hands over at once, long before its lease is over, and no tick is sent twice."""
+def test_graceful_stop_hands_over_without_duplicates(beats: Beats, how: signal.Signals) -> None:
     long = '{"politics_lease_ttl": 600.0}'
     for _ in range(2):
         beats.start(settings=long)
@@ -208,8 +197,7 @@ def test_stopped(beats: Beats, how: signal.Signals) -> None:
     beats.verify(doubles=0)
 
 
-def test_paused(make_beats: MakeBeats, old_memcached: Memcached) -> None:
-    """A beat that was paused for longer than its lease sends no more than what was under way."""
+def test_frozen_beat_duplicates_at_most_one_tick(make_beats: MakeBeats, old_memcached: Memcached) -> None:
     beats = make_beats(old_memcached.url)
     for _ in range(2):
         beats.start()
@@ -219,7 +207,7 @@ def test_paused(make_beats: MakeBeats, old_memcached: Memcached) -> None:
     other = beats.sender(paused)
     beats.wait_for_more()
     paused.popen.send_signal(signal.SIGCONT)
-    paused.line("this beat stands by")
+    paused.line("now a standby")
     beats.wait_for_more()
     other.kill()
     beats.sender(other)
@@ -227,21 +215,19 @@ def test_paused(make_beats: MakeBeats, old_memcached: Memcached) -> None:
     beats.verify(doubles=beats.changes())
 
 
-def test_asked(beats: Beats) -> None:
-    """`politics resign` has another beat send, long before the lease is over."""
+def test_resign_command_hands_over(beats: Beats) -> None:
     for _ in range(2):
         beats.start(settings='{"politics_lease_ttl": 600.0}')
     first = beats.sender()
     beats.wait_for_more()
-    while beats.sender() is first:  # which is elected again if the other one is held up just then
+    while beats.sender() is first:  # it is re-elected if the standby stalls
         assert politics("resign", f"{beats.app}.beat", "--store", beats.store).status == 0
     beats.wait_for_more()
     beats.verify(doubles=0)
 
 
 @pytest.mark.parametrize("with_sender", [False, True], ids=["memcached", "memcached and the sender"])
-def test_restarted_store(make_beats: MakeBeats, own_memcached: Memcached, with_sender: bool) -> None:
-    """When memcached forgets all, the sender goes on; if it dies at the same moment, another does, from memory."""
+def test_position_survives_a_store_restart(make_beats: MakeBeats, own_memcached: Memcached, with_sender: bool) -> None:
     beats, settings = make_beats(own_memcached.url), '{"politics_lease_ttl": 2.0}'
     for _ in range(2):
         beats.start(settings=settings)
@@ -262,8 +248,7 @@ def test_restarted_store(make_beats: MakeBeats, own_memcached: Memcached, with_s
     beats.verify(doubles=beats.changes())
 
 
-def test_broker_away(beats: Beats, broker: RedisServer) -> None:
-    """What was due while the broker was away is sent when it is back."""
+def test_ticks_are_caught_up_after_a_broker_outage(beats: Beats, broker: RedisServer) -> None:
     for _ in range(2):
         beats.start()
     beats.wait_for_more()
@@ -274,18 +259,17 @@ def test_broker_away(beats: Beats, broker: RedisServer) -> None:
     for beat in beats.running:
         beat.popen.send_signal(signal.SIGCONT)
     for beat in beats.running:
-        beat.line("sending is put off")
+        beat.line("sending is delayed")
     broker.start()
     beats.wait_for_more(6)
     ticks, step = sorted(set(beats.ticks("quick"))), timedelta(seconds=STEPS["quick"])
-    assert ticks[0] <= before + 2 * step  # one may have been sent before the broker was gone, with all that it held
+    assert ticks[0] <= before + 2 * step  # one may have been sent and then lost with the broker's data
     assert ticks == [ticks[0] + step * n for n in range(len(ticks))]
 
 
-def test_a_connection_that_a_firewall_has_forgotten(
+def test_dead_broker_connection_is_replaced(
     broker: RedisServer, old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The beat does not wait for an answer for ever: it makes another connection, and sends what is due."""
     monkeypatch.setattr(politics_celery, "SILENCE", 0.5)
     caplog.set_level(logging.INFO)
     with Proxy(broker.port) as proxy:
@@ -297,13 +281,12 @@ def test_a_connection_that_a_firewall_has_forgotten(
         for _ in range(2):
             caplog.clear()
             until(lambda: beat.tick() or "sent tick" in caplog.text)
-            assert broker.client.client_list(_type="pubsub") == []  # it waits for no results
+            assert broker.client.client_list(_type="pubsub") == []  # no result subscription
             proxy.forget()
         beat.close()
 
 
-def test_a_beat_that_hangs(old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    """It hands over, as if the database that has its entries did not answer, and stands by when it goes on."""
+def test_hung_beat_resigns(old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(politics_celery, "HANG", 0.5)
     answer, ended = threading.Event(), threading.Event()
 
@@ -324,9 +307,9 @@ def test_a_beat_that_hangs(old_store: str, monkeypatch: pytest.MonkeyPatch, capl
 
     thread = threading.Thread(target=run)
     thread.start()
-    until(lambda: "this beat hangs, and hands over. It is at test_celery.py" in caplog.text)
+    until(lambda: "stuck: resigning. It is at test_celery.py" in caplog.text)
     answer.set()
-    until(lambda: "this beat stands by: resigned" in caplog.text)
+    until(lambda: "now a standby: resigned" in caplog.text)
     ended.set()
     thread.join()
 
@@ -345,20 +328,19 @@ app.conf.beat_schedule = app.conf.beat_schedule | {
 """
 
 
-def test_entries_that_cannot_be_sent(beats: Beats, broker: RedisServer) -> None:
-    """They are logged and left out. The others are neither held up by them nor sent twice."""
+def test_unsendable_entries_are_skipped(beats: Beats, broker: RedisServer) -> None:
     with (beats.folder / "shop.py").open("a") as file:
         file.write(BAD)
-    broker.client.set("refused", "no list")  # so Redis refuses what is put into this queue
+    broker.client.set("refused", "no list")  # makes Redis reject pushes to this queue
     for _ in range(2):
         beats.start()
     beats.wait_for_more(8)
     for beat in beats.running:
         beat.stop()
     text = "".join(beat.result()[1] for beat in beats.running)
-    beats.verify(doubles=text.count("this beat stands by"))  # which it does only if the machine has held it up
+    beats.verify(doubles=text.count("now a standby"))  # happens only if the machine stalls
     for name in ("unknown type", "headers", "file", "queue"):
-        assert f"{beats.app}.beat: {name} is left out" in text
+        assert f"{beats.app}.beat: skipping {name}" in text
 
 
 RECORDING = """
@@ -371,8 +353,7 @@ for name in app.conf.beat_schedule:
 """
 
 
-def test_embedded(beats: Beats, broker: RedisServer) -> None:
-    """Of several `celery worker -B` one sends, and another goes on when it ends, or when the beat in it is killed."""
+def test_failover_between_beats_embedded_in_workers(beats: Beats, broker: RedisServer) -> None:
     with (beats.folder / "shop.py").open("a") as file:
         file.write(RECORDING)
     for number in range(3):
@@ -397,12 +378,11 @@ def test_embedded(beats: Beats, broker: RedisServer) -> None:
     for worker in beats.running:
         if worker.popen.poll() is None:
             worker.stop()
-    # The first beat handed over. What a worker has not begun is in the queue again.
+    # The first beat handed over. Tasks that no worker started are back in the queue.
     beats.verify(doubles=beats.changes() - 1, tasks=done() + broker.tasks())
 
 
-def test_wrapped(beats: Beats) -> None:
-    """The entries come from the scheduler that is named; what was sent counts by the record, not by its file."""
+def test_wrapped_scheduler_supplies_only_the_entries(beats: Beats) -> None:
     settings = '{"politics_lease_ttl": 600.0, "politics_beat_scheduler": "celery.beat:PersistentScheduler"}'
     for number in range(2):
         beats.start("beat", "-S", LEADER, "-s", str(beats.folder / f"schedule{number}"), settings=settings)
@@ -422,15 +402,14 @@ def test_wrapped(beats: Beats) -> None:
     [
         ('{"politics_lease_ttl": 0}', "lease_ttl must be"),
         ('{"politics_lease_ttl": "long"}', "lease_ttl must be"),
-        ('{"politics_catch_up": -1}', "politics_catch_up must be between 0 and"),
-        ('{"politics_catch_up": true}', "politics_catch_up must be between 0 and"),
+        ('{"politics_catch_up": -1}', "politics_catch_up must be"),
+        ('{"politics_catch_up": true}', "politics_catch_up must be"),
         ('{"politics_store": "nonsense://"}', "nonsense"),
         ('{"politics_beat_scheduler": "' + LEADER + '"}', "politics_beat_scheduler must name another scheduler"),
         ('{"politics_group": "' + "x" * 81 + '"}', "80 bytes"),
     ],
 )
-def test_wrong_settings(beats: Beats, settings: str, sentence: str) -> None:
-    """A setting that cannot be is named at the start."""
+def test_invalid_settings_fail_at_start_up(beats: Beats, settings: str, sentence: str) -> None:
     beat = Process(*beats.command("beat", "-S", LEADER), env=beats.environment(settings))
     beats.running.append(beat)
     status, text = beat.result()
@@ -438,8 +417,7 @@ def test_wrong_settings(beats: Beats, settings: str, sentence: str) -> None:
     assert sentence in text
 
 
-def test_without_celery() -> None:
-    """Without Celery the import says what to install."""
+def test_missing_library_names_the_install_command() -> None:
     code = "import sys; sys.modules['celery'] = None; import politics.integrations.celery"
-    failed = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)  # which has imported nothing
-    assert "the scheduler for Celery needs a library: pip install celery" in failed.stderr
+    failed = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)  # a cold interpreter
+    assert "pip install celery" in failed.stderr

@@ -1,4 +1,4 @@
-"""What processes log arrives at the one that writes it, with tracebacks, and nobody waits for it."""
+"""`RemoteLogHandler` and `LogCollector`."""
 
 import logging
 import secrets
@@ -42,26 +42,24 @@ logging.getLogger("shop").info("the %s says \\ud800", "parent", extra={"order": 
 
 
 class Lines(logging.Handler):
-    """Keeps what it would write."""
+    """Collects formatted records."""
 
     def __init__(self) -> None:
         super().__init__(logging.INFO)
         self.seen = list[str]()
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write one record."""
         self.seen.append(self.format(record))
 
 
 @pytest.fixture
 def service() -> str:
-    """A name of our own, since all tests of a machine share its loopback."""
+    """A unique service name, because concurrent tests share the loopback interface."""
     return f"log{secrets.token_hex(6)}"
 
 
 @pytest.fixture
 def logger(service: str) -> Iterator[logging.Logger]:
-    """A logger that sends all."""
     logger = logging.getLogger(service)
     handler = RemoteLogHandler(service, capacity=2, interfaces=LOOPBACK)
     logger.addHandler(handler)
@@ -70,8 +68,7 @@ def logger(service: str) -> Iterator[logging.Logger]:
     handler.close()
 
 
-def test_programs_that_end_at_once_are_heard(service: str) -> None:
-    """A forked child, too."""
+def test_short_lived_processes_and_forks_flush_their_records(service: str) -> None:
     lines = Lines()
     with Registry(interfaces=LOOPBACK) as registry:
         registry.register(service, LogCollector(lines))
@@ -82,13 +79,12 @@ def test_programs_that_end_at_once_are_heard(service: str) -> None:
     assert parent.endswith(r"INFO shop: the parent says \ud800")
 
 
-def test_lines_wait_for_a_log_that_is_away(
+def test_records_are_buffered_while_the_collector_is_down(
     service: str, logger: logging.Logger, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """What is too much is counted. The collector has the last word on levels."""
     monkeypatch.setattr(logs, "PATIENCE", 0.01)
     logger.info("first")
-    until(lambda: "waits for the log" in caplog.text)
+    until(lambda: "buffering records" in caplog.text)
     for number in range(5):
         logger.info("%d", number)
     lines = Lines()
@@ -98,15 +94,14 @@ def test_lines_wait_for_a_log_that_is_away(
         logger.debug("not wanted")
         logger.info("last")
         until(lambda: len(lines.seen) == 4)
-        until(lambda: "since too many waited: 3" in caplog.text)
+        until(lambda: "records dropped: 3" in caplog.text)
     assert [line.rpartition(" ")[2] for line in lines.seen] == ["first", "0", "1", "last"]
 
 
-def test_a_program_ends_without_the_log(
+def test_close_reports_undelivered_records(
     logger: logging.Logger, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """And says that something is missing."""
     monkeypatch.setattr(logs, "PATIENCE", 0.01)
     logger.info("nobody writes this")
     logger.handlers[0].close()
-    assert capsys.readouterr().err.startswith("the last lines did not reach the log")
+    assert capsys.readouterr().err.startswith("The last records did not reach the log")

@@ -1,4 +1,4 @@
-"""What Celery beats hand over in their record, and that no tick is lost or doubled, in a world without real time."""
+"""Celery beat's position and agenda, in simulated time."""
 
 import calendar
 import random
@@ -35,14 +35,13 @@ NOON = round(datetime(2026, 11, 24, 12, 0, 0, 123_456, tzinfo=UTC).timestamp() *
 
 @cache
 def app_in(zone: str) -> Any:
-    """An application in this time zone. To make one takes longer than much of what is tested here."""
+    """Return a cached app for this time zone, because creating one is slow."""
     app = Celery("shop", set_as_current=False)
     app.conf.update(timezone=zone, result_expires=None)
     return app
 
 
 def scheduler(entries: Mapping[str, Any], zone: str = "Europe/Berlin") -> Any:
-    """Celery's own scheduler with these entries, each a number of seconds or a schedule."""
     app = app_in(zone)
     app.conf.beat_schedule = {name: {"task": "record", "schedule": when} for name, when in entries.items()}
     return Scheduler(app)
@@ -51,14 +50,14 @@ def scheduler(entries: Mapping[str, Any], zone: str = "Europe/Berlin") -> Any:
 def agenda(
     entries: Mapping[str, Any], position: Position | None = None, catch_up: float = 60.0, **more: Any
 ) -> BeatAgenda:
-    """The agenda of a beat that has just started and found this in the record."""
+    """Return the agenda of a new beat that has read `position` from the record."""
     made = BeatAgenda(scheduler(entries, **more), last_run, catch_up)
     made.learn(position)
     return made
 
 
 def send_until(beat: BeatAgenda, now: int, end: int) -> list[tuple[str, int]]:
-    """All that a beat sends when nothing disturbs it: names and instants."""
+    """Run a beat from `now` to `end`, and return the (name, instant) of each tick that it sends."""
     sent = []
     while now < end:
         found = beat.next(now)
@@ -72,12 +71,10 @@ def send_until(beat: BeatAgenda, now: int, end: int) -> list[tuple[str, int]]:
 
 
 def at(text: str) -> int:
-    """An instant in microseconds."""
     return round(datetime.fromisoformat(text).timestamp() * SECOND)
 
 
-def test_there_and_back() -> None:
-    """What was written into a record is what is read from it."""
+def test_position_round_trips_through_metadata() -> None:
     position = Position(1, 2, 3, digest_of("daily"))
     assert Position.read(position.note()) == position
 
@@ -88,14 +85,12 @@ def test_there_and_back() -> None:
      {"entry": 7}, {"entry": "x" * 17}, {"entry": None}, {"since_us": 99}],
     ids=str,
 )  # fmt: skip
-def test_nonsense_in_a_record(change: dict[str, Any]) -> None:
-    """A note that no beat has written is read as none."""
+def test_invalid_metadata_is_ignored(change: dict[str, Any]) -> None:
     assert Position.read(dict(Position(2, 2, 3, "a").note()) | change) is None
     assert Position.read({}) is None
 
 
-def test_it_fits() -> None:
-    """The longest note that there can be fits into the fullest record, however many entries there are."""
+def test_largest_position_fits_in_a_record() -> None:
     position = Position(MAX_NUMBER, MAX_NUMBER, MAX_NUMBER, digest_of("x" * 1000))
     record = Record(
         MAX_NUMBER, "h" * 32, MAX_NUMBER, 3_600_000, State.HELD, "h" * MAX_HOST_LENGTH, 4_194_304, MAX_NUMBER
@@ -105,8 +100,7 @@ def test_it_fits() -> None:
     assert size + MAX_NAME_BYTES < MAX_RECORD_BYTES / 2
 
 
-def test_who_knows_more() -> None:
-    """A beat believes its own memory rather than the record only if it says at least as much of every tick."""
+def test_covers_requires_every_tick_to_be_sent() -> None:
     early, later = Position(0, 10, 20, "a"), Position(0, 10, 20, "b")
     assert later.covers(early)
     assert not early.covers(later)
@@ -116,38 +110,33 @@ def test_who_knows_more() -> None:
     assert not Position(0, 10, 50, "z").covers(later)
 
 
-def test_intervals_have_a_rhythm() -> None:
-    """An interval is counted from when the first beat began, exactly, also after years."""
+def test_intervals_do_not_drift() -> None:
     year = 365 * 24 * 3600 * SECOND
     assert last_of_interval(7 * SECOND, NOON, NOON + 20 * SECOND) == NOON + 14 * SECOND
     assert last_of_interval(700_001, NOON, NOON + 700_001 * year) == NOON + 700_001 * year
 
 
-def test_the_first_beat_of_all() -> None:
-    """The first beat sends nothing at its start: an interval later for the first time, a crontab when it is due."""
+def test_first_beat_sends_nothing_at_start_up() -> None:
     sent = send_until(agenda({"often": 7, "cron": crontab()}), NOON, NOON + 61 * SECOND)
     assert sent[0] == ("often", NOON + 7 * SECOND)
     assert [when for name, when in sent if name == "cron"] == [NOON - 123_456 + 60 * SECOND]
     assert [when for name, when in sent if name == "often"] == [NOON + n * 7 * SECOND for n in range(1, 9)]
 
 
-def test_a_new_beat_keeps_the_rhythm() -> None:
-    """A beat that starts later counts intervals from the record, not from its own start."""
+def test_new_beat_keeps_the_interval_phase() -> None:
     position = Position.first(NOON).passed(NOON + 100 * SECOND)
     sent = send_until(agenda({"slow": 60}, position), NOON + 111 * SECOND, NOON + 200 * SECOND)
     assert sent == [("slow", NOON + 120 * SECOND), ("slow", NOON + 180 * SECOND)]
 
 
-def test_missed_in_a_handover() -> None:
-    """Ticks that were due while nobody led are all sent, in their order, each under its own instant."""
+def test_ticks_missed_during_a_handover_are_sent_in_order() -> None:
     position = Position.first(NOON).passed(NOON + 10 * SECOND)
     sent = send_until(agenda({"a": 10, "b": 15}, position), NOON + 41 * SECOND, NOON + 42 * SECOND)
     assert sorted(when - NOON for name, when in sent if name == "a") == [20 * SECOND, 30 * SECOND, 40 * SECOND]
     assert [when - NOON for _, when in sent] == [n * SECOND for n in (15, 20, 30, 30, 40)]
 
 
-def test_missed_long_ago() -> None:
-    """Of the ticks that are older than `catch_up` one is sent for each entry, also when a beat dies meanwhile."""
+def test_ticks_older_than_catch_up_are_merged() -> None:
     entries, position = {"a": 10, "b": 15, "rare": 86400}, Position.first(NOON)
     now = NOON + 3600 * SECOND
     beat, sent = agenda(entries, position, catch_up=30), []
@@ -162,8 +151,7 @@ def test_missed_long_ago() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_killed_at_any_moment(seed: int) -> None:
-    """However often the sender dies, at any moment, no tick is missing, and only one that is in doubt is sent twice."""
+def test_random_crashes_lose_no_tick_and_duplicate_only_those_in_doubt(seed: int) -> None:
     rng = random.Random(seed)
     entries = {f"every-{n}": n for n in (1.7, 3, 10, 25)} | {"cron": crontab(), "third": crontab(minute="*/3")}
     record: Position | None = Position.first(NOON)
@@ -206,8 +194,7 @@ def test_killed_at_any_moment(seed: int) -> None:
         assert sorted(when for entry, when in times if entry == name) == list(range(start + step, end, step))
 
 
-def test_many_entries_of_one_instant() -> None:
-    """A hundred entries that are due at once are each sent once, though each beat dies after one of them."""
+def test_simultaneous_entries_are_sent_once_across_restarts() -> None:
     entries = {f"report {n}": crontab() for n in range(100)}
     record, now, sent = Position.first(NOON), NOON + 60 * SECOND, list[str]()
     beat = agenda(entries, record)
@@ -221,8 +208,7 @@ def test_many_entries_of_one_instant() -> None:
     assert sorted(sent) == sorted(entries)
 
 
-def test_summer_and_winter() -> None:
-    """A crontab means the local time, and an interval the time that passes, on the day on which the clocks go back."""
+def test_crontab_uses_local_time_and_interval_elapsed_time() -> None:
     start = at("2026-10-24T20:00:00+02:00")
     sent = send_until(agenda({"night": crontab(minute="0", hour="6"), "hours": 7200}), start, start + 86400 * SECOND)
     assert [when for name, when in sent if name == "night"] == [at("2026-10-25T06:00:00+01:00")]
@@ -238,8 +224,7 @@ def test_summer_and_winter() -> None:
     ids=["forward", "back"],
 )
 @pytest.mark.parametrize("minutes", [10, 25, 60 * 48])
-def test_the_hour_that_is_missing_or_double(start: str, expected: list[str], minutes: int) -> None:
-    """A crontab in the hour in which clocks change is sent once that day, however many beats follow each other then."""
+def test_crontab_in_the_dst_hour_is_sent_once(start: str, expected: list[str], minutes: int) -> None:
     entries, position, sent = {"night": crontab(minute="30", hour="2"), "other": 600}, Position.first(at(start)), []
     for number in range(48 * 60 // minutes):
         beat, now = agenda(entries, position), at(start) + number * minutes * 60 * SECOND
@@ -249,8 +234,7 @@ def test_the_hour_that_is_missing_or_double(start: str, expected: list[str], min
     assert [moment(when, zone).isoformat()[5:] for name, when in sent if name == "night"] == expected
 
 
-def test_relative_intervals() -> None:
-    """A relative interval is rounded to the hour as Celery does it, and does not move when others are sent."""
+def test_relative_interval_is_rounded_like_celerys() -> None:
     start = at("2026-11-24T10:37:12+01:00")
     entries = {"relative": schedule(timedelta(hours=2), relative=True), "other": 600}
     sent = send_until(agenda(entries), start, start + 6 * 3600 * SECOND)
@@ -259,7 +243,6 @@ def test_relative_intervals() -> None:
 
 
 def test_sunsets() -> None:
-    """Each sunset is sent once, though many beats follow each other and other entries are sent all the time."""
     start, hour = at("2026-03-15T12:00:00+01:00"), 3600 * SECOND
     entries = {"sunset": solar("sunset", 52.5, 13.4), "other": 3600}
     position, sent = Position.first(start), list[tuple[str, int]]()
@@ -274,11 +257,10 @@ def test_sunsets() -> None:
 
 
 if sys.version_info >= (3, 15):
-    del test_sunsets  # ephem, which knows when the sun sets, cannot be installed there without a compiler
+    del test_sunsets  # solar schedules need ephem, which has no wheel for this version
 
 
-def test_a_clock_that_is_behind() -> None:
-    """A successor whose clock is behind sends nothing again, and leaves nothing out: it is late by the difference."""
+def test_successor_with_a_lagging_clock_is_only_late() -> None:
     ahead = agenda({"a": 10}, Position.first(NOON))
     sent = send_until(ahead, NOON, NOON + 25 * SECOND)
     assert ahead.position
@@ -287,8 +269,7 @@ def test_a_clock_that_is_behind() -> None:
     assert [(when - NOON) // SECOND for _, when in sent] == [10, 20, 30, 40]
 
 
-def test_other_entries() -> None:
-    """An entry that is added while a beat runs begins then, and one that is taken away is sent no more."""
+def test_entries_can_change_at_run_time() -> None:
     inner = scheduler({"old": 10})
     beat = BeatAgenda(inner, last_run, 60.0)
     assert [name for name, _ in send_until(beat, NOON, NOON + 11 * SECOND)] == ["old"]
@@ -299,14 +280,13 @@ def test_other_entries() -> None:
 
 
 class NeverDue(schedule):  # type: ignore[misc]
-    """One that is not due, and says this of when to ask again; an error is raised."""
+    """A schedule that is never due. It returns `again` as its delay, or raises it."""
 
     def __init__(self, again: Any) -> None:
         super().__init__(1)
         self.again, self.asked = again, 0
 
     def is_due(self, _last: datetime) -> Any:
-        """Count the questions."""
         self.asked += 1
         if isinstance(self.again, Exception):
             raise self.again
@@ -314,15 +294,13 @@ class NeverDue(schedule):  # type: ignore[misc]
 
 
 @pytest.mark.parametrize("again", [ValueError("no"), None, 0, -1.0, float("nan"), "later"], ids=repr)
-def test_an_entry_that_cannot_say_when(again: Any) -> None:
-    """It does not stop the others, nor take their time."""
+def test_broken_schedule_does_not_block_others(again: Any) -> None:
     bad = NeverDue(again)
     assert [name for name, _ in send_until(agenda({"bad": bad, "good": 5}), NOON, NOON + 11 * SECOND)] == 2 * ["good"]
     assert bad.asked < 3000
 
 
-def test_an_entry_whose_interval_cannot_be_read() -> None:
-    """It does not stop the others either."""
+def test_invalid_interval_does_not_block_others() -> None:
     bad = schedule(1)
     inner = scheduler({"bad": bad, "good": 5})
     bad.run_every = None
@@ -330,18 +308,16 @@ def test_an_entry_whose_interval_cannot_be_read() -> None:
     assert [name for name, _ in sent] == 2 * ["good"]
 
 
-def test_names_that_are_no_strings() -> None:
-    """They are sent, as Celery does."""
+def test_entry_names_need_not_be_strings() -> None:
     assert [name for name, _ in send_until(agenda({1: 5}), NOON, NOON + 6 * SECOND)] == [1]  # type: ignore[dict-item]
 
 
-def test_no_entries() -> None:
-    """Without entries there is nothing to send, and nothing to wait for."""
+def test_empty_schedule_waits_forever() -> None:
     assert agenda({}).next(NOON) == float("inf")
 
 
 class Interrupted(MemoryRegister):
-    """A store: a signal interrupts whoever has just taken the lease."""
+    """Simulates a signal that arrives just after the lease is taken."""
 
     def swap(self, name: str, data: bytes, expected: Any) -> Any:
         version = super().swap(name, data, expected)
@@ -351,13 +327,11 @@ class Interrupted(MemoryRegister):
 
 
 def tick_for_ever(beat: LeaderScheduler) -> NoReturn:
-    """What Celery does, until a signal ends it."""
     while True:
         beat.tick()
 
 
-def test_ended_in_the_takeover() -> None:
-    """A beat that is told to end after its takeover was written, and before it knows, hands over nevertheless."""
+def test_close_releases_a_lease_won_by_an_interrupted_campaign() -> None:
     store = Interrupted()
     app = Celery("shop", set_as_current=False)
     app.conf.update(politics_store=store, result_expires=None)
@@ -373,8 +347,7 @@ def test_ended_in_the_takeover() -> None:
     assert found.state is State.OPEN
 
 
-def test_lazy() -> None:
-    """A scheduler that Celery makes for its banner writes nothing, and closes."""
+def test_lazy_scheduler_writes_nothing() -> None:
     store = MemoryRegister()
     app = Celery("shop", set_as_current=False)
     app.conf.update(politics_store=store, politics_group="bank beats", politics_lease_ttl=3)
@@ -385,36 +358,33 @@ def test_lazy() -> None:
 
 
 class Entries(Scheduler):
-    """A scheduler that knows entries of its own, as one with a database does."""
+    """A scheduler that supplies its own entries."""
 
     def setup_schedule(self) -> None:
         self.add(name="of the table", task="count", schedule=1.0)
 
 
 @pytest.mark.parametrize("setting", ["politics_beat_scheduler", "beat_scheduler"])
-def test_a_scheduler_by_its_short_name(setting: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As `django` of django-celery-beat. It is found in the metadata of the package, and under either setting."""
+def test_scheduler_is_found_by_its_short_name(setting: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     package = tmp_path / "entries-1.0.dist-info"
     package.mkdir()
     (package / "METADATA").write_text("Metadata-Version: 2.1\nName: entries\nVersion: 1.0\n")
     (package / "entry_points.txt").write_text(f"[celery.beat_schedulers]\ntable = {__name__}:Entries\n")
     monkeypatch.syspath_prepend(tmp_path)
-    getattr(load_extension_class_names, "cache_clear", lambda: None)()  # Celery 5.7 remembers what it found
+    getattr(load_extension_class_names, "cache_clear", lambda: None)()  # Celery 5.7 caches entry points
     app = Celery("shop", set_as_current=False)
     app.conf.update({"politics_store": MemoryRegister(), setting: "table"})
     assert list(LeaderScheduler(app).schedule) == ["of the table"]
 
 
-def test_a_short_name_that_is_a_module() -> None:
-    """`json` is none of Celery's names; Python finds a module of that name."""
+def test_module_name_is_not_a_scheduler() -> None:
     app = Celery("shop", set_as_current=False)
     app.conf.update(politics_store=MemoryRegister(), politics_beat_scheduler="json")
-    with pytest.raises(BadPolicy, match="'json' is no scheduler"):
+    with pytest.raises(BadPolicy, match="'json' is not a scheduler"):
         LeaderScheduler(app)
 
 
-def test_one_stream_of_hints() -> None:
-    """A beat that stands by keeps its stream of hints from one look to the next, and ends it when it closes."""
+def test_standby_keeps_one_notification_stream() -> None:
     store = MemoryRegister()
     app = Celery("shop", set_as_current=False)
     app.conf.update(politics_store=store, politics_group="beats", result_expires=None)
@@ -430,8 +400,8 @@ def test_one_stream_of_hints() -> None:
         assert term.valid
 
 
-def test_a_task_is_sent_when_every_clock_shows_its_tick() -> None:
-    """`time.strftime()` looks at a clock that is some milliseconds late: at midnight it would say yesterday."""
+def test_task_is_sent_only_when_every_clock_shows_its_tick() -> None:
+    """`time.gmtime()` lags by a few milliseconds, so at midnight it could show yesterday."""
     app, late = Celery("shop", broker="memory://", set_as_current=False), list[float]()
     each_second = schedule(timedelta(seconds=1), relative=True)
     app.conf.update(

@@ -1,4 +1,4 @@
-"""Permits are given in the order in which they were asked for."""
+"""The FIFO semaphore."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -7,8 +7,7 @@ from politics.jobs.fair_semaphore import Permits
 from tests.support.waiting import DEADLINE, until
 
 
-def test_who_has_waited_comes_before_who_asks_again() -> None:
-    """Although that one runs at the moment, and the other one has to wake up first."""
+def test_releasing_thread_cannot_overtake_a_waiter() -> None:
     permits, go_on = Permits(1), threading.Event()
     assert permits.acquire(0)
     assert not permits.acquire(0.01)
