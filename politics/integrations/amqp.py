@@ -6,7 +6,7 @@
 
 The lease guarantees that at most one process has a valid term, but it does not preserve message order by itself: while
 the old leader has an unacknowledged message, RabbitMQ would deliver the following one to the new leader. The
-subscription is therefore exclusive, so the new leader waits until the old connection closes and its message is requeued.
+subscription is exclusive, so the new leader waits until the old connection closes and its message is requeued.
 """
 
 import contextlib
@@ -20,40 +20,42 @@ from typing import Any, Unpack
 try:
     from kombu import Connection, Message, Producer, Queue
 except ModuleNotFoundError as exc:
-    raise ModuleNotFoundError("RabbitMQ consumers need an extra library. Run: pip install kombu", name=exc.name) from exc
+    raise ModuleNotFoundError(
+        "RabbitMQ consumers need an extra library. Run: pip install kombu", name=exc.name
+    ) from exc
 from tenacity import RetryCallState, retry_if_exception_type
 
 from election import BadPolicy, LeadershipLost, LeaseTerm
 from election.clock import SystemClock
 from election.durations import Duration
 from election.retries import LogThrottle, retrying
-from politics.integrations.amqp_connection import beating, closing, hear
-from politics.integrations.amqp_retry import Efforts, queue_of
+from election.validation import check_number
+from politics.integrations.amqp_connection import closing, drain_pending, sending_heartbeats
+from politics.integrations.amqp_retry import MessageRetrier, queue_of
 from politics.leading import Options
 from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.validation import check_plain_callables
 from politics.settings import find_store
-from election.validation import check_number
 
 __all__ = ["ElectedConsumer", "LeaseTerm", "Message", "Queue"]
 
 log = logging.getLogger("politics")
 
-LOOK = 0.25
+POLL_SECONDS = 0.25
 """How often to check the lease while waiting for a message."""
-SILENCE = 5.0
-PATIENCE = 30.0
+RESPONSE_TIMEOUT_SECONDS = 5.0
+MAX_OUTAGE_SECONDS = 30.0
 """How long (at least three lease TTLs) RabbitMQ may be unreachable before we resign, in case only our route is down."""
 
-ADVICE = {
+ERROR_HINTS = {
     "inequivalent arg": "the queue already exists: pass a Queue with the same arguments",
     "Queue.declare: (403)": "if the queue already exists, pass a Queue with no_declare=True",
 }
 """Fragment of a RabbitMQ error -> how to fix it."""
 
-KEPT = ("message_id", "correlation_id", "reply_to", "type", "app_id", "timestamp")
+COPIED_PROPERTIES = ("message_id", "correlation_id", "reply_to", "type", "app_id", "timestamp")
 """The properties that a message keeps when it is dead-lettered."""
 
 Work = Callable[[Message, LeaseTerm], object]
@@ -108,7 +110,7 @@ class ElectedConsumer(Daemon):
         if not self._queues or not all(each.name for each in self._queues):
             raise BadPolicy("queue must be a queue name or a non-empty list of names")
         for each in self._queues:
-            if (kind := _kind(each)) != "classic" and not _has_one_consumer(each):
+            if (kind := _queue_type(each)) != "classic" and not _has_single_active_consumer(each):
                 raise BadPolicy(
                     f"The {kind} queue {each.name!r} allows concurrent consumers. "
                     f"Declare it with queue_arguments={{'x-queue-type': {kind!r}, 'x-single-active-consumer': True}}"
@@ -127,7 +129,7 @@ class ElectedConsumer(Daemon):
         self._heartbeat = max(1, round(self._ttl / 2))
         self._clock, self._broker = SystemClock(), self._connect(broker, confirm_publish=True)
         self._publisher = self._connect(broker)
-        self._trouble = LogThrottle(log, self._clock)
+        self._log_throttle = LogThrottle(log, self._clock)
         find_store(options.get("store"), options.get("servers"))
         settings = {"group": self.group, "prefetch": prefetch, "attempts": attempts, "grace": grace}
         warn_of_class_settings(self, {"store": None, "servers": None, "lease_ttl": self._ttl, **settings, **options})
@@ -155,15 +157,19 @@ class ElectedConsumer(Daemon):
         """
         run_in_foreground([self], "process()")
 
-    def _make_run(self, work: None) -> Standing:
-        return Standing(self.group, self._govern, grace=self._grace, **self._options)
+    def _make_run(self, work: None) -> LeaderLoop:
+        return LeaderLoop(self.group, self._lead, grace=self._grace, **self._options)
 
     def _connect(self, broker: str, **options: Any) -> Connection:
         """Return an unopened connection. Raise `BadPolicy` if the URL is malformed or not an AMQP URL."""
-        options |= {"read_timeout": SILENCE, "write_timeout": SILENCE, "on_blocked": self._on_blocked}
+        options |= {
+            "read_timeout": RESPONSE_TIMEOUT_SECONDS,
+            "write_timeout": RESPONSE_TIMEOUT_SECONDS,
+            "on_blocked": self._on_blocked,
+        }
         try:
             connection = Connection(
-                broker, heartbeat=self._heartbeat, connect_timeout=SILENCE, transport_options=options
+                broker, heartbeat=self._heartbeat, connect_timeout=RESPONSE_TIMEOUT_SECONDS, transport_options=options
             )
             if connection.transport.driver_name == "py-amqp":
                 return connection
@@ -173,23 +179,23 @@ class ElectedConsumer(Daemon):
 
     # The methods below run on the `LeaderLoop` thread.
 
-    def _govern(self, term: LeaseTerm) -> None:
+    def _lead(self, term: LeaseTerm) -> None:
         """Consume until `term.lost` is set, reconnecting as needed."""
         errors = (*self._broker.connection_errors, *self._broker.channel_errors)
-        self._heard, self._wake = self._clock.now(), threading.Event()
+        self._last_contact, self._wake = self._clock.now(), threading.Event()
         term.lost.subscribe(self._wake.set)
-        patience = max(PATIENCE, 3 * self._ttl)
-        aside = functools.partial(self._set_aside, term)
-        efforts = Efforts(self.group, self._work, self._attempts, aside, term, self._wake, self._clock)
+        max_outage = max(MAX_OUTAGE_SECONDS, 3 * self._ttl)
+        dead_letter = functools.partial(self._dead_letter, term)
+        retrier = MessageRetrier(self.group, self._work, self._attempts, dead_letter, term, self._wake, self._clock)
 
-        def gives_up(_state: RetryCallState) -> bool:
-            return term.lost.is_set() or self._clock.now() - self._heard > patience
+        def should_stop(_state: RetryCallState) -> bool:
+            return term.lost.is_set() or self._clock.now() - self._last_contact > max_outage
 
-        def tell(state: RetryCallState) -> None:
+        def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
-            if self._trouble.due("no messages"):
+            if self._log_throttle.due("no messages"):
                 why = str(state.outcome.exception() or "") or "no response"
-                why += next((f" ({advice})" for sign, advice in ADVICE.items() if sign in why), "")
+                why += next((f" ({hint})" for fragment, hint in ERROR_HINTS.items() if fragment in why), "")
                 log.warning("%s: cannot consume from %s: %s: retrying", self.group, self._broker.as_uri(), why)
             self._broker.maybe_switch_next()
 
@@ -200,20 +206,20 @@ class ElectedConsumer(Daemon):
             retry=retry_if_exception_type(errors),
             wake=self._wake,
             remaining=term.remaining,
-            stop=gives_up,
-            before_sleep=tell,
+            stop=should_stop,
+            before_sleep=log_retry,
         )
         try:
-            attempts(self._consume, term, efforts)
+            attempts(self._consume, term, retrier)
         except errors as exc:
             if not term.lost.is_set():
-                raise LeadershipLost(f"{self.group}: cannot consume for {patience:g} s: resigning") from exc
+                raise LeadershipLost(f"{self.group}: cannot consume for {max_outage:g} s: resigning") from exc
 
-    def _consume(self, term: LeaseTerm, efforts: Efforts) -> None:
+    def _consume(self, term: LeaseTerm, retrier: MessageRetrier) -> None:
         """Consume on one connection until `term.lost` is set. Connection errors propagate."""
         inbox = deque[Message]()
         connection = self._broker.transport.establish_connection()
-        with closing(connection), beating(connection, term, self._heartbeat / 3) as ours:
+        with closing(connection), sending_heartbeats(connection, term, self._heartbeat / 3) as connection_lock:
             channel = connection.channel()
 
             def subscribe(queue: Queue, prefetch: int) -> None:
@@ -221,7 +227,7 @@ class ElectedConsumer(Daemon):
                 channel.basic_consume(
                     queue.name,
                     consumer_tag=queue.name,
-                    exclusive=not _has_one_consumer(queue),
+                    exclusive=not _has_single_active_consumer(queue),
                     callback=lambda raw: inbox.append(channel.message_to_python(raw)),
                 )
 
@@ -229,23 +235,23 @@ class ElectedConsumer(Daemon):
                 """Handle and return the next message, or return None if none arrives soon or the term is lost."""
                 if not inbox:
                     with contextlib.suppress(TimeoutError):
-                        connection.drain_events(timeout=LOOK)
+                        connection.drain_events(timeout=POLL_SECONDS)
                     connection.heartbeat_tick()
-                    self._heard = self._clock.now()
+                    self._last_contact = self._clock.now()
                 if term.lost.is_set() or not inbox:
                     return None
                 message = inbox.popleft()
-                self._handle(message, efforts, ours)
+                self._handle(message, retrier, connection_lock)
                 return message
 
             for queue in self._queues:
                 queue(channel).declare()
-            if self._trouble.clear():
+            if self._log_throttle.clear():
                 log.warning("%s: consuming again", self.group)
             # A quorum queue drops a message after 20 deliveries. If one message keeps crashing this process, those
             # prefetched with it would be counted too, so handle redeliveries one at a time.
             if self._prefetch > 1 or len(self._queues) > 1:
-                for queue in filter(_counts, self._queues):
+                for queue in filter(_counts_deliveries, self._queues):
                     subscribe(queue, 1)
                     while (message := take()) and (
                         message.delivery_info["redelivered"] or queue_of(message) != queue.name
@@ -257,21 +263,21 @@ class ElectedConsumer(Daemon):
             while not term.lost.is_set():
                 take()
 
-    def _handle(self, message: Message, efforts: Efforts, ours: threading.Lock) -> None:
+    def _handle(self, message: Message, retrier: MessageRetrier, connection_lock: threading.Lock) -> None:
         """Run the handler with retries, then acknowledge the message."""
-        ours.release()
+        connection_lock.release()
         try:
-            over = efforts.make(message)
+            finished = retrier.handle(message)
         finally:
-            ours.acquire()
-            self._heard = self._clock.now()
-        hear(message.channel.connection)
-        if over:
+            connection_lock.acquire()
+            self._last_contact = self._clock.now()
+        drain_pending(message.channel.connection)
+        if finished:
             message.ack()
         if message.acknowledged:
-            efforts.forget(message)
+            retrier.forget(message)
 
-    def _set_aside(self, term: LeaseTerm, message: Message, failure: Exception) -> None:
+    def _dead_letter(self, term: LeaseTerm, message: Message, failure: Exception) -> None:
         """Copy a message to `<queue>.failed` and wait for RabbitMQ's confirmation.
 
         `message.reject()` would lose it unless the queue has a dead-letter exchange, which a client cannot check.
@@ -283,7 +289,7 @@ class ElectedConsumer(Daemon):
         text = "%s: a message failed %d times and is being moved to the queue %s"
         log.error(text, self.group, self._attempts, failed, exc_info=failure)
 
-        def tell(state: RetryCallState) -> None:
+        def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
             text = "%s: cannot publish to %s: %s: retrying"
             log.warning(text, self.group, failed, state.outcome.exception())
@@ -296,7 +302,7 @@ class ElectedConsumer(Daemon):
             retry=retry_if_exception_type((*self._broker.connection_errors, *self._broker.channel_errors)),
             wake=self._wake,
             remaining=term.remaining,
-            before_sleep=tell,
+            before_sleep=log_retry,
         )
         attempts(self._copy, message, failed, repr(failure)[:1000], term)
 
@@ -306,13 +312,13 @@ class ElectedConsumer(Daemon):
         During a memory or disk alarm RabbitMQ stops reading from publishing connections, even heartbeats and acks.
         """
         term.check()
-        answers = list[bool]()
+        confirmations = list[bool]()
         connection = self._publisher.transport.establish_connection()
         try:
             channel = connection.channel()
             channel.confirm_select()
-            channel.events["basic_ack"].add(lambda *_: answers.append(True))
-            channel.events["basic_nack"].add(lambda *_: answers.append(False))
+            channel.events["basic_ack"].add(lambda *_: confirmations.append(True))
+            channel.events["basic_nack"].add(lambda *_: confirmations.append(False))
             # kombu has decompressed the body already.
             headers = {key: value for key, value in message.headers.items() if key != "compression"}
             Producer(channel).publish(
@@ -322,34 +328,34 @@ class ElectedConsumer(Daemon):
                 content_type=message.content_type or "application/octet-stream",
                 content_encoding=message.content_encoding or "binary",
                 headers=headers | {"error": error},
-                **{name: value for name, value in message.properties.items() if name in KEPT},
+                **{name: value for name, value in message.properties.items() if name in COPIED_PROPERTIES},
             )
-            while not answers:
+            while not confirmations:
                 term.check()
                 with contextlib.suppress(TimeoutError):
-                    connection.drain_events(timeout=LOOK)
+                    connection.drain_events(timeout=POLL_SECONDS)
                 connection.heartbeat_tick()
         finally:
             connection.collect()  # `close` would wait for a response that may never come
-        if not answers[0]:
+        if not confirmations[0]:
             raise ConnectionError("RabbitMQ rejected the message")
 
     def _on_blocked(self, reason: str) -> None:
         log.warning("%s: RabbitMQ is blocking publishers until it has free resources: %s", self.group, reason)
 
 
-def _kind(queue: Queue) -> str:
+def _queue_type(queue: Queue) -> str:
     return str((queue.queue_arguments or {}).get("x-queue-type", "classic"))
 
 
-def _counts(queue: Queue) -> bool:
-    return _kind(queue) == "quorum"
+def _counts_deliveries(queue: Queue) -> bool:
+    return _queue_type(queue) == "quorum"
 
 
-def _has_one_consumer(queue: Queue) -> bool:
+def _has_single_active_consumer(queue: Queue) -> bool:
     """Return whether the queue is declared with a single active consumer, which makes other consumers wait.
 
-    On other queues we subscribe exclusively. Quorum queues ignore that flag, so they must have a single active consumer.
+    On other queues we subscribe exclusively. Quorum queues ignore that flag, so they need a single active consumer.
     The two cannot be combined.
     """
     return bool((queue.queue_arguments or {}).get("x-single-active-consumer"))

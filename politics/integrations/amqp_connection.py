@@ -8,7 +8,7 @@ from typing import Any
 from election import LeaseTerm
 
 
-def hear(connection: Any) -> None:
+def drain_pending(connection: Any) -> None:
     """Process frames that have already arrived. Raises the broker's error if it has closed the channel."""
     with contextlib.suppress(TimeoutError):
         while True:
@@ -28,24 +28,24 @@ def closing(connection: Any) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def beating(connection: Any, term: LeaseTerm, seconds: float) -> Iterator[threading.Lock]:
+def sending_heartbeats(connection: Any, term: LeaseTerm, seconds: float) -> Iterator[threading.Lock]:
     """Send heartbeats from a background thread while the handler runs, for as long as the term is valid.
 
     A hung process therefore loses the queue soon after it loses the lease. Yields a lock, already held, that guards
     the connection. Release it while the handler runs.
     """
-    ours, over = threading.Lock(), threading.Event()
+    connection_lock, finished = threading.Lock(), threading.Event()
 
     def beat() -> None:
         with contextlib.suppress(*connection.connection_errors):  # the consumer thread sees them too
-            while not over.wait(seconds) and term.valid:
-                with ours:
-                    if not over.is_set():
+            while not finished.wait(seconds) and term.valid:
+                with connection_lock:
+                    if not finished.is_set():
                         connection.send_heartbeat()
 
-    with ours:
+    with connection_lock:
         threading.Thread(target=beat, name="politics-heartbeat", daemon=True).start()
         try:
-            yield ours
+            yield connection_lock
         finally:
-            over.set()
+            finished.set()

@@ -20,20 +20,20 @@ from politics.runtime.validation import describe_unrun_result
 
 log = logging.getLogger("politics")
 
-COUNTERS = ("x-delivery-count", "x-acquired-count")
+DELIVERY_COUNT_HEADERS = ("x-delivery-count", "x-acquired-count")
 """The headers in which a quorum queue counts deliveries."""
 
 
 @dataclass
-class Effort:
+class MessageProgress:
     """The progress of an unacknowledged message."""
 
     content: object
     failures: int = 0
-    over: bool = False
+    finished: bool = False
 
 
-class Efforts:
+class MessageRetrier:
     """Runs the handler, with retries, for the messages of one term.
 
     Args:
@@ -51,49 +51,49 @@ class Efforts:
         group: str,
         work: Callable[[Any, LeaseTerm], object],
         attempts: int | None,
-        set_aside: Callable[[Any, Exception], None],
+        dead_letter: Callable[[Any, Exception], None],
         term: LeaseTerm,
         wake: threading.Event,
         clock: Clock,
     ) -> None:
-        self._group, self._work, self._attempts, self._set_aside = group, work, attempts, set_aside
+        self._group, self._work, self._attempts, self._dead_letter = group, work, attempts, dead_letter
         self._term, self._wake, self._clock = term, wake, clock
-        self._efforts = dict[str, Effort]()  # by queue
+        self._progress = dict[str, MessageProgress]()  # by queue
 
-    def make(self, message: Any) -> bool:
+    def handle(self, message: Any) -> bool:
         """Handle a message unless it has already been handled. Return whether to acknowledge it."""
         name, content = queue_of(message), _content(message)
-        effort = self._efforts.get(name)
-        if effort is None or effort.content != content or not message.delivery_info["redelivered"]:
-            effort = self._efforts[name] = Effort(content)
-        if effort.over:
+        progress = self._progress.get(name)
+        if progress is None or progress.content != content or not message.delivery_info["redelivered"]:
+            progress = self._progress[name] = MessageProgress(content)
+        if progress.finished:
             log.info("%s: skipping a redelivered message from %s that was already handled", self._group, name)
         else:
-            self._try(message, effort)
-        return effort.over
+            self._retry(message, progress)
+        return progress.finished
 
     def forget(self, message: Any) -> None:
         """Forget a message that was acknowledged."""
-        del self._efforts[queue_of(message)]
+        del self._progress[queue_of(message)]
 
-    def _try(self, message: Any, effort: Effort) -> None:
+    def _retry(self, message: Any, progress: MessageProgress) -> None:
         """Call the handler until it succeeds or runs out of attempts, then mark the message as finished.
 
         It is not marked if the handler has settled it, or if it must go back to the queue.
         """
         term = self._term
 
-        def done_with() -> bool:
+        def is_settled() -> bool:
             return term.lost.is_set() or message.acknowledged
 
-        def gives_up(_state: RetryCallState) -> bool:
-            effort.failures += 1
-            return done_with() or effort.failures == self._attempts
+        def should_stop(_state: RetryCallState) -> bool:
+            progress.failures += 1
+            return is_settled() or progress.failures == self._attempts
 
-        def tell(state: RetryCallState) -> None:
+        def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
             text = "%s: a message from %s failed (attempt %d): retrying"
-            log.error(text, self._group, queue_of(message), effort.failures, exc_info=state.outcome.exception())
+            log.error(text, self._group, queue_of(message), progress.failures, exc_info=state.outcome.exception())
 
         attempts = retrying(
             self._clock,
@@ -102,26 +102,26 @@ class Efforts:
             retry=retry_if_exception(lambda exc: isinstance(exc, Exception) and not isinstance(exc, LeadershipLost)),
             wake=self._wake,
             remaining=term.remaining,
-            stop=gives_up,
-            before_sleep=tell,
+            stop=should_stop,
+            before_sleep=log_retry,
         )
         try:
             attempts(self._perform, message)
         except LeadershipLost:
             raise
         except Exception as exc:
-            if done_with():
+            if is_settled():
                 text = "%s: a message from %s failed and will not be retried here"
                 log.exception(text, self._group, queue_of(message))
                 return
-            self._set_aside(message, exc)
+            self._dead_letter(message, exc)
         if not term.valid:
             log.error("%s: the lease expired before a message was done: it may be handled twice", self._group)
-        effort.over = not message.acknowledged
+        progress.finished = not message.acknowledged
 
     def _perform(self, message: Any) -> None:
-        if mistake := describe_unrun_result(self._work(message, self._term)):
-            raise TypeError(mistake)
+        if problem := describe_unrun_result(self._work(message, self._term)):
+            raise TypeError(problem)
 
 
 def queue_of(message: Any) -> str:
@@ -133,5 +133,5 @@ def _content(message: Any) -> object:
     """Return the parts of a message that do not change on redelivery."""
     info, properties = message.delivery_info, dict(message.properties)
     properties.pop("application_headers", None)  # a duplicate of `headers`
-    headers = {key: value for key, value in message.headers.items() if key not in COUNTERS}
+    headers = {key: value for key, value in message.headers.items() if key not in DELIVERY_COUNT_HEADERS}
     return info["exchange"], info["routing_key"], message.body, properties, headers

@@ -34,7 +34,9 @@ try:
     from apscheduler.jobstores.memory import MemoryJobStore
     from apscheduler.schedulers.base import BaseScheduler  # which APScheduler 4 does not have
 except ModuleNotFoundError as exc:
-    raise ModuleNotFoundError("APScheduler 3 is required. Run: pip install 'apscheduler>=3.10,<4'", name=exc.name) from exc
+    raise ModuleNotFoundError(
+        "APScheduler 3 is required. Run: pip install 'apscheduler>=3.10,<4'", name=exc.name
+    ) from exc
 
 from election import LeadershipLost, LeaseTerm, StoreUnavailable
 from election.clock import SystemClock, wall_ms
@@ -53,13 +55,13 @@ SUBMITTED_MS = "submitted_ms"
 FAR_AHEAD_MS = 24 * 3600 * 1000
 """A submitted time further ahead of our clock than this is ignored, because it would block all jobs until then."""
 
-LOOK = 0.5
+POLL_SECONDS = 0.5
 """The polling interval for shared job stores. It must be below APScheduler's default misfire grace time of 1 s."""
-PATIENCE = 30.0
+JOB_STORE_TIMEOUT_SECONDS = 30.0
 """How long a job store may block before we resign, in case only our connection is dead."""
-SOON = 0.001
+CLOCK_RECHECK_SECONDS = 0.001
 """The delay before rechecking whether all system clocks have reached the current second."""
-BEHIND = 60.0
+CLOCK_LAG_WARNING_SECONDS = 60.0
 """How far our clock may lag behind the submitted time before we log a warning."""
 
 
@@ -68,17 +70,17 @@ class LeaderJobs:
 
     def __init__(self, scheduler: BaseScheduler, name: str, grace: Duration, options: Options) -> None:
         self._scheduler, self._name, self._grace, self._options = scheduler, name, grace, options
-        self._standing, self._clock = self._new(), SystemClock()
-        self._trouble = LogThrottle(log, self._clock)
+        self._leader_loop, self._clock = self._make_leader_loop(), SystemClock()
+        self._log_throttle = LogThrottle(log, self._clock)
         self._submitted_ms = 0
-        self._asked = math.inf  # start of the job store query in progress, if any
+        self._query_started_at = math.inf  # start of the job store query in progress, if any
         self._term: LeaseTerm | None = None
         """The term in which jobs may be submitted, if any."""
         self._abandoned: LeaseTerm | None = None
         """The last term that was handed over while the scheduler was blocked in a job store."""
         self._process, scheduler._process_jobs = scheduler._process_jobs, self._process_jobs_if_leading
-        self._add, scheduler._real_add_job = scheduler._real_add_job, self._add_job_with_what_is_due
-        self._news = threading.Event()
+        self._add, scheduler._real_add_job = scheduler._real_add_job, self._add_job_keeping_overdue_run
+        self._wakeup = threading.Event()
         """Set when jobs are submitted or finish, and when the term ends."""
         scheduler.add_listener(self._on_submitted, EVENT_JOB_SUBMITTED | EVENT_JOB_MAX_INSTANCES)
         scheduler.add_listener(self._on_ended, EVENT_JOB_EXECUTED | EVENT_JOB_ERROR | EVENT_JOB_MISSED)
@@ -88,10 +90,10 @@ class LeaderJobs:
     @property
     def lead(self) -> LeaseTerm | None:
         """The current term, or None on a standby. Jobs can read its `fence` and call its `check()`."""
-        return self._standing.lead
+        return self._leader_loop.lead
 
-    def _new(self) -> Standing:
-        return Standing(self._name, self._govern, grace=self._grace, plan=self._plan, **self._options)
+    def _make_leader_loop(self) -> LeaderLoop:
+        return LeaderLoop(self._name, self._lead, grace=self._grace, plan=self._plan, **self._options)
 
     # The methods below run on the scheduler's threads.
 
@@ -106,12 +108,12 @@ class LeaderJobs:
             return None
         # `time.localtime()` may show the last second for some milliseconds: see `tick_ms`.
         if tick_ms() // 1000 != wall_ms() // 1000:
-            return SOON
+            return CLOCK_RECHECK_SECONDS
         stores = tuple(self._scheduler._jobstores.values())
         shared = [store for store in stores if not isinstance(store, MemoryJobStore)]
         try:
             # Probe first: APScheduler would log every failure, and would submit jobs however long the query took.
-            self._asked = self._clock.now()
+            self._query_started_at = self._clock.now()
             for store in shared:
                 store.get_next_run_time()
             if self._term is not term or not term.valid:
@@ -119,17 +121,17 @@ class LeaderJobs:
             with self._guarding_due_jobs(stores, term):
                 wait: float | None = self._process()
         except Exception as exc:  # noqa: BLE001 - otherwise the scheduler thread dies while we keep the lease
-            if self._scheduler.running and self._trouble.due("job store"):
+            if self._scheduler.running and self._log_throttle.due("job store"):
                 why = str(exc).partition("\n")[0]
                 log.warning("%s: not starting jobs while a job store is failing: %s", self._name, why)
-            return LOOK
+            return POLL_SECONDS
         finally:
-            self._asked = math.inf
-        if self._trouble.clear():
+            self._query_started_at = math.inf
+        if self._log_throttle.clear():
             log.warning("%s: the job store is reachable again", self._name)
         if not shared:
             return wait
-        return LOOK if wait is None else min(wait, LOOK)
+        return POLL_SECONDS if wait is None else min(wait, POLL_SECONDS)
 
     @contextlib.contextmanager
     def _guarding_due_jobs(self, stores: Iterable[Any], term: LeaseTerm) -> Iterator[None]:
@@ -144,7 +146,7 @@ class LeaderJobs:
                 store.get_due_jobs = functools.partial(guarded, store.get_due_jobs)
             yield
 
-    def _add_job_with_what_is_due(self, job: Any, alias: str, replace_existing: bool) -> None:
+    def _add_job_keeping_overdue_run(self, job: Any, alias: str, replace_existing: bool) -> None:
         """Replace the scheduler's `_real_add_job`: when a job replaces an overdue one, keep the overdue run time.
 
         APScheduler would schedule from now. With a shared job store, one process that restarts just after the run time
@@ -159,19 +161,19 @@ class LeaderJobs:
         self._add(job, alias, replace_existing)
 
     def _on_started(self, _event: object) -> None:
-        self._standing = self._new()
-        self._standing.begin()
+        self._leader_loop = self._make_leader_loop()
+        self._leader_loop.begin()
 
     def _on_shutdown(self, _event: object) -> None:
-        self._standing.ask_to_stop("the scheduler was shut down")
+        self._leader_loop.ask_to_stop("the scheduler was shut down")
 
     def _on_submitted(self, event: Any) -> None:
         latest = max(event.scheduled_run_times).timestamp()
         self._submitted_ms = max(self._submitted_ms, math.ceil(1000 * latest))
-        self._news.set()
+        self._wakeup.set()
 
     def _on_ended(self, _event: object) -> None:
-        self._news.set()
+        self._wakeup.set()
 
     # The methods below run on the `LeaderLoop` thread.
 
@@ -180,20 +182,20 @@ class LeaderJobs:
         submitted = view.record.note.get(SUBMITTED_MS) if view.record else None
         if type(submitted) is int and self._submitted_ms < submitted < wall_ms() + FAR_AHEAD_MS:
             self._submitted_ms = submitted
-        return self._note()
+        return self._metadata()
 
-    def _note(self) -> dict[str, int]:
+    def _metadata(self) -> dict[str, int]:
         return {SUBMITTED_MS: self._submitted_ms}
 
-    def _govern(self, term: LeaseTerm) -> None:
-        unsubscribe = term.lost.subscribe(self._news.set)
+    def _lead(self, term: LeaseTerm) -> None:
+        unsubscribe = term.lost.subscribe(self._wakeup.set)
         try:
             if not self._wait_for_scheduler():  # still blocked since an earlier term
                 return
-            self._skip_what_was_submitted()
+            self._skip_submitted_runs()
             self._term = term
             self._scheduler.wakeup()
-            self._record_what_is_submitted(term)
+            self._record_submissions(term)
             self._term = None
             if not self._wait_for_scheduler():
                 self._abandoned = term
@@ -207,16 +209,16 @@ class LeaderJobs:
     def _wait_for_scheduler(self) -> bool:
         """Wait until the scheduler has finished submitting jobs. Return False if it stays blocked in a job store."""
         lock = self._scheduler._jobstores_lock
-        if not lock.acquire(timeout=PATIENCE):
+        if not lock.acquire(timeout=JOB_STORE_TIMEOUT_SECONDS):
             return False
         lock.release()
         return True
 
-    def _skip_what_was_submitted(self) -> None:
+    def _skip_submitted_runs(self) -> None:
         """Advance the jobs in memory past the times that earlier leaders have submitted."""
         latest = datetime.fromtimestamp(self._submitted_ms / 1000, UTC)
         after = latest + timedelta(microseconds=1)
-        if (ahead := (self._submitted_ms - wall_ms()) / 1000) > BEHIND:
+        if (ahead := (self._submitted_ms - wall_ms()) / 1000) > CLOCK_LAG_WARNING_SECONDS:
             log.warning(
                 "%s: jobs have run up to %s, and this host's clock is %.0f s behind that: in-memory jobs will not "
                 "run until then; if the other clock was wrong, stop all processes and restart them with a new name",
@@ -236,30 +238,34 @@ class LeaderJobs:
                 else:
                     job.modify(next_run_time=following)
 
-    def _record_what_is_submitted(self, term: LeaseTerm) -> None:
+    def _record_submissions(self, term: LeaseTerm) -> None:
         """Write each submitted time to the record, until the term ends or only a third of the lease is left."""
-        margin, written = self._standing.policy.ttl / 3, self._submitted_ms
+        margin, written = self._leader_loop.policy.ttl / 3, self._submitted_ms
         while (remaining := term.remaining() - margin) > 0 and not term.lost.is_set():
-            self._news.wait(min(remaining, PATIENCE))
-            self._news.clear()
-            if self._clock.now() > self._asked + PATIENCE:
-                log.error("%s: a job store has not responded for %g s: resigning", self._name, PATIENCE)
+            self._wakeup.wait(min(remaining, JOB_STORE_TIMEOUT_SECONDS))
+            self._wakeup.clear()
+            if self._clock.now() > self._query_started_at + JOB_STORE_TIMEOUT_SECONDS:
+                log.error(
+                    "%s: a job store has not responded for %g s: resigning", self._name, JOB_STORE_TIMEOUT_SECONDS
+                )
                 return
             if written != self._submitted_ms:
                 written = self._submitted_ms
                 with contextlib.suppress(LeadershipLost, StoreUnavailable):  # the next renewal writes it
-                    term.proclaim(self._note())
+                    term.proclaim(self._metadata())
 
     def _wait_for_jobs(self, term: LeaseTerm) -> None:
         """Keep the lease until the jobs started under it have finished."""
         while busy := self._running():
             if not term.valid:
-                log.error("%s: the lease has expired while these jobs are still running: %s", self._name, ", ".join(busy))
+                log.error(
+                    "%s: the lease has expired while these jobs are still running: %s", self._name, ", ".join(busy)
+                )
                 return
-            self._news.wait(min(0.25, term.remaining()))
-            self._news.clear()
+            self._wakeup.wait(min(0.25, term.remaining()))
+            self._wakeup.clear()
         with contextlib.suppress(LeadershipLost, StoreUnavailable):
-            term.proclaim(self._note())
+            term.proclaim(self._metadata())
 
     def _running(self) -> list[str]:
         """Return the ids of the running jobs."""

@@ -12,8 +12,8 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Unpack
 
 from politics.leading import AsyncTerm, Options, work_while_leading
-from politics.leading.leader_loop import LeaderLoop
 from politics.leading.async_lead import require_async
+from politics.leading.leader_loop import LeaderLoop
 from politics.settings import find_store
 
 __all__ = ["AsyncTerm", "Lifespan", "leading"]
@@ -48,7 +48,7 @@ def leading(
         BadPolicy, BadStoreURL: a setting is invalid.
     """
     # Validate now, so that a mistake fails at start-up instead of being logged by a process that keeps serving.
-    Standing(name, print, **options)
+    LeaderLoop(name, print, **options)
     require_async(name, work)
     find_store(options.get("store"), options.get("servers"))
 

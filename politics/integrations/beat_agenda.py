@@ -10,13 +10,13 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from election.durations import YEAR_SECONDS
 from politics.integrations.beat_record import Position, digest_of
 
 log = logging.getLogger("politics")
 
-YEAR = 366 * 24 * 3600.0
-NOT_YET = 10_000
-"""How long to skip an entry that is not due but asks to be checked again immediately, so that it cannot starve others."""
+RECHECK_MICROSECONDS = 10_000
+"""How long to skip an entry that is not due but asks to be rechecked immediately, so that it cannot starve others."""
 
 LastRun = Callable[[Any, int, int, Any], datetime]
 """The type of `last_run` in `politics.integrations.celery`."""
@@ -40,7 +40,7 @@ class BeatAgenda:
     def start_over(self) -> None:
         """Drop cached due times, because another beat has been sending or the entries have changed."""
         self._entries: dict[str, Any] = {}  # by digest, in the order in which they are sent
-        self._look_at: dict[str, int] = {}  # per entry, the earliest instant after the position that may be due
+        self._check_at: dict[str, int] = {}  # per entry, the earliest instant after the position that may be due
         self._queue: list[str] | None = None  # the unsent entries of the current batch
 
     def learn(self, found: Position | None) -> None:
@@ -59,14 +59,14 @@ class BeatAgenda:
         position = self.position = self.position or Position.first(now)
         if self._queue is None:
             self._read_entries()
-            self._queue = self._under_way(position)
+            self._queue = self._unsent_in_batch(position)
         while not self._queue:
             due = self._next_due(position)
             if due is None or due > now:
                 self.position = position.passed(now)
                 return math.inf if due is None else (due - now) / 1e6
             position = self.position = position.begin(due, now, self._catch_up)
-            self._queue = self._under_way(position)
+            self._queue = self._unsent_in_batch(position)
         return self._entries[self._queue[0]]
 
     def sent(self) -> None:
@@ -89,43 +89,43 @@ class BeatAgenda:
         """Return the earliest instant after the position at which an entry may be due, or None without entries."""
         self._read_entries()
         for digest, entry in self._entries.items():
-            if self._look_at.get(digest, position.at) <= position.at:
-                self._look_at[digest] = self._is_due(entry, position, position.at)[1]
-        return min(self._look_at.values(), default=None)
+            if self._check_at.get(digest, position.at) <= position.at:
+                self._check_at[digest] = self._is_due(entry, position, position.at)[1]
+        return min(self._check_at.values(), default=None)
 
-    def _under_way(self, position: Position) -> list[str]:
+    def _unsent_in_batch(self, position: Position) -> list[str]:
         """Return the digests of the unsent entries in the current batch."""
         return [
             digest
             for digest, entry in self._entries.items()
             if digest > position.entry
-            and self._look_at.get(digest, position.at) <= position.at
+            and self._check_at.get(digest, position.at) <= position.at
             and self._is_due(entry, position, position.begun)[0]
         ]
 
     def _is_due(self, entry: Any, position: Position, sent: int) -> tuple[bool, int]:
         """Return whether an entry has a tick in (`sent`, `position.at`], and when to check it again."""
         try:
-            due, seconds = self._ask(entry, position, sent)
+            due, seconds = self._call_is_due(entry, position, sent)
             if seconds is None and not due:  # as Celery does
                 seconds = self._scheduler.max_interval
-            wait = microseconds(min(seconds or 0.0, YEAR))
+            wait = microseconds(min(seconds or 0.0, YEAR_SECONDS))
         except Exception:  # as in Celery, a broken schedule must not stop the others
             log.exception("cannot determine when %r is due", entry.name)
             due, wait = False, microseconds(self._scheduler.max_interval)
-        return bool(due), position.at + (wait if wait > 0 else 1 if due else NOT_YET)
+        return bool(due), position.at + (wait if wait > 0 else 1 if due else RECHECK_MICROSECONDS)
 
-    def _ask(self, entry: Any, position: Position, sent: int) -> Any:
+    def _call_is_due(self, entry: Any, position: Position, sent: int) -> Any:
         when, zone = entry.schedule, self._scheduler.app.timezone
         entry.last_run_at = self._last_run(when, position.since, sent, zone)
-        before, when.nowfun = getattr(when, "nowfun", None), lambda: moment(position.at, zone)
+        before, when.nowfun = getattr(when, "nowfun", None), lambda: to_datetime(position.at, zone)
         try:
             return self._scheduler.is_due(entry)
         finally:
             when.nowfun = before
 
 
-def moment(instant: int, zone: Any) -> datetime:
+def to_datetime(instant: int, zone: Any) -> datetime:
     """Convert Unix microseconds to a `datetime` in `zone`."""
     return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=instant)).astimezone(zone)
 

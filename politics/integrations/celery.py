@@ -30,7 +30,9 @@ try:
     from celery.utils.imports import load_extension_class_names, symbol_by_name
     from celery.utils.time import delta_resolution
 except ModuleNotFoundError as exc:
-    raise ModuleNotFoundError("The Celery scheduler needs an extra library. Run: pip install celery", name=exc.name) from exc
+    raise ModuleNotFoundError(
+        "The Celery scheduler needs an extra library. Run: pip install celery", name=exc.name
+    ) from exc
 
 from election import (
     BadPolicy,
@@ -42,13 +44,13 @@ from election import (
     StoreUnavailable,
 )
 from election.clock import SystemClock
-from election.durations import to_seconds
+from election.durations import YEAR_SECONDS, to_seconds
 from election.errors import BadRecord
 from election.register import Hints
 from election.retries import LogThrottle
 from election.rules import View
 from election.term import Note
-from politics.integrations.beat_agenda import YEAR, BeatAgenda, microseconds, moment
+from politics.integrations.beat_agenda import BeatAgenda, microseconds, to_datetime
 from politics.integrations.beat_record import Position, last_of_interval
 from politics.runtime.time_limits import describe_stack
 from politics.settings import find_store
@@ -58,11 +60,11 @@ log = logging.getLogger("politics")
 
 HOUR = timedelta(hours=1)
 
-SILENCE = 5.0
+BROKER_TIMEOUT_SECONDS = 5.0
 """The broker's response timeout. The lease TTL is used if it is longer."""
-HANG = 60.0
+HANG_TIMEOUT_SECONDS = 60.0
 """How long (at least three lease TTLs) `tick` may hang before this beat resigns."""
-LOOK = 1.0
+MAX_TICK_SECONDS = 1.0
 """The longest wait inside `tick`, so that Celery can shut the scheduler down promptly."""
 
 
@@ -77,7 +79,7 @@ def last_run(when: Any, since: int, sent: int, zone: Any) -> datetime:
         sent: the instant up to which all ticks have been sent, in Unix microseconds.
         zone: the app's time zone.
     """
-    until = moment(sent, UTC)
+    until = to_datetime(sent, UTC)
     if isinstance(when, solar):
         # A solar event's time varies by microseconds with the start of the search, so always search from midnight.
         return _last_before(when, until.replace(hour=0, minute=0, second=0, microsecond=0), until, zone, HOUR * 12)
@@ -89,26 +91,26 @@ def last_run(when: Any, since: int, sent: int, zone: Any) -> datetime:
         # duplicate one in the repeated hour.
         return _last_before(when, until - HOUR * 3, until, zone, timedelta())
     if not isinstance(when, schedule) or when.run_every <= timedelta():
-        return moment(sent, zone)
+        return to_datetime(sent, zone)
     if not when.relative:
-        return moment(last_of_interval(when.run_every // timedelta(microseconds=1), since, sent), UTC)
+        return to_datetime(last_of_interval(when.run_every // timedelta(microseconds=1), since, sent), UTC)
     # A relative interval starts on a full local minute, hour or day, and its steps are counted in local time.
     step = delta_resolution(datetime.min + when.run_every, when.run_every) - datetime.min
-    start = delta_resolution(moment(since, zone), when.run_every).replace(microsecond=0)
-    last: datetime = start + (moment(sent, zone) - start) // step * step
+    start = delta_resolution(to_datetime(since, zone), when.run_every).replace(microsecond=0)
+    last: datetime = start + (to_datetime(sent, zone) - start) // step * step
     return last
 
 
-def _last_before(when: Any, start: datetime, until: datetime, zone: Any, apart: timedelta) -> datetime:
+def _last_before(when: Any, start: datetime, until: datetime, zone: Any, gap: timedelta) -> datetime:
     """Return the last event between `start` and `until`, or `start` if there is none.
 
-    Each search resumes `apart` after the previous event.
+    Each search resumes `gap` after the previous event.
     """
     before, now = when.nowfun, start
     try:
         when.nowfun = lambda: now.astimezone(zone)
         while now < (event := now + when.remaining_estimate(now.astimezone(zone))) <= until:
-            now = event + apart
+            now = event + gap
     finally:
         when.nowfun = before
     return now.astimezone(zone)
@@ -135,9 +137,9 @@ class LeaderScheduler(Scheduler):
         conf = app.conf
         self._policy = LeasePolicy(ttl=conf.get("politics_lease_ttl", 10.0))
         catch_up = conf.get("politics_catch_up", max(60.0, 3 * self._policy.ttl))
-        self._catch_up = to_seconds(catch_up, "politics_catch_up", maximum=YEAR)
-        self._inner = _scheduler_of_entries(conf)(app=app, lazy=lazy, **options)
-        self._inner.connection = _impatient(app, max(SILENCE, self._policy.ttl))
+        self._catch_up = to_seconds(catch_up, "politics_catch_up", maximum=YEAR_SECONDS)
+        self._inner = _inner_scheduler_class(conf)(app=app, lazy=lazy, **options)
+        self._inner.connection = _connection_with_timeouts(app, max(BROKER_TIMEOUT_SECONDS, self._policy.ttl))
         super().__init__(app, max_interval=self._inner.max_interval, lazy=True)
         group = conf.get("politics_group") or f"{app.main or 'celery'}.beat"
         self._register = find_store(conf.get("politics_store")).shard(group)
@@ -146,10 +148,10 @@ class LeaderScheduler(Scheduler):
         self._term: LeaseTerm | None = None
         self._hints: Hints | None = None
         self._clock = SystemClock()
-        self._trouble = LogThrottle(log, self._clock)
-        self._refused: dict[str, float] = {}  # per entry, when the broker started rejecting its tasks
+        self._log_throttle = LogThrottle(log, self._clock)
+        self._rejected_since: dict[str, float] = {}  # per entry, when the broker started rejecting its tasks
         self._ticking = self._unwritten = False
-        self._ticked = 0.0  # when `tick` was last called
+        self._last_tick_at = 0.0  # when `tick` was last called
 
     @property
     def schedule(self) -> Any:
@@ -189,7 +191,7 @@ class LeaderScheduler(Scheduler):
 
         A standby campaigns here for one second at a time, so there is no background thread to handle on fork or exit.
         """
-        self._ticking, self._ticked = True, self._clock.now()
+        self._ticking, self._last_tick_at = True, self._clock.now()
         try:
             if self._term is None:
                 self._term = self._campaign()
@@ -204,11 +206,11 @@ class LeaderScheduler(Scheduler):
         # Keep the change notification stream open between campaigns.
         self._hints = self._hints or self._register.watch(self._candidate.name, lambda: None)
         try:
-            term = self._candidate.campaign(LOOK, plan=self._plan)
+            term = self._candidate.campaign(MAX_TICK_SECONDS, plan=self._plan)
         except NotElected:
             return None
         except BadRecord as exc:
-            if self._trouble.due(str(exc)):
+            if self._log_throttle.due(str(exc)):
                 log.error("%s: %s", self._candidate.name, exc)
             threading.Event().wait(self._policy.poll)
             return None
@@ -216,14 +218,14 @@ class LeaderScheduler(Scheduler):
         threading.Thread(target=self._watch, args=(term, threading.get_ident()), daemon=True).start()
         self._unwritten = False
         self._agenda.start_over()
-        self._say_who_is_ahead()
+        self._warn_if_clock_lags()
         return term
 
     def _watch(self, term: LeaseTerm, thread: int) -> None:
         """Resign if `tick` hangs, e.g. on the entries' database. Otherwise we would keep the lease and send nothing."""
-        patience = max(HANG, 3 * self._policy.ttl)
-        while not term.lost.wait(max(0.0, self._ticked + patience - self._clock.now())):
-            if self._clock.now() >= self._ticked + patience:
+        timeout = max(HANG_TIMEOUT_SECONDS, 3 * self._policy.ttl)
+        while not term.lost.wait(max(0.0, self._last_tick_at + timeout - self._clock.now())):
+            if self._clock.now() >= self._last_tick_at + timeout:
                 log.error("%s: this beat is stuck: resigning%s", term.name, describe_stack(thread))
                 term.resign()
 
@@ -236,21 +238,21 @@ class LeaderScheduler(Scheduler):
             free_at = view.free_at(self._policy)
             if self._clock.now() < free_at + self._policy.ttl and not self._register.remembers(2 * self._policy.ttl):
                 return None
-        return self._note
+        return self._metadata
 
-    def _note(self, _now: float) -> Mapping[str, Any]:
+    def _metadata(self, _now: float) -> Mapping[str, Any]:
         """Return the metadata for every write of the record, including renewals. Thread-safe."""
-        position = self._agenda.position = self._agenda.position or Position.first(_wall())
+        position = self._agenda.position = self._agenda.position or Position.first(_wall_microseconds())
         return position.note()
 
-    def _say_who_is_ahead(self) -> None:
+    def _warn_if_clock_lags(self) -> None:
         position = self._agenda.position
-        if position and (ahead := (position.at - _wall()) / 1e6) > self._catch_up:
+        if position and (ahead := (position.at - _wall_microseconds()) / 1e6) > self._catch_up:
             log.warning(
                 "%s: ticks have been sent up to %s, and this host's clock is %.0f s behind that: nothing will be sent "
                 "until then; if the other clock was wrong, stop all beats and restart them with a new politics_group",
                 self._candidate.name,
-                moment(position.at, self.app.timezone).isoformat(),
+                to_datetime(position.at, self.app.timezone).isoformat(),
                 ahead,
             )
 
@@ -269,33 +271,33 @@ class LeaderScheduler(Scheduler):
             return
         try:
             if self._unwritten:
-                term.proclaim(self._note)
+                term.proclaim(self._metadata)
                 self._unwritten = False
-            found = self._agenda.next(_wall())
+            found = self._agenda.next(_wall_microseconds())
             if not isinstance(found, float):
                 self._send(term, found)
-                self._trouble.clear()
+                self._log_throttle.clear()
                 return
         except LeadershipLost:
             return
         except StoreUnavailable as exc:
-            self._put_off(exc)  # send nothing more until the last tick is recorded
+            self._log_delay(exc)  # send nothing more until the last tick is recorded
             found = self._policy.retry_every
         except OperationalError as exc:
-            self._put_off(exc)
+            self._log_delay(exc)
             self._step_back()  # the tick is still unsent, and another beat may be able to reach the broker
             return
         if self._inner.should_sync():
             self._inner._do_sync()
-        term.lost.wait(min(found, self.max_interval, LOOK))  # a handover request ends this wait
+        term.lost.wait(min(found, self.max_interval, MAX_TICK_SECONDS))  # a handover request ends this wait
 
     def _step_back(self) -> None:
         """Resign, and give other beats time to take the lease."""
         self._hand_over()
         threading.Event().wait(2 * self._policy.poll)
 
-    def _put_off(self, exc: Exception) -> None:
-        if self._trouble.due(type(exc).__name__):
+    def _log_delay(self, exc: Exception) -> None:
+        if self._log_throttle.due(type(exc).__name__):
             log.warning("%s: sending is delayed: %s", self._candidate.name, exc)
 
     def _send(self, term: LeaseTerm, entry: Any) -> None:
@@ -309,15 +311,15 @@ class LeaderScheduler(Scheduler):
         connection.ensure_connection(max_retries=1, interval_start=0)
         producer = self._inner.producer
         driver = connection.transport.driver_name
-        connection.ensure(producer, lambda: _greet(driver, producer.channel), max_retries=1, interval_start=0)()
-        with _undisturbed():
+        connection.ensure(producer, lambda: _ping_broker(driver, producer.channel), max_retries=1, interval_start=0)()
+        with _deferring_signals():
             term.check()
             position = self._agenda.position
             assert position is not None
             if late := self._is_too_late(entry, position.at):
                 log.info("%s: skipping %s, which is too late", term.name, entry.name)
             else:
-                self._apply(entry, producer, moment(position.at, UTC))
+                self._apply(entry, producer, to_datetime(position.at, UTC))
                 log.info("%s: sent %s (%s)", term.name, entry.name, entry.task)
             self._agenda.sent()
             self._unwritten = True
@@ -336,16 +338,16 @@ class LeaderScheduler(Scheduler):
             entry.options = {"retry": False, **options, "headers": headers}
             with denied_join_result():  # do not subscribe to the result: that may block, and beat never reads it
                 self._inner.apply_async(entry, producer=producer, advance=False)
-            self._refused.pop(entry.name, None)
+            self._rejected_since.pop(entry.name, None)
         except Exception as exc:
             cause = exc.__context__ if isinstance(exc, SchedulingError) else exc
-            self._raise_if_it_may_help_to_wait(entry.name, cause)
+            self._raise_if_transient(entry.name, cause)
             # Celery also continues after such an error.
             log.exception("%s: skipping %s: %s", self._candidate.name, entry.name, exc)
         finally:
             entry.options = options
 
-    def _raise_if_it_may_help_to_wait(self, name: str, exc: BaseException | None) -> None:
+    def _raise_if_transient(self, name: str, exc: BaseException | None) -> None:
         """Raise `OperationalError` if the broker is unreachable, or has rejected this entry for less than one TTL."""
         connection = self._inner.connection
         if not isinstance(exc, (OperationalError, *connection.connection_errors, *connection.channel_errors)):
@@ -353,15 +355,19 @@ class LeaderScheduler(Scheduler):
         with connection.clone() as another:
             another.ensure_connection(max_retries=1, interval_start=0)
         now = self._clock.now()
-        if now < self._refused.setdefault(name, now) + self._policy.ttl:
+        if now < self._rejected_since.setdefault(name, now) + self._policy.ttl:
             raise OperationalError(f"{name}: {exc}") from exc
 
     def _is_too_late(self, entry: Any, at: int) -> bool:
         deadline = self.app.conf.beat_cron_starting_deadline
-        return deadline is not None and isinstance(entry.schedule, crontab) and _wall() - at > microseconds(deadline)
+        return (
+            deadline is not None
+            and isinstance(entry.schedule, crontab)
+            and _wall_microseconds() - at > microseconds(deadline)
+        )
 
 
-def _impatient(app: Any, seconds: float) -> Any:
+def _connection_with_timeouts(app: Any, seconds: float) -> Any:
     """Return a broker connection with socket timeouts, unless the app configures its own.
 
     Celery's default would block forever while this beat keeps the lease.
@@ -372,7 +378,7 @@ def _impatient(app: Any, seconds: float) -> Any:
     return app.connection_for_write(transport_options=options | app.conf.broker_transport_options)
 
 
-def _greet(driver: str, channel: Any) -> None:
+def _ping_broker(driver: str, channel: Any) -> None:
     """Check that the broker responds before sending a task.
 
     A write to a dead connection would count as sent. A stalled broker could also accept an unconfirmed task, and every
@@ -384,7 +390,7 @@ def _greet(driver: str, channel: Any) -> None:
         channel.basic_qos(0, 0, False)
 
 
-def _scheduler_of_entries(conf: Any) -> Any:
+def _inner_scheduler_class(conf: Any) -> Any:
     """Return the scheduler class that supplies the entries. Celery's short names are accepted.
 
     Raises:
@@ -395,26 +401,28 @@ def _scheduler_of_entries(conf: Any) -> Any:
         wrapped = symbol_by_name(name, aliases=short)
         if not callable(wrapped):
             raise BadPolicy(f"politics_beat_scheduler: {name!r} is not a scheduler. Short names: {sorted(short)}")
-        if _is_ours(wrapped):
+        if _is_leader_scheduler(wrapped):
             raise BadPolicy("politics_beat_scheduler must name another scheduler, the one that supplies the entries")
     else:
         wrapped = symbol_by_name(conf.beat_scheduler, aliases=short)
-        if _is_ours(wrapped) or wrapped is PersistentScheduler:  # Celery's default, whose file we do not need
+        if (
+            _is_leader_scheduler(wrapped) or wrapped is PersistentScheduler
+        ):  # Celery's default, whose file we do not need
             return Scheduler
     return wrapped
 
 
-def _is_ours(scheduler: Any) -> bool:
+def _is_leader_scheduler(scheduler: Any) -> bool:
     return isinstance(scheduler, type) and issubclass(scheduler, LeaderScheduler)
 
 
-def _wall() -> int:
+def _wall_microseconds() -> int:
     """Return the wall clock in microseconds. See `tick_ms` for when a second starts."""
     return 1000 * tick_ms()
 
 
 @contextlib.contextmanager
-def _undisturbed() -> Iterator[None]:
+def _deferring_signals() -> Iterator[None]:
     """Defer the first SIGTERM or SIGINT until the block ends.
 
     Celery's handlers raise at an arbitrary point, which would leave it unknown whether the tick was sent. This is only
@@ -423,11 +431,11 @@ def _undisturbed() -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    heard: list[int] = []
+    received: list[int] = []
     handlers: dict[int, Any] = {}
 
-    def put_off(number: int, _frame: FrameType | None) -> None:
-        heard.append(number)
+    def defer(number: int, _frame: FrameType | None) -> None:
+        received.append(number)
         restore()
 
     def restore() -> None:
@@ -435,10 +443,10 @@ def _undisturbed() -> Iterator[None]:
             signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
     for stop in (signal.SIGTERM, signal.SIGINT):
-        handlers[stop] = signal.signal(stop, put_off)
+        handlers[stop] = signal.signal(stop, defer)
     try:
         yield
     finally:
         restore()
-        for number in heard[:1]:
+        for number in received[:1]:
             signal.raise_signal(number)

@@ -28,17 +28,17 @@ __all__ = ["LogCollector", "LogNetwork", "RemoteLogHandler"]
 
 log = logging.getLogger("politics")
 
-FORM = "%(asctime)s %(host)s %(process)d %(levelname)s %(name)s: %(message)s"
-LONGEST = 100_000
+DEFAULT_FORMAT = "%(asctime)s %(host)s %(process)d %(levelname)s %(name)s: %(message)s"
+MAX_VALUE_CHARS = 100_000
 """Longer attribute values are truncated."""
-MOST = 20
+BATCH_SIZE = 20
 """Records per request. Even at the maximum length they fit in one message."""
-PATIENCE = 2.0
+FIND_TIMEOUT_SECONDS = 2.0
 """How long to look for the collector before logging a warning."""
-GRACE = 3.0
+FLUSH_TIMEOUT_SECONDS = 3.0
 """How long to spend flushing the remaining records at exit."""
 
-PLAIN = logging.Formatter()
+MESSAGE_FORMATTER = logging.Formatter()
 """Renders a record's message with its arguments, traceback and stack."""
 
 Record = dict[str, Any]
@@ -64,7 +64,7 @@ class LogCollector:
     def __init__(self, handler: logging.Handler) -> None:
         self._handler = handler
         if handler.formatter is None:
-            handler.setFormatter(logging.Formatter(FORM))
+            handler.setFormatter(logging.Formatter(DEFAULT_FORMAT))
 
     def write(self, records: Sequence[Record]) -> None:
         """Write records from another process. Called by `RemoteLogHandler`."""
@@ -97,26 +97,26 @@ class RemoteLogHandler(logging.Handler):
     def __init__(self, service: str = "log", *, capacity: int = 10_000, **network: Unpack[LogNetwork]) -> None:
         self._service, self._capacity, self._network = service, capacity, network
         super().__init__()
-        self._queue = self._begin()
+        self._queue = self._start_sender()
         atexit.register(self.close)
 
-    def _begin(self) -> Queue[Record | None]:
+    def _start_sender(self) -> Queue[Record | None]:
         """Start the sender thread and return its queue."""
         self._registry, self._forked = Registry(**self._network), fork_detector()
-        self._ready, self._stop, self._ends = threading.Event(), threading.Event(), False
-        self._trouble, self._dropped = LogThrottle(log, SystemClock()), 0
+        self._ready, self._stop, self._closing = threading.Event(), threading.Event(), False
+        self._log_throttle, self._dropped = LogThrottle(log, SystemClock()), 0
         queue = Queue[Record | None](self._capacity)
         self._thread = threading.Thread(target=self._run, args=(queue,), name="politics-log", daemon=True)
         self._thread.start()
-        self._ready.wait(PATIENCE)  # the registry cannot start its threads once the interpreter is exiting
+        self._ready.wait(FIND_TIMEOUT_SECONDS)  # the registry cannot start its threads once the interpreter is exiting
         return queue
 
     def emit(self, record: logging.LogRecord) -> None:
         """Buffer a record, or drop it if the buffer is full."""
         try:
-            attributes = _plain(record)
+            attributes = _serialize(record)
             if self._forked():
-                self._queue = self._begin()
+                self._queue = self._start_sender()
                 Finalize(None, self.close, exitpriority=0)  # the children of `multiprocessing` do not run `atexit`
             self._queue.put_nowait(attributes)
         except Full:
@@ -127,13 +127,13 @@ class RemoteLogHandler(logging.Handler):
     def close(self) -> None:
         """Flush the buffer if the collector is reachable, then stop."""
         atexit.unregister(self.close)
-        if not self._ends and not self._forked():
-            self._ends = True
-            if self._trouble.problem:
+        if not self._closing and not self._forked():
+            self._closing = True
+            if self._log_throttle.problem:
                 self._stop.set()
             with contextlib.suppress(Full):
-                self._queue.put(None, timeout=GRACE)
-            self._thread.join(GRACE)
+                self._queue.put(None, timeout=FLUSH_TIMEOUT_SECONDS)
+            self._thread.join(FLUSH_TIMEOUT_SECONDS)
             if self._dropped or self._thread.is_alive():
                 print(f"The last records did not reach the log collector {self._service!r}", file=sys.stderr)
             self._stop.set()
@@ -143,7 +143,7 @@ class RemoteLogHandler(logging.Handler):
     # The methods below run on the sender thread.
 
     def _run(self, queue: Queue[Record | None]) -> None:
-        attempts = retry_forever(self._stop, longest=10.0, failed=self._tell)
+        attempts = retry_forever(self._stop, longest=10.0, failed=self._on_send_failure)
         with contextlib.suppress(DiscoveryError):  # `find` raises it again
             self._registry.start()
         self._ready.set()
@@ -154,28 +154,28 @@ class RemoteLogHandler(logging.Handler):
         if self._stop.is_set():
             self._dropped += len(batch)
             return
-        self._registry.find(self._service, timeout=PATIENCE).write(batch)
-        if self._trouble.clear():
+        self._registry.find(self._service, timeout=FIND_TIMEOUT_SECONDS).write(batch)
+        if self._log_throttle.clear():
             log.warning("the log collector %r is reachable again", self._service)
         if self._dropped and self._queue.empty():
             dropped, self._dropped = self._dropped, 0
             log.warning("the buffer for the log collector %r was full; records dropped: %d", self._service, dropped)
 
-    def _tell(self, error: BaseException, _attempt: int) -> None:
-        if self._ends:
+    def _on_send_failure(self, error: BaseException, _attempt: int) -> None:
+        if self._closing:
             self._stop.set()
-        elif self._trouble.due("away"):
+        elif self._log_throttle.due("away"):
             log.warning("buffering records until the log collector %r is reachable: %s", self._service, error)
 
 
-def _plain(record: logging.LogRecord) -> Record:
+def _serialize(record: logging.LogRecord) -> Record:
     """Return a record's attributes as serializable values."""
-    text = {"msg": PLAIN.format(record), "host": socket.gethostname()}
+    text = {"msg": MESSAGE_FORMATTER.format(record), "host": socket.gethostname()}
     rest = dict.fromkeys(("args", "exc_info", "exc_text", "stack_info"))  # already rendered into `msg`
     return {
         name: value
         if value is None or isinstance(value, int | float)
-        else str(value)[:LONGEST].encode(errors="backslashreplace").decode()
+        else str(value)[:MAX_VALUE_CHARS].encode(errors="backslashreplace").decode()
         for name, value in (vars(record) | rest | text).items()
     }
 
@@ -187,7 +187,7 @@ def _batches(queue: Queue[Record | None]) -> Iterator[list[Record]]:
         batch, record = list[Record](), queue.get()
         while record is not None:
             batch.append(record)
-            if len(batch) == MOST or queue.empty():
+            if len(batch) == BATCH_SIZE or queue.empty():
                 break
             record = queue.get()
         if batch:

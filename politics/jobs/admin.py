@@ -25,14 +25,14 @@ from sqlalchemy import (
 )
 
 from politics.jobs.database import Change, Database, Prepared
-from politics.jobs.tables import BATCH, JobState, jobs, queues
-from politics.jobs.transitions import FOREVER
+from politics.jobs.tables import BATCH_SIZE, JobState, jobs, queues
+from politics.jobs.transitions import FOREVER_SECONDS
 
 c = jobs.c
 
 
-RUNS = c.state == JobState.RUNNING.sql
-_NEXT = Prepared(
+IS_RUNNING = c.state == JobState.RUNNING.sql
+_NEXT_QUEUE = Prepared(
     select(func.min(c.queue)).where(c.state == JobState.WAITING.sql, c.queue > bindparam("last", type_=Text))
 )
 
@@ -78,7 +78,7 @@ class JobAdmin:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        clock = case((RUNS, database.steady), else_=database.now)
+        clock = case((IS_RUNNING, database.steady), else_=database.now)
         columns = [c[name] for name in JobDetails._fields if name != "seconds"]
         self._details = select(*columns, (c.until - clock).label("seconds"))
 
@@ -86,7 +86,7 @@ class JobAdmin:
         """Return statistics for one queue, or for every queue that has jobs or is paused, sorted by name."""
         count = select(c.queue, c.state, func.count(), self._database.now - func.min(c.put_at))
         found: dict[str, dict[JobState, tuple[int, float]]] = {}
-        for name, state, number, age in self._database.run(count.where(_in(queue)).group_by(c.queue, c.state)):
+        for name, state, number, age in self._database.run(count.where(_in_queue(queue)).group_by(c.queue, c.state)):
             found.setdefault(name, {})[JobState(state)] = number, age
         paused = {name for (name,) in self._database.run(select(queues.c.name).where(queues.c.paused))}
         names = [queue] if queue else sorted(found.keys() | paused)
@@ -97,7 +97,7 @@ class JobAdmin:
     ) -> list[JobDetails]:
         """Return up to `limit` jobs in these states, oldest first, or newest first if `latest` is set."""
         order = c.id.desc() if latest else c.id
-        wanted = self._details.where(_in(queue), c.state.in_(map(int, states))).order_by(order).limit(limit)
+        wanted = self._details.where(_in_queue(queue), c.state.in_(map(int, states))).order_by(order).limit(limit)
         return [_details(row) for row in self._database.run(wanted)]
 
     def show(self, job: int) -> JobDetails | None:
@@ -108,7 +108,7 @@ class JobAdmin:
     def held_by(self, process: int) -> Iterator[JobDetails]:
         """Yield the jobs leased by the worker process with this pid."""
         yield from map(
-            _details, self._database.run(self._details.where(RUNS, c.holder == self._database.holder(process)))
+            _details, self._database.run(self._details.where(IS_RUNNING, c.holder == self._database.holder(process)))
         )
 
     def renew(self, processes: Collection[int], queues: Collection[str]) -> None:
@@ -133,13 +133,13 @@ class JobAdmin:
         same = exists().where(other.c.queue == c.queue, key == c.key, other.c.state < JobState.DONE.sql)
         may = ((c.state == JobState.DEAD.sql) & ~same) | (c.state == JobState.LATER.sql)
         changes = {"state": JobState.WAITING.sql, "until": null(), "failures": 0}
-        return self._change(_some(*which, may), update(jobs).values(changes))
+        return self._change(_batch_of_ids(*which, may), update(jobs).values(changes))
 
     def cancel(self, job: int) -> bool:
         """Dead-letter a job, or return False if it has already finished. A running job is not interrupted."""
         error = f"canceled by {_user()}"
         changes = {"state": JobState.DEAD.sql, "until": null(), "ended_at": self._database.now, "error": error}
-        return bool(self._change(_some(c.id == job, c.state < JobState.DONE.sql), update(jobs).values(changes)))
+        return bool(self._change(_batch_of_ids(c.id == job, c.state < JobState.DONE.sql), update(jobs).values(changes)))
 
     def retry_dead(self, queue: str) -> Iterator[int]:
         """Retry all dead letters in a queue, yielding the size of each batch."""
@@ -154,20 +154,22 @@ class JobAdmin:
     def purge(self, queue: str, states: Collection[JobState]) -> Iterator[int]:
         """Delete the jobs in these states, yielding the size of each batch."""
         last = self._database.run(select(func.max(c.id)))[0][0]  # jobs enqueued during this call are kept
-        some = _some(c.queue == queue, c.state.in_(map(int, states)), c.id <= last)
+        some = _batch_of_ids(c.queue == queue, c.state.in_(map(int, states)), c.id <= last)
         while deleted := self._database.run(Change(some, delete(jobs), listed=True)):
             yield deleted
 
     def pause(self, queue: str, paused: bool) -> None:
         """Pause or resume a queue. Workers claim no jobs from a paused queue, but running jobs continue."""
         row = self._database.insert(queues).values(name=queue, paused=paused)
-        self._database.together(lambda connection: connection.execute(self._database.upsert(row, paused=paused)))
-        self._database.tell("")
+        self._database.run_in_transaction(
+            lambda connection: connection.execute(self._database.upsert(row, paused=paused))
+        )
+        self._database.notify("")
 
     def _change(self, which: Select[tuple[int]], change: Update) -> int:
         changed = int(self._database.run(Change(which, change)))
         if changed:
-            self._database.tell("")
+            self._database.notify("")
         return changed
 
 
@@ -176,19 +178,19 @@ def sizes(database: Database) -> dict[str, int]:
     return {each.queue: each.waiting + each.later for each in JobAdmin(database).stats()}
 
 
-def waiting(database: Database) -> Iterator[str]:
+def queues_with_waiting_jobs(database: Database) -> Iterator[str]:
     """Yield the names of the queues with runnable jobs. Costs one query per queue, regardless of its size."""
     name = ""
-    while name := database.run(_NEXT, {"last": name})[0][0]:
+    while name := database.run(_NEXT_QUEUE, {"last": name})[0][0]:
         yield name
 
 
-def _some(*conditions: ColumnElement[bool]) -> Select[tuple[int]]:
+def _batch_of_ids(*conditions: ColumnElement[bool]) -> Select[tuple[int]]:
     """Return a query that selects and locks the ids of one batch of matching jobs."""
-    return select(c.id).where(*conditions).limit(BATCH).with_for_update()
+    return select(c.id).where(*conditions).limit(BATCH_SIZE).with_for_update()
 
 
-def _in(queue: str | None) -> ColumnElement[bool]:
+def _in_queue(queue: str | None) -> ColumnElement[bool]:
     return true() if queue is None else c.queue == queue
 
 
@@ -201,7 +203,7 @@ def _stats(queue: str, found: dict[JobState, tuple[int, float]], paused: bool) -
 def _details(row: Any) -> JobDetails:
     found = JobDetails(*row)
     # `keep` may be infinite, which JSON cannot represent.
-    seconds = None if found.seconds and found.seconds > FOREVER / 2 else found.seconds
+    seconds = None if found.seconds and found.seconds > FOREVER_SECONDS / 2 else found.seconds
     return found._replace(state=JobState(found.state), seconds=seconds)
 
 

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, func, insert, select
 from sqlalchemy.dialects import sqlite
 
 from politics.jobs.database import Database
-from politics.jobs.tables import BATCH, jobs
+from politics.jobs.tables import BATCH_SIZE, jobs
 
 c = jobs.c
 
@@ -23,15 +23,15 @@ def put_lines(database: Database, connection: Connection, row: dict[str, Any], l
     if database.on_postgresql:
         returning = insert(jobs).returning(c.id, sort_by_parameter_order=True)
         return [job for some in _batches(rows) for job in connection.scalars(returning, some)]
-    return _put_in_mysql(connection, rows) if database.on_mysql else _put_in_file(connection, row, rows)
+    return _put_in_mysql(connection, rows) if database.on_mysql else _put_in_sqlite(connection, row, rows)
 
 
 def _batches(rows: Iterator[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
-    while some := list(itertools.islice(rows, BATCH)):
+    while some := list(itertools.islice(rows, BATCH_SIZE)):
         yield some
 
 
-def _put_in_file(connection: Connection, row: dict[str, Any], rows: Iterator[dict[str, Any]]) -> list[int]:
+def _put_in_sqlite(connection: Connection, row: dict[str, Any], rows: Iterator[dict[str, Any]]) -> list[int]:
     """Insert through the driver, which is three times faster than SQLAlchemy. The file is locked throughout."""
     statement = insert(jobs).values({**row, "data": ""}).compile(dialect=sqlite.dialect(paramstyle="named"))
     cursor: Any = connection.connection.cursor()  # accepts any iterable

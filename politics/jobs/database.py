@@ -37,21 +37,21 @@ from election.stores.install_hints import install_command
 from election.stores.placeholders import check_path
 from election.stores.sqlite.register import check_sqlite_version
 from election.stores.urls import split_url, strip_quotes
-from politics.jobs.error_hints import explained
-from politics.jobs.server_pool import BUSY, DatabaseServer
-from politics.jobs.sqlite import STEADY, SQLiteFile
-from politics.jobs.statements import Change, Prepared, changed
-from politics.jobs.tables import VERSION, about, metadata
-from politics.jobs.user_connection import DjangoConnection, Lent, check_file, check_server, connection_of
+from politics.jobs.error_hints import explain_error
+from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, DatabaseServer
+from politics.jobs.sqlite import MONOTONIC_FUNCTION, SQLiteFile
+from politics.jobs.statements import Change, Prepared, inserted_ids
+from politics.jobs.tables import SCHEMA_VERSION, metadata, schema_versions
+from politics.jobs.user_connection import DjangoConnection, UserConnection, check_file, check_server, connection_of
 
 __all__ = ["Change", "Database", "Prepared"]
 
 T = TypeVar("T")
 
-EXAMPLES = "sqlite:////var/lib/app/jobs.db, postgresql://user@db.example.com/app or mysql://user@db.example.com/app"
+EXAMPLE_URLS = "sqlite:////var/lib/app/jobs.db, postgresql://user@db.example.com/app or mysql://user@db.example.com/app"
 
 
-class _Undone(StoreUnavailable):
+class _RolledBack(StoreUnavailable):
     """The transaction lost a conflict and changed nothing. It is safe to retry."""
 
 
@@ -78,7 +78,7 @@ class Database:
     steady: ColumnElement[float]
 
     def __init__(self, url: str, *, create: bool = True) -> None:
-        self.url, self._create, self._whole_url = redacted(url), create, url
+        self.url, self._create, self._unredacted_url = redacted(url), create, url
         text = strip_quotes(url) if isinstance(url, str) else ""
         # SQLAlchemy URLs may add a driver, as in postgresql+psycopg.
         kind = text.partition(":")[0].partition("+")[0].strip().lower()
@@ -99,11 +99,11 @@ class Database:
                 check_sqlite_version()
                 check_path(parts.path[1:])
                 path = Path(f"{parts.path[1:]}#{parts.fragment}".removesuffix("#")).expanduser().absolute()
-                self._connections, self._whole_url = SQLiteFile(path, create), f"sqlite:///{path}"
+                self._connections, self._unredacted_url = SQLiteFile(path, create), f"sqlite:///{path}"
                 self.now = bindparam("now", callable_=lambda: time.time(), type_=Double)
-                self.steady = getattr(func, STEADY)(type_=Double)
+                self.steady = getattr(func, MONOTONIC_FUNCTION)(type_=Double)
             else:
-                raise BadStoreURL(f"Unsupported job database {self.url!r}. Use {EXAMPLES}")
+                raise BadStoreURL(f"Unsupported job database {self.url!r}. Use {EXAMPLE_URLS}")
         except BadStoreURL:
             raise
         except ValueError as error:
@@ -119,21 +119,21 @@ class Database:
         """Whether a write has ever succeeded through this object."""
         self.crew = ""
         """Distinguishes the processes of one `politics work`. Host name and pid are not unique across containers."""
-        self._tell = Prepared(select(func.pg_notify("politics_jobs", bindparam("queue", type_=Text))))
+        self._notify_statement = Prepared(select(func.pg_notify("politics_jobs", bindparam("queue", type_=Text))))
 
     def __reduce__(self) -> tuple[Callable[[str], Database], tuple[str]]:
         """Pickle only the settings. The receiving process opens its own connections."""
-        return functools.partial(Database, create=self._create), (self._whole_url,)
+        return functools.partial(Database, create=self._create), (self._unredacted_url,)
 
     def holder(self, process: int) -> str:
         """Return the lease holder name of the local process with this pid, as shown to operators."""
         return f"{socket.gethostname()}{self.crew}:{process}"
 
     def insert(self, table: Table) -> Any:
-        """Return a dialect-specific INSERT, for `once` and `upsert`."""
+        """Return a dialect-specific INSERT, for `ignore_duplicate` and `upsert`."""
         return (postgresql if self.on_postgresql else mysql if self.on_mysql else sqlite).insert(table)
 
-    def once(self, row: Any) -> Any:
+    def ignore_duplicate(self, row: Any) -> Any:
         """Make an INSERT do nothing on a duplicate key. MySQL then returns the existing row's id."""
         if self.on_mysql:
             return row.on_duplicate_key_update(id=func.last_insert_id(row.table.c.id))
@@ -145,10 +145,10 @@ class Database:
             return row.on_duplicate_key_update(**changes)
         return row.on_conflict_do_update(index_elements=row.table.primary_key.columns, set_=changes)
 
-    def hurrying(self, seconds: float) -> AbstractContextManager[None]:
-        """Limit the time that this thread spends on connecting. See `DatabaseServer.hurrying`."""
+    def connect_deadline(self, seconds: float) -> AbstractContextManager[None]:
+        """Limit the time that this thread spends on connecting. See `DatabaseServer.connect_deadline`."""
         return (
-            self._connections.hurrying(seconds)
+            self._connections.connect_deadline(seconds)
             if isinstance(self._connections, DatabaseServer)
             else contextlib.nullcontext()
         )
@@ -156,10 +156,10 @@ class Database:
     @contextlib.contextmanager
     def _connected(self) -> Iterator[Connection]:
         """Borrow a connection, creating the tables first if necessary."""
-        with self._translated(), self._connections.use() as connection:
-            if self._ready != self._connections.place:
+        with self._translate_errors(), self._connections.use() as connection:
+            if self._ready != self._connections.identity:
                 self._prepare(connection)
-                self._ready = self._connections.place
+                self._ready = self._connections.identity
             yield connection
 
     def _prepare(self, connection: Connection) -> None:
@@ -167,47 +167,53 @@ class Database:
         if self.on_server:  # fail early behind a pooler in statement mode, which rejects transactions
             self._connections.begin(connection)
             connection.exec_driver_sql("COMMIT")
-        there = inspect(connection)
-        known = self._refuse_later(connection) if there.has_table(about.name) else None
+        inspector = inspect(connection)
+        known = self._check_schema_version(connection) if inspector.has_table(schema_versions.name) else None
         if not (known or self._create):
             raise StoreUnusable(f"{self.url}: the database has no job tables. Check the URL, or enqueue a job first")
-        if self._create and not (known and all(map(there.has_table, metadata.tables))):
+        if self._create and not (known and all(map(inspector.has_table, metadata.tables))):
             with self._transaction(connection):
-                self._connections.make_tables(connection)
-                if self._refuse_later(connection) is None:
-                    connection.execute(self.upsert(self.insert(about).values(version=VERSION), version=VERSION))
+                self._connections.create_tables(connection)
+                if self._check_schema_version(connection) is None:
+                    connection.execute(
+                        self.upsert(self.insert(schema_versions).values(version=SCHEMA_VERSION), version=SCHEMA_VERSION)
+                    )
 
-    def _refuse_later(self, connection: Connection) -> int | None:
+    def _check_schema_version(self, connection: Connection) -> int | None:
         """Return the schema version, or None if it is unset. Raise `StoreUnusable` if it is newer than ours."""
-        found = connection.execute(select(func.max(about.c.version))).scalar()
-        if found and found > VERSION:
+        found = connection.execute(select(func.max(schema_versions.c.version))).scalar()
+        if found and found > SCHEMA_VERSION:
             raise StoreUnusable(
-                f"{self.url}: the job tables have version {found}, but only {VERSION} is supported. Upgrade politics"
+                f"{self.url}: the job schema is version {found}, newer than {SCHEMA_VERSION}. Upgrade politics"
             )
         return found
 
-    def lent(self, on: Lent) -> Connection | DjangoConnection:
+    def user_connection(self, on: UserConnection) -> Connection | DjangoConnection:
         """Return the user's connection behind `on`, after validating it and making sure that the tables exist."""
-        mine = connection_of(on)
-        if not isinstance(mine, Connection):
-            mine.ensure_connection()
+        user_connection = connection_of(on)
+        if not isinstance(user_connection, Connection):
+            user_connection.ensure_connection()
         if isinstance(self._connections, SQLiteFile):
-            check_file(mine, self._connections.path)
+            check_file(user_connection, self._connections.path)
         else:
-            check_server(mine, "sqlite", *(["postgresql"] if self.on_mysql else ["mysql", "mariadb"]))
-        if self._ready != self._connections.place:
+            check_server(user_connection, "sqlite", *(["postgresql"] if self.on_mysql else ["mysql", "mariadb"]))
+        if self._ready != self._connections.identity:
             if self.on_server:
                 with self._connected():
                     pass
             else:
-                _make_in(mine.exec_driver_sql if isinstance(mine, Connection) else mine.connection.execute)
-        return mine
+                _create_sqlite_tables(
+                    user_connection.exec_driver_sql
+                    if isinstance(user_connection, Connection)
+                    else user_connection.connection.execute
+                )
+        return user_connection
 
     def run(
         self,
         statement: Executable | Prepared | Change,
         values: Mapping[str, Any] | None = None,
-        on: Lent | None = None,
+        on: UserConnection | None = None,
         *,
         safe: bool = True,
     ) -> Any:
@@ -228,15 +234,15 @@ class Database:
             StoreUnusable: the tables are missing or have a newer version.
         """
         if on is not None:
-            mine = self.lent(on)
-            if isinstance(mine, Connection):
+            user_connection = self.user_connection(on)
+            if isinstance(user_connection, Connection):
                 plain: Any = statement.statement if isinstance(statement, Prepared) else statement
-                return _outcome(mine.execute(plain, values))
+                return _outcome(user_connection.execute(plain, values))
             assert isinstance(statement, Prepared)
-            return statement.run(mine.connection, self._connections.dialect, values or {}, _execute)
+            return statement.run(user_connection.connection, self._connections.dialect, values or {}, _execute)
         if isinstance(statement, Change) and self.returning:
             statement = statement.whole
-        found = self._repeated(lambda: self._run(statement, values or {}))
+        found = self._retry_conflicts(lambda: self._run(statement, values or {}))
         if not statement.is_select:
             if safe:
                 self._sync()
@@ -257,25 +263,25 @@ class Database:
             with self._transaction(connection, writes=writes) if self.on_server else contextlib.nullcontext():
                 return _outcome(connection.execute(statement, values))
 
-    def _repeated(self, work: Callable[[], T]) -> T:
+    def _retry_conflicts(self, work: Callable[[], T]) -> T:
         """Call `work`, retrying while its transaction is rolled back because of a conflict."""
-        end = time.monotonic() + BUSY
+        end = time.monotonic() + LOCK_TIMEOUT_SECONDS
         while True:
             try:
                 return work()
-            except _Undone:
+            except _RolledBack:
                 if time.monotonic() > end:
                     raise
             time.sleep(random.uniform(0.0, 0.05))
 
-    def together(self, work: Callable[[Connection], T]) -> T:
+    def run_in_transaction(self, work: Callable[[Connection], T]) -> T:
         """Call `work` in a transaction and return its result. Retries conflicts, and raises the errors of `run`."""
 
         def once() -> T:
             with self.transaction() as connection:
                 return work(connection)
 
-        return self._repeated(once)
+        return self._retry_conflicts(once)
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[Connection]:
@@ -300,39 +306,43 @@ class Database:
 
     def _sync(self) -> None:
         if isinstance(self._connections, SQLiteFile):  # servers sync on commit
-            with self._translated():
+            with self._translate_errors():
                 self._connections.sync()
 
     @contextlib.contextmanager
-    def _translated(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except (exc.DBAPIError, self._connections.errors, OSError) as error:
             cause = getattr(error, "orig", None) or error
-            text, permanent = explained(cause)
-            kind = _Undone if self._connections.has_undone(cause) else StoreUnavailable
+            text, permanent = explain_error(cause)
+            kind = _RolledBack if self._connections.is_conflict(cause) else StoreUnavailable
             raise kind(f"{self.url}: {text}", permanent=permanent) from error
 
-    def tell(self, queue: str, on: Lent | None = None) -> None:
+    def notify(self, queue: str, on: UserConnection | None = None) -> None:
         """Notify idle workers that a queue has changed. Only PostgreSQL needs this: the others are polled.
 
         Without `on` this is a separate transaction, because PostgreSQL serializes notifying commits, each with its own
         disk write. If we crash before notifying, idle workers find the job at their next poll.
         """
         if self.on_postgresql:
-            self.run(self._tell, {"queue": queue}, on)
+            self.run(self._notify_statement, {"queue": queue}, on)
 
     def changes(self, stop: threading.Event) -> Iterator[None]:
         """Yield once when listening starts, then whenever a queue may have changed, until `stop` is set."""
-        with self._translated():
+        with self._translate_errors():
             yield from self._connections.changes(stop)
 
     def close(self) -> None:
         """Close this process's connections."""
         self._connections.close()
 
+    # Earlier names of these methods.
+    once, hurrying, lent = ignore_duplicate, connect_deadline, user_connection
+    together, tell = run_in_transaction, notify
 
-def _make_in(execute: Callable[[str], Any]) -> None:
+
+def _create_sqlite_tables(execute: Callable[[str], Any]) -> None:
     """Create missing SQLite tables inside the user's transaction, which may have locked out our own connection."""
     if not execute("SELECT 1 FROM sqlite_master WHERE name = 'politics_jobs'").fetchone():
         known = sqlite.dialect()
@@ -349,4 +359,4 @@ def _execute(driver: Any, sql: str, values: Mapping[str, Any]) -> Any:
 def _outcome(result: Any) -> Any:
     if result.returns_rows:
         return result.all()
-    return changed(result) if result.is_insert else result.rowcount
+    return inserted_ids(result) if result.is_insert else result.rowcount

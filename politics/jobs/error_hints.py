@@ -1,30 +1,31 @@
 """Translate database errors into messages that explain the fix."""
 
 from election.stores.urls import HOSTNAME_MISMATCH_HINT, POOLER_OPTIONS_HINT
-from politics.jobs.server_pool import BUSY
+from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS
 
-RIGHTS = (
+PERMISSION_HINT = (
     "permission denied. The user needs SELECT, INSERT, UPDATE and DELETE on the tables politics_*, USAGE on the "
     "sequence politics_jobs_id_seq (PostgreSQL), and CREATE on the schema until the tables exist"
 )
 LOCKED = (
-    f"locked by another transaction for {BUSY:g} s. End that transaction or, if it is yours, pass its connection as on=",
+    f"locked by another transaction for {LOCK_TIMEOUT_SECONDS:g} s. "
+    "End that transaction or, if it is yours, pass its connection as on=",
     False,
 )
-FULL = "the disk is full. Free some space", False
-REFUSED = "access denied. Check the user and password in the URL, and the user's permissions", True
-SILENT = "no response in time. Check the server, or raise the limit with ?timeout=60", False
+DISK_FULL = "the disk is full. Free some space", False
+ACCESS_DENIED = "access denied. Check the user and password in the URL, and the user's permissions", True
+TIMED_OUT = "no response in time. Check the server, or raise the limit with ?timeout=60", False
 READ_ONLY = "the server is read-only, probably a replica. Connect to the primary", False
-CAUSES: dict[str, tuple[str, bool]] = {
+ERROR_HINTS: dict[str, tuple[str, bool]] = {
     # PostgreSQL: match SQLSTATE codes, because messages are localized. Connection errors have only a message.
-    "53100": FULL,
+    "53100": DISK_FULL,
     "55P03": LOCKED,
-    "57014": SILENT,
+    "57014": TIMED_OUT,
     "25006": READ_ONLY,
     "unsupported startup parameter": (POOLER_OPTIONS_HINT, True),
-    "42501": (RIGHTS, True),
-    "28P01": REFUSED,
-    "authentication failed": REFUSED,
+    "42501": (PERMISSION_HINT, True),
+    "28P01": ACCESS_DENIED,
+    "authentication failed": ACCESS_DENIED,
     "statement pooling mode": (
         "the pooler is in statement mode. Set pool_mode = transaction, or connect directly to the server",
         True,
@@ -33,12 +34,12 @@ CAUSES: dict[str, tuple[str, bool]] = {
     "(1205,": (f"{LOCKED[0]}. mysqldump takes such a lock unless you pass --single-transaction", False),
     "(1290,": READ_ONLY,
     "(1792,": READ_ONLY,
-    "(1044,": REFUSED,
-    "(1045,": REFUSED,
-    "(1142,": (RIGHTS, True),
+    "(1044,": ACCESS_DENIED,
+    "(1045,": ACCESS_DENIED,
+    "(1142,": (PERMISSION_HINT, True),
     "(1665,": ("unsupported binary log format. Set binlog_format to ROW or MIXED", True),
     # SQLite
-    "disk is full": FULL,
+    "disk is full": DISK_FULL,
     "disk I/O error": ("the disk is full or failing. Check the system log", False),
     "database is locked": LOCKED,
     "readonly": ("the file is read-only. Give this user write permission", True),
@@ -51,9 +52,9 @@ CAUSES: dict[str, tuple[str, bool]] = {
     "does not match host name": ("", True),
     "SSL was required": ("", True),
     "no schema has been selected": ("", True),
-    "No space left": FULL,
+    "No space left": DISK_FULL,
     "read-only": READ_ONLY,
-    "timed out": SILENT,
+    "timed out": TIMED_OUT,
     # The original message is clear enough, e.g. a wrong database name or unrelated tables with our names.
     "does not exist": ("", True),
     "(1049,": ("", True),
@@ -66,9 +67,9 @@ CAUSES: dict[str, tuple[str, bool]] = {
 """Fragment of an error -> (replacement message, whether the error is permanent). "" keeps the original message."""
 
 
-def explained(cause: BaseException) -> tuple[str, bool]:
+def explain_error(cause: BaseException) -> tuple[str, bool]:
     """Return the message to show for a driver error, and whether the error is permanent."""
-    said = str(cause.args[-1] if cause.args else cause).strip() or type(cause).__name__
-    whole = f"{getattr(cause, 'sqlstate', '')} {cause}"
-    text, permanent = next((known for part, known in CAUSES.items() if part in whole), ("", False))
-    return text or said.splitlines()[0], permanent
+    message = str(cause.args[-1] if cause.args else cause).strip() or type(cause).__name__
+    searchable = f"{getattr(cause, 'sqlstate', '')} {cause}"
+    text, permanent = next((known for part, known in ERROR_HINTS.items() if part in searchable), ("", False))
+    return text or message.splitlines()[0], permanent

@@ -4,7 +4,7 @@ import threading
 from collections import deque
 
 
-class Permits:
+class FairSemaphore:
     """A FIFO semaphore.
 
     With `threading.Semaphore`, a thread that releases and immediately reacquires overtakes the waiters, which can

@@ -18,17 +18,17 @@ from election.errors import StoreUnavailable
 from election.retries import backoff, retrying
 from election.runtime.forks import fork_detector
 from politics.jobs.errors import BadJob, JobLost
-from politics.jobs.lease_renewer import Holds, JobHold
-from politics.jobs.status import OnDead, tell_of_death
+from politics.jobs.lease_renewer import JobLease, LeaseRenewer
+from politics.jobs.status import OnDead, notify_dead
 from politics.jobs.tables import JobState
 from politics.jobs.transitions import JobTable
 from politics.jobs.typed_json import loads
-from politics.jobs.user_connection import Lent, is_open
-from politics.jobs.validation import encoded, legible
+from politics.jobs.user_connection import UserConnection, is_open
+from politics.jobs.validation import encoded, sanitize_error
 
 log = logging.getLogger("politics")
 
-AWAY = 5.0
+DEFER_SECONDS = 5.0
 """Upper bound on a job's first deferral, and on how long this process then skips similar jobs."""
 
 
@@ -45,21 +45,28 @@ class Job:
     """
 
     def __init__(
-        self, table: JobTable, holds: Holds, hold: JobHold, *, backoff: float, keep: float, on_dead: OnDead | None
+        self,
+        table: JobTable,
+        renewer: LeaseRenewer,
+        lease: JobLease,
+        *,
+        backoff: float,
+        keep: float,
+        on_dead: OnDead | None,
     ) -> None:
-        self._table, self._holds, self._hold, self._on_dead = table, holds, hold, on_dead
-        self.id, self.attempt, self.key = hold.job.id, hold.job.attempt, hold.job.key
+        self._table, self._renewer, self._job_lease, self._on_dead = table, renewer, lease, on_dead
+        self.id, self.attempt, self.key = lease.job.id, lease.job.attempt, lease.job.key
         """The job's id, its attempt number (starting at 1, usable as a fencing token) and its deduplication key."""
-        self.data = loads(hold.job.data)
+        self.data = loads(lease.job.data)
         """The data passed to `Queue.put`."""
         self.backoff, self.keep = backoff, keep
         """The queue's settings. You can override them for this job while it runs."""
         self._result: str | None = None
-        self._unkept: str | None = None
+        self._result_error: str | None = None
         self._settled, self._on, self._forked = False, None, fork_detector()
-        holds.add(hold)
+        renewer.add(lease)
 
-    _on: Lent | None
+    _on: UserConnection | None
 
     def __repr__(self) -> str:
         return f"<job {self.id} of {self._table.queue!r}, attempt {self.attempt}>"
@@ -71,11 +78,11 @@ class Job:
             BadJob: the result cannot be serialized. If you catch this and the job completes, the error message is
                 stored instead of the result.
         """
-        self._result = self._unkept = None
+        self._result = self._result_error = None
         try:
             self._result = None if result is None else encoded(result)
         except BadJob as error:
-            self._unkept = legible(f"its result could not be kept: {error}")
+            self._result_error = sanitize_error(f"its result could not be kept: {error}")
             raise
 
     def report(self, progress: Any) -> None:
@@ -111,7 +118,7 @@ class Job:
 
     def remaining(self) -> float:
         """Return the seconds for which the lease is guaranteed to remain valid, or 0.0."""
-        return max(0.0, self._hold.until - SystemClock().now())
+        return max(0.0, self._job_lease.until - SystemClock().now())
 
     def extend(self) -> None:
         """Renew the lease now. This is rarely needed, because a background thread renews it.
@@ -120,11 +127,11 @@ class Job:
             JobLost: the lease has expired or the job was canceled.
             StoreUnavailable: the database is unreachable.
         """
-        self._holds.renew([self._hold])
+        self._renewer.renew([self._job_lease])
         if not self.remaining():
             raise self._lost()
 
-    def complete(self, result: Any = None, *, on: Lent | None = None) -> None:
+    def complete(self, result: Any = None, *, on: UserConnection | None = None) -> None:
         """Complete the job before its block ends.
 
         Args:
@@ -138,10 +145,10 @@ class Job:
         """
         if result is not None:
             self.keep_result(result)
-        if not self._table.complete(self.id, self.attempt, self._result, self.keep, on, self._unkept):
+        if not self._table.complete(self.id, self.attempt, self._result, self.keep, on, self._result_error):
             raise self._lost()
         self._on = on
-        self._end()
+        self._mark_settled()
 
     def release(self) -> None:
         """Return the job to the queue immediately. The outcome of its block is then ignored.
@@ -149,7 +156,7 @@ class Job:
         Raises:
             StoreUnavailable: the database is unreachable. Another worker gets the job when the lease expires.
         """
-        self._end()
+        self._mark_settled()
         self._table.release(self.id, self.attempt)
 
     def put_off(self, why: object, same: str = "") -> None:
@@ -160,15 +167,15 @@ class Job:
             same: a substring near the start of the encoded data. This process skips jobs with the same prefix for a
                 few seconds, so that it does not defer an unknown task's jobs faster than other workers can claim them.
         """
-        first = min(self.backoff, AWAY)
-        pause = backoff(self.attempt, random.random(), first=first, longest=120 * AWAY)
+        first = min(self.backoff, DEFER_SECONDS)
+        pause = backoff(self.attempt, random.random(), first=first, longest=120 * DEFER_SECONDS)
         if same:
-            before, found, _ = self._hold.job.data.partition(same)
-            self._table.leave_to_others(before + found, min(pause, first))
+            before, found, _ = self._job_lease.job.data.partition(same)
+            self._table.skip_prefix(before + found, min(pause, first))
         try:
-            self._until_told(lambda: self._table.put_off(self.id, self.attempt, legible(str(why)), pause))
+            self._record_outcome(lambda: self._table.put_off(self.id, self.attempt, sanitize_error(str(why)), pause))
         finally:
-            self._end()
+            self._mark_settled()
 
     def _lost(self) -> JobLost:
         return JobLost(
@@ -176,40 +183,42 @@ class Job:
             "If long C calls block all threads, run such jobs with `politics work --processes`"
         )
 
-    def _end(self) -> None:
+    def _mark_settled(self) -> None:
         self._settled = True
-        self._holds.remove(self._hold)
+        self._renewer.remove(self._job_lease)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
         handled = isinstance(error, Exception)
         if self._forked() or (self._settled and error is None):  # a forked child must not settle its parent's job
             return False
         if self._settled and self._on is None:
-            log.warning("%r raised an error after it was completed or released; its state is unchanged", self, exc_info=error)
+            log.warning(
+                "%r raised an error after it was completed or released; its state is unchanged", self, exc_info=error
+            )
             return handled
         if self._on is not None and is_open(self._on):
             return False  # let the error roll back the transaction that completed the job
         try:
             if error is None:
-                self._until_told(self.complete)
+                self._record_outcome(self.complete)
             elif handled or isinstance(error, SystemExit):
-                self._until_told(lambda: self._fail(error))
+                self._record_outcome(lambda: self._fail(error))
             else:
                 self.release()
-        except (StoreUnavailable, JobLost) as trouble:
-            log.warning("%r finished, but its outcome could not be recorded, so it may run again: %s", self, trouble)
+        except (StoreUnavailable, JobLost) as problem:
+            log.warning("%r finished, but its outcome could not be recorded, so it may run again: %s", self, problem)
         finally:
-            self._end()
+            self._mark_settled()
         return handled
 
     def _fail(self, error: BaseException) -> None:
-        text = legible("".join(traceback.format_exception(error)))
-        failures = self._hold.job.failures + 1
+        text = sanitize_error("".join(traceback.format_exception(error)))
+        failures = self._job_lease.job.failures + 1
         pause = backoff(failures, random.random(), first=self.backoff, longest=3600.0)
         state = self._table.fail(self.id, self.attempt, text, None if isinstance(error, BadJob) else pause)
         if state is None:
@@ -220,12 +229,12 @@ class Job:
             outcome = f"is now a dead letter; `{command}` retries this queue's dead letters"
         log.warning("%r failed and %s", self, outcome, exc_info=error)
         if state is JobState.DEAD:
-            tell_of_death(self._on_dead, self._table.queue, self._hold.job, error)
+            notify_dead(self._on_dead, self._table.queue, self._job_lease.job, error)
 
-    def _until_told(self, tell: Callable[[], None]) -> None:
-        """Call `tell` to record the job's outcome, retrying through an outage for as long as the lease is valid."""
+    def _record_outcome(self, record: Callable[[], None]) -> None:
+        """Call `record` to record the job's outcome, retrying through an outage for as long as the lease is valid."""
         try:
-            tell()
+            record()
         except StoreUnavailable as error:
             if error.permanent:  # e.g. the user's own transaction has locked the file
                 raise
@@ -236,4 +245,4 @@ class Job:
                 retry=retry_if_exception(lambda error: isinstance(error, StoreUnavailable) and not error.permanent),
                 wake=threading.Event(),
                 stop=lambda _: not self.remaining(),
-            )(tell)
+            )(record)

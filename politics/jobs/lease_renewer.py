@@ -10,12 +10,12 @@ from collections.abc import Iterable
 from election.clock import SystemClock
 from election.errors import StoreUnavailable, StoreUnusable
 from election.retries import LogThrottle
-from politics.jobs.transitions import Claimed, JobTable, Name
+from politics.jobs.transitions import AttemptId, Claimed, JobTable
 
 log = logging.getLogger("politics")
 
 
-class JobHold:
+class JobLease:
     """The lease on a claimed job. Thread-safe.
 
     Args:
@@ -28,12 +28,12 @@ class JobHold:
         self.job, self.until = job, until
 
     @property
-    def name(self) -> Name:
+    def name(self) -> AttemptId:
         """The job's id and attempt number."""
         return self.job.id, self.job.attempt
 
 
-class Holds:
+class LeaseRenewer:
     """Renews this process's leases in one queue. References are weak, so a dropped job's lease expires.
 
     Args:
@@ -44,54 +44,56 @@ class Holds:
     def __init__(self, table: JobTable, lease: float) -> None:
         self._table, self._lease, self._now = table, lease, SystemClock().now
         self._lock, self._stop = threading.Lock(), threading.Event()
-        self._held = weakref.WeakValueDictionary[Name, JobHold]()
-        self._silence = LogThrottle(log, SystemClock())
+        self._held = weakref.WeakValueDictionary[AttemptId, JobLease]()
+        self._log_throttle = LogThrottle(log, SystemClock())
         self._thread: threading.Thread | None = None
 
-    def add(self, hold: JobHold) -> None:
+    def add(self, lease: JobLease) -> None:
         """Start renewing a lease."""
         with self._lock:
-            self._held[hold.name] = hold
+            self._held[lease.name] = lease
             if self._thread is None:
-                self._thread = threading.Thread(target=self._keep, name="politics-jobs-holds", daemon=True)
+                self._thread = threading.Thread(
+                    target=self._renew_periodically, name="politics-jobs-holds", daemon=True
+                )
                 self._thread.start()
 
-    def remove(self, hold: JobHold) -> None:
+    def remove(self, lease: JobLease) -> None:
         """Stop renewing a lease."""
         with self._lock:
-            self._held.pop(hold.name, None)
+            self._held.pop(lease.name, None)
 
-    def renew(self, holds: Iterable[JobHold]) -> None:
+    def renew(self, leases: Iterable[JobLease]) -> None:
         """Renew these leases now, and expire any that were lost.
 
         Raises:
             StoreUnavailable: the database is unreachable.
         """
-        holds, until = tuple(holds), self._now() + self._lease
-        with self._table.hurrying(self._lease / 3):
-            renewed, lost = self._table.renew([hold.name for hold in holds])
-        for hold in holds:
-            if hold.name in renewed:
-                hold.until = until
-            elif hold.name in lost:
-                hold.until = 0.0
+        leases, until = tuple(leases), self._now() + self._lease
+        with self._table.connect_deadline(self._lease / 3):
+            renewed, lost = self._table.renew([lease.name for lease in leases])
+        for lease in leases:
+            if lease.name in renewed:
+                lease.until = until
+            elif lease.name in lost:
+                lease.until = 0.0
 
-    def _keep(self) -> None:
+    def _renew_periodically(self) -> None:
         pause = self._lease / 3
         while not self._stop.wait(pause):
             pause = self._lease / 3
             with self._lock:
-                holds = [hold for hold in self._held.values() if hold.until]
-            if not holds:
+                leases = [lease for lease in self._held.values() if lease.until]
+            if not leases:
                 continue
             try:
-                self.renew(holds)
-                self._silence.clear()
+                self.renew(leases)
+                self._log_throttle.clear()
             except (StoreUnavailable, StoreUnusable) as error:
                 pause = min(1.0, self._lease / 10)  # the database may recover before the leases expire
-                if self._silence.due("silent"):
+                if self._log_throttle.due("silent"):
                     log.warning("cannot renew the leases of running jobs, which may soon also run elsewhere: %s", error)
-            del holds  # do not keep dropped jobs alive during the wait
+            del leases  # do not keep dropped jobs alive during the wait
 
     def close(self) -> None:
         """Stop the thread and let the leases expire."""

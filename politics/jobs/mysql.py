@@ -24,11 +24,11 @@ from sqlalchemy import Connection, Double, literal_column
 from election.errors import StoreUnavailable, StoreUnusable
 from election.stores.mysql import access
 from election.stores.mysql.session import open_connection
-from politics.jobs.server_pool import BUSY, LOOK, DatabaseServer
+from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, POLL_SECONDS, DatabaseServer
 
 NOW = literal_column("(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)", Double)
 """Unix time, regardless of the session's time zone."""
-OLDEST = {"MariaDB": (10, 6), "MySQL": (8, 0, 17)}
+MIN_VERSIONS = {"MariaDB": (10, 6), "MySQL": (8, 0, 17)}
 """The first versions with `SKIP LOCKED` and a collation that distinguishes all strings."""
 COLLATION = {"MariaDB": "utf8mb4_nopad_bin", "MySQL": "utf8mb4_0900_bin"}
 TABLES = """
@@ -70,12 +70,13 @@ CREATE TABLE IF NOT EXISTS politics_jobs_ticks (
 ) {options};
 CREATE TABLE IF NOT EXISTS politics_jobs_about (version INT PRIMARY KEY) {options}
 """
-SETTINGS = (
+SESSION_SETTINGS = (
     # Stricter isolation takes gap locks, which make workers block each other.
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
     # Reject oversized values instead of truncating them, and do not start a new transaction on commit.
     "SET SESSION sql_mode = 'STRICT_ALL_TABLES', completion_type = 'NO_CHAIN', sql_safe_updates = 0",
-    f"SET SESSION innodb_lock_wait_timeout = {BUSY:.0f}, lock_wait_timeout = {BUSY:.0f}",
+    f"SET SESSION innodb_lock_wait_timeout = {LOCK_TIMEOUT_SECONDS:.0f}, "
+    f"lock_wait_timeout = {LOCK_TIMEOUT_SECONDS:.0f}",
 )
 
 
@@ -95,7 +96,7 @@ class MySQLServer(DatabaseServer):
     """
 
     def __init__(self, parts: SplitResult) -> None:
-        options = {"timeout": f"{BUSY:g}", **dict(parse_qsl(parts.query))}
+        options = {"timeout": f"{LOCK_TIMEOUT_SECONDS:g}", **dict(parse_qsl(parts.query))}
         self._settings, self._path, self._tls = access(parts, options)
         super().__init__("mysql+pymysql", self._settings.timeout, options)
         if options:
@@ -105,34 +106,39 @@ class MySQLServer(DatabaseServer):
     def _connect(self, seconds: float) -> Any:
         """Connect to the first reachable server. If several are listed, skip the read-only ones."""
         dbapi: Any = self._engine.dialect.loaded_dbapi
-        longest, settings = max(BUSY, self._seconds) + 2, replace(self._settings, timeout=seconds)
+        longest, settings = (
+            max(LOCK_TIMEOUT_SECONDS, self._connect_timeout) + 2,
+            replace(self._settings, timeout=seconds),
+        )
         options = {"charset": "utf8mb4", "autocommit": True, "read_timeout": longest, "write_timeout": longest}
         options["client_flag"] = dbapi.constants.CLIENT.FOUND_ROWS
-        trouble = list[Exception]()
-        for place in settings.endpoints:
+        errors = list[Exception]()
+        for endpoint in settings.endpoints:
             try:
                 connection, self._sockets[connection] = open_connection(
-                    settings, place, self._path, self._tls, **options
+                    settings, endpoint, self._path, self._tls, **options
                 )
-                for each in SETTINGS:
+                for each in SESSION_SETTINGS:
                     connection.query(each)
                 if len(settings.endpoints) == 1 or not _is_read_only(connection):
                     return connection
                 connection.close()
-                trouble.append(OSError(f"{place[0]}:{place[1]} is read-only"))
+                errors.append(OSError(f"{endpoint[0]}:{endpoint[1]} is read-only"))
             except (self.errors, OSError) as exc:
-                trouble.append(exc)
+                errors.append(exc)
             except (ValueError, RuntimeError) as exc:  # a TLS file or a dependency of PyMySQL is missing
-                raise StoreUnavailable(f"MySQL at {place[0]}:{place[1]} cannot be used: {exc}", permanent=True) from exc
-        raise trouble[-1]
+                raise StoreUnavailable(
+                    f"MySQL at {endpoint[0]}:{endpoint[1]} cannot be used: {exc}", permanent=True
+                ) from exc
+        raise errors[-1]
 
-    def _line(self, driver: Any) -> int:
+    def _socket_of(self, driver: Any) -> int:
         return self._sockets[driver]
 
     def _probe(self, driver: Any, seconds: float) -> None:
         # PyMySQL has no per-query timeout, so a timer shuts the socket down.
-        with socket.socket(fileno=socket.dup(self._line(driver))) as line:
-            timer = threading.Timer(seconds, _end, [line])
+        with socket.socket(fileno=socket.dup(self._socket_of(driver))) as sock:
+            timer = threading.Timer(seconds, _shut_down, [sock])
             timer.start()
             try:
                 if _is_read_only(driver) and len(self._settings.endpoints) > 1:
@@ -163,25 +169,25 @@ class MySQLServer(DatabaseServer):
         if _is_read_only(driver):
             raise OSError("the server was demoted during this write, which may be missing on the new primary")
 
-    def make_tables(self, connection: Connection) -> None:
+    def create_tables(self, connection: Connection) -> None:
         dialect: Any = connection.dialect
         kind = "MariaDB" if dialect.is_mariadb else "MySQL"
         version = dialect.server_version_info
-        if version < OLDEST[kind]:
-            oldest = ".".join(map(str, OLDEST[kind]))
+        if version < MIN_VERSIONS[kind]:
+            oldest = ".".join(map(str, MIN_VERSIONS[kind]))
             raise StoreUnusable(f"{kind} {'.'.join(map(str, version))} is too old. Jobs need {oldest} or later")
         options = f"ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE={COLLATION[kind]}"
         for table in TABLES.format(options=options).split(";"):
             connection.exec_driver_sql(table)
 
-    def has_undone(self, error: BaseException) -> bool:
+    def is_conflict(self, error: BaseException) -> bool:
         """Return whether there was a deadlock, a conflicting write in a cluster, or a switchover before the write."""
         return isinstance(error, _Demoted) or (bool(error.args) and error.args[0] in (1020, 1213, 3101))
 
     def changes(self, stop: threading.Event) -> Iterator[None]:
         """Yield at a fixed interval, because MySQL has no change notifications."""
         yield
-        while not stop.wait(LOOK):
+        while not stop.wait(POLL_SECONDS):
             yield
 
 
@@ -191,6 +197,6 @@ def _is_read_only(connection: Any) -> bool:
     return str(cursor.fetchone()[0]) not in ("0", "OFF")
 
 
-def _end(line: socket.socket) -> None:
+def _shut_down(sock: socket.socket) -> None:
     with contextlib.suppress(OSError):
-        line.shutdown(socket.SHUT_RDWR)
+        sock.shutdown(socket.SHUT_RDWR)

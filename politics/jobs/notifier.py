@@ -13,16 +13,16 @@ from politics.jobs.database import Database
 
 log = logging.getLogger("politics")
 
-DEAF = 1.0
+FALLBACK_POLL_SECONDS = 1.0
 """The longest wait while change notifications are unavailable."""
 
 
-class News:
+class ChangeNotifier:
     """Counts changes to a database, starting at the first call to `count`. Thread-safe."""
 
     def __init__(self, database: Database) -> None:
         self._database, self._stop = database, threading.Event()
-        self._changed, self._count, self._live = threading.Condition(), 0, False
+        self._changed, self._count, self._listening = threading.Condition(), 0, False
         self._thread: threading.Thread | None = None
 
     @property
@@ -41,12 +41,12 @@ class News:
     def wait(self, count: int, seconds: float) -> None:
         """Wait up to `seconds` for a change that happened after `count` was read."""
         with self._changed:
-            seconds = min(seconds, threading.TIMEOUT_MAX) if self._live else min(seconds, DEAF)
+            seconds = min(seconds, threading.TIMEOUT_MAX) if self._listening else min(seconds, FALLBACK_POLL_SECONDS)
             self._changed.wait_for(lambda: self._count != count or self.closed, seconds)
 
     def wake(self) -> None:
         """Wake all waiting threads."""
-        self._tell(self._live)
+        self._broadcast(self._listening)
 
     def _listen(self) -> None:
         clock, failures = SystemClock(), 0
@@ -54,21 +54,21 @@ class News:
             try:
                 for _ in self._database.changes(self._stop):
                     failures = 0
-                    self._tell(True)
+                    self._broadcast(True)
             except (StoreUnavailable, StoreUnusable) as error:
                 log.debug("cannot listen for new jobs: %s", error)
             failures += 1
-            self._tell(False)
+            self._broadcast(False)
             clock.wait(self._stop, backoff(failures, random.random(), first=0.1, longest=5.0))
 
-    def _tell(self, live: bool) -> None:
+    def _broadcast(self, listening: bool) -> None:
         with self._changed:
-            self._live, self._count = live, self._count + 1
+            self._listening, self._count = listening, self._count + 1
             self._changed.notify_all()
 
     def close(self) -> None:
         """Stop the listener and wake all waiting threads."""
         self._stop.set()
-        self._tell(False)
+        self._broadcast(False)
         if self._thread:
             self._thread.join()

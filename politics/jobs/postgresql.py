@@ -17,11 +17,11 @@ from sqlalchemy import Connection, func, select
 
 from election.stores.idle_connection import is_readable
 from election.stores.postgresql.session import TimeoutConnection, parse
-from politics.jobs.server_pool import BUSY, LOOK, SLOW, DatabaseServer
+from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, POLL_SECONDS, TRANSACTION_TIMEOUT_SECONDS, DatabaseServer
 from politics.jobs.tables import metadata
 
 CHANNEL = "politics_jobs"
-BEAT = 5.0
+LISTEN_PROBE_SECONDS = 5.0
 """How long the listening session may be quiet before we check that it is alive."""
 
 
@@ -37,24 +37,26 @@ class PostgreSQLServer(DatabaseServer):
     """
 
     def __init__(self, parts: SplitResult) -> None:
-        self._given = {{"timeout": "connect_timeout"}.get(name, name): value for name, value in parse_qsl(parts.query)}
-        self._given.pop("durable", None)  # applies only to leases
-        seconds = float(self._given.pop("connect_timeout", BUSY))
+        self._url_options = {
+            {"timeout": "connect_timeout"}.get(name, name): value for name, value in parse_qsl(parts.query)
+        }
+        self._url_options.pop("durable", None)  # applies only to leases
+        seconds = float(self._url_options.pop("connect_timeout", LOCK_TIMEOUT_SECONDS))
         # Detect a dead host or network.
-        lost = {"keepalives_idle": 5, "keepalives_interval": 2, "keepalives_count": 3, "tcp_user_timeout": 10_000}
-        super().__init__("postgresql+psycopg", seconds, self._given)
-        self._conninfo = f"postgresql://{parts.netloc}{parts.path}?{urlencode({**lost, **self._given})}"
+        keepalives = {"keepalives_idle": 5, "keepalives_interval": 2, "keepalives_count": 3, "tcp_user_timeout": 10_000}
+        super().__init__("postgresql+psycopg", seconds, self._url_options)
+        self._conninfo = f"postgresql://{parts.netloc}{parts.path}?{urlencode({**keepalives, **self._url_options})}"
         parse(self._conninfo)
-        self._longest, self._more = max(BUSY, seconds), dict[str, str]()
+        self._statement_timeout, self._extra_options = max(LOCK_TIMEOUT_SECONDS, seconds), dict[str, str]()
 
     def _connect(self, seconds: float) -> TimeoutConnection:
-        connection = TimeoutConnection.open(self._conninfo, seconds, self._given, **self._more)
-        if connection.info.parameter_status("server_encoding") != "SQL_ASCII" or self._more:
+        connection = TimeoutConnection.open(self._conninfo, seconds, self._url_options, **self._extra_options)
+        if connection.info.parameter_status("server_encoding") != "SQL_ASCII" or self._extra_options:
             return connection
         # psycopg returns bytes for text in an SQL_ASCII database unless a client encoding is set. Set it when
         # connecting, because a `SET` would leak into a pooler's session.
         connection.close()
-        self._more["client_encoding"] = "UTF8"
+        self._extra_options["client_encoding"] = "UTF8"
         return self._connect(seconds)
 
     def _probe(self, driver: TimeoutConnection, seconds: float) -> None:
@@ -62,50 +64,51 @@ class PostgreSQLServer(DatabaseServer):
         driver.execute("SELECT 1")
 
     def execute(self, driver: TimeoutConnection, sql: str, values: Mapping[str, Any]) -> Any:
-        driver.response_timeout = self._longest + 2
+        driver.response_timeout = self._statement_timeout + 2
         # Under stricter isolation, the loser of a race for a job would fail instead of claiming the next one.
-        settings = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {_limits(self._longest)}"
+        settings = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {_timeout_settings(self._statement_timeout)}"
         cursor = driver.execute(f"{settings}; {sql}", values)
         while cursor.nextset():
             pass
         return cursor
 
     def begin(self, connection: Connection) -> None:
-        longest = max(SLOW, self._longest)
+        timeout = max(TRANSACTION_TIMEOUT_SECONDS, self._statement_timeout)
         driver: Any = connection.connection.driver_connection
-        driver.response_timeout = longest + 2
-        driver.execute(f"BEGIN ISOLATION LEVEL READ COMMITTED; {_limits(longest)}")
+        driver.response_timeout = timeout + 2
+        driver.execute(f"BEGIN ISOLATION LEVEL READ COMMITTED; {_timeout_settings(timeout)}")
 
-    def make_tables(self, connection: Connection) -> None:
+    def create_tables(self, connection: Connection) -> None:
         # Without the lock, one of two processes that create the same table concurrently would fail.
         connection.execute(select(func.pg_advisory_xact_lock(0x706F6C6A)))
         metadata.create_all(connection)
 
-    def has_undone(self, error: BaseException) -> bool:
+    def is_conflict(self, error: BaseException) -> bool:
         """Return whether there was a deadlock."""
         return getattr(error, "sqlstate", None) == "40P01"
 
     def changes(self, stop: threading.Event) -> Iterator[None]:
-        with contextlib.closing(self._connect(self._seconds)) as session:
+        with contextlib.closing(self._connect(self._connect_timeout)) as session:
             if session.execute("SELECT pg_backend_pid()").fetchone() != (session.info.backend_pid,):
                 # Behind a pooler, poll: notifications are not forwarded, and `LISTEN` would leak into a shared session.
                 yield
-                while not stop.wait(LOOK):
+                while not stop.wait(POLL_SECONDS):
                     yield
                 return
-            news, asked = list[object](), time.monotonic()
-            session.add_notify_handler(news.append)
+            notifications, probed_at = list[object](), time.monotonic()
+            session.add_notify_handler(notifications.append)
             session.execute(f"LISTEN {CHANNEL}")
             yield
             while not stop.is_set():
-                if is_readable(session, 0.25) or time.monotonic() - asked > BEAT:
+                if is_readable(session, 0.25) or time.monotonic() - probed_at > LISTEN_PROBE_SECONDS:
                     session.execute("SELECT 1")  # also reads pending notifications
-                    asked = time.monotonic()
-                if news:
-                    news.clear()
+                    probed_at = time.monotonic()
+                if notifications:
+                    notifications.clear()
                     yield
 
 
-def _limits(seconds: float) -> str:
+def _timeout_settings(seconds: float) -> str:
     """Return settings that make the server time out before the client does, so that the outcome is known."""
-    return f"SET LOCAL lock_timeout = {BUSY * 1000:.0f}; SET LOCAL statement_timeout = {(seconds + 1) * 1000:.0f}"
+    lock_ms, statement_ms = LOCK_TIMEOUT_SECONDS * 1000, (seconds + 1) * 1000
+    return f"SET LOCAL lock_timeout = {lock_ms:.0f}; SET LOCAL statement_timeout = {statement_ms:.0f}"

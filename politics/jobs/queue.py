@@ -21,24 +21,24 @@ from politics.jobs.admin import JobAdmin, QueueStats, sizes
 from politics.jobs.database import Database, Prepared
 from politics.jobs.errors import BadJob, JobLost
 from politics.jobs.job import Job
-from politics.jobs.lease_renewer import Holds, JobHold
-from politics.jobs.notifier import News
-from politics.jobs.scan_cursor import rest
-from politics.jobs.status import JobStatus, OnDead, newest, status, tell_of_death
+from politics.jobs.lease_renewer import JobLease, LeaseRenewer
+from politics.jobs.notifier import ChangeNotifier
+from politics.jobs.scan_cursor import cooldown_seconds
+from politics.jobs.status import JobStatus, OnDead, newest_with_key, notify_dead, status
 from politics.jobs.tables import JobState
-from politics.jobs.transitions import Claimed, JobTable, Mark, When
-from politics.jobs.user_connection import Lent, database_of
+from politics.jobs.transitions import Claimed, JobTable, Watermark, When
+from politics.jobs.user_connection import UserConnection, database_of
 from politics.jobs.validation import checked_key, checked_priority, checked_time, encoded
 
 log = logging.getLogger("politics")
 
-LOOK = 10.0
+MAX_POLL_SECONDS = 10.0
 """The longest that an idle worker waits between polls when no notification arrives."""
 
-SPOOL = 1 << 24
+SPOOL_CHARS = 1 << 24
 """How much data `put_many` buffers in memory before it spills to a temporary file."""
 
-OWN = {"_forked", "_table", "_news", "_holds"}
+NOT_PICKLED = {"_forked", "_table", "_notifier", "_renewer"}
 
 
 class Queue:
@@ -91,21 +91,21 @@ class Queue:
         self._database = url if isinstance(url, Database) else Database(url)
         self._now = SystemClock().now
         self._same: set[str | None] = {None}  # database names of user connections that passed the check
-        self._begin()
+        self._init_process_state()
 
-    def _begin(self) -> None:
+    def _init_process_state(self) -> None:
         self._forked = fork_detector()
         self._table = JobTable(self._database, self.name)
-        self._news, self._holds = News(self._database), Holds(self._table, self.lease)
+        self._notifier, self._renewer = ChangeNotifier(self._database), LeaseRenewer(self._table, self.lease)
         self._settle_at = 0.0
 
     def __getstate__(self) -> dict[str, Any]:
         """Pickle only the settings."""
-        return {name: value for name, value in vars(self).items() if name not in OWN}
+        return {name: value for name, value in vars(self).items() if name not in NOT_PICKLED}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(state)
-        self._begin()
+        self._init_process_state()
 
     def put(
         self,
@@ -115,7 +115,7 @@ class Queue:
         run_at: When = None,
         key: str | None = None,
         retries: int | None = None,
-        on: Lent | None = None,
+        on: UserConnection | None = None,
     ) -> int:
         """Enqueue a job and return its id once it is on disk.
 
@@ -135,11 +135,11 @@ class Queue:
         """
         job = {"data": encoded(data), "priority": checked_priority(priority), "key": checked_key(key)}
         job["retries"] = self.retries if retries is None else retries
-        self._refuse_other_database(on)
-        return self._ours().put(job, checked_time(run_at), on)
+        self._check_same_database(on)
+        return self._job_table().put(job, checked_time(run_at), on)
 
     def put_many(
-        self, data: Iterable[Any], *, priority: int = 0, run_at: When = None, on: Lent | None = None
+        self, data: Iterable[Any], *, priority: int = 0, run_at: When = None, on: UserConnection | None = None
     ) -> list[int]:
         """Atomically enqueue one job per item of `data` and return their ids. Raises the same errors as `put`.
 
@@ -148,13 +148,13 @@ class Queue:
         if isinstance(data, str | bytes | Mapping):
             raise BadJob(f"put_many takes a list with one item per job, not a {type(data).__name__}. Use put")
         same, when = {"priority": checked_priority(priority), "retries": self.retries}, checked_time(run_at)
-        self._refuse_other_database(on)
-        with tempfile.SpooledTemporaryFile(SPOOL, "w+", encoding="ascii") as lines:
+        self._check_same_database(on)
+        with tempfile.SpooledTemporaryFile(SPOOL_CHARS, "w+", encoding="ascii") as lines:
             # Consume `data` before starting the transaction, because it may be slow or raise.
             lines.writelines(f"{encoded(each)}\n" for each in data)
-            return self._ours().put_many(lines, same, when, on) if lines.tell() else []
+            return self._job_table().put_many(lines, same, when, on) if lines.tell() else []
 
-    def _refuse_other_database(self, on: Lent | None) -> None:
+    def _check_same_database(self, on: UserConnection | None) -> None:
         """Raise `BadJob` if `on` is connected to another database on the server, where no worker would find the job.
 
         A pooler may alias database names, so the server is queried, once per name.
@@ -167,9 +167,9 @@ class Queue:
             raise BadJob(f"on= must be a connection to the job database {ours}, not to {theirs}")
         self._same.add(name)
 
-    def _ours(self) -> JobTable:
+    def _job_table(self) -> JobTable:
         if self._forked():
-            self._begin()
+            self._init_process_state()
         return self._table
 
     def claim(self, timeout: Duration | None = None) -> Job | None:
@@ -183,47 +183,47 @@ class Queue:
         """
         return self._claim(math.inf if timeout is None else total_seconds(timeout))
 
-    def _claim(self, timeout: float, before: Mark | None = None) -> Job | None:
+    def _claim(self, timeout: float, before: Watermark | None = None) -> Job | None:
         """Implement `claim`. With `before`, claim only jobs that existed at that point, each at most once."""
-        table, end = self._ours(), self._now() + timeout
-        news, count, failures, vain = self._news, None, 0, 0
-        while not news.closed:
+        table, end = self._job_table(), self._now() + timeout
+        notifier, count, failures, contended = self._notifier, None, 0, 0
+        while not notifier.closed:
             try:
-                with table.hurrying(end - self._now()):
+                with table.connect_deadline(end - self._now()):
                     if job := self._take(table, before):
                         return job
-                    seconds, failures = self._settled(table), 0
+                    seconds, failures = self._settle_and_get_delay(table), 0
                 # A job that is waiting but cannot be claimed is being claimed by another worker.
-                vain = vain + 1 if seconds <= 0 else 0
-                if vain > 1:
-                    seconds = backoff(vain, random.random(), first=0.005, longest=1.0)
+                contended = contended + 1 if seconds <= 0 else 0
+                if contended > 1:
+                    seconds = backoff(contended, random.random(), first=0.005, longest=1.0)
             except StoreUnavailable as error:
                 if self._now() >= end or (error.permanent and not self._database.worked):
                     raise
-                failures, vain = failures + 1, 0
+                failures, contended = failures + 1, 0
                 if failures == 1:
                     log.warning("%s: waiting for the database: %s", self.name, error)
                 seconds = backoff(failures, random.random(), first=0.1, longest=5.0)
-            if vain == 1:
+            if contended == 1:
                 continue
             if self._now() >= end:
                 return None
             if count is not None:
-                news.wait(count, min(seconds, end - self._now()))
-            count = news.count()  # poll once more before waiting, in case a job arrived just before this
+                notifier.wait(count, min(seconds, end - self._now()))
+            count = notifier.count()  # poll once more before waiting, in case a job arrived just before this
         return None
 
     def rest(self) -> float:
         """Return the seconds to wait before calling `claim` again, unless a job is enqueued sooner."""
-        return max(0.01, self._settled(self._ours()))
+        return max(0.01, self._settle_and_get_delay(self._job_table()))
 
-    def _settled(self, table: JobTable) -> float:
+    def _settle_and_get_delay(self, table: JobTable) -> float:
         """Apply due transitions, and return the seconds until the next poll, or 0 if a job is waiting."""
-        look = table.look()
-        if look.seconds <= 0:
+        readiness = table.readiness()
+        if readiness.seconds <= 0:
             self._settle(table)
         # Poll often enough to notice a dead worker, or a job whose producer crashed before notifying us.
-        return 0.0 if look.waiting else max(0.0, min(look.seconds, self.lease / 3, LOOK))
+        return 0.0 if readiness.waiting else max(0.0, min(readiness.seconds, self.lease / 3, MAX_POLL_SECONDS))
 
     def _settle(self, table: JobTable) -> None:
         """Apply the transitions that are due, and report the jobs whose lease has expired."""
@@ -232,46 +232,46 @@ class Queue:
             outcome = "is now a dead letter" if dead else "will be retried"
             log.warning("%s: job %d failed on attempt %d and %s: %s", self.name, job.id, job.attempt, outcome, error)
             if dead:
-                tell_of_death(self.on_dead, self.name, job, JobLost(f"job {job.id} of {self.name!r}: {error}"))
+                notify_dead(self.on_dead, self.name, job, JobLost(f"job {job.id} of {self.name!r}: {error}"))
 
-    def _settle_sometimes(self, table: JobTable) -> float:
+    def _settle_if_due(self, table: JobTable) -> float:
         """Apply due transitions at most once a second. Return the current time."""
-        begun = self._now()
-        if begun < self._settle_at:
-            return begun
+        started_at = self._now()
+        if started_at < self._settle_at:
+            return started_at
         # Always settle the first time: nothing else finds leases from before a reboot.
-        ended = not self._settle_at or table.look().seconds <= 0
-        self._settle_at = begun + max(1.0, rest(self._now() - begun))
+        ended = not self._settle_at or table.readiness().seconds <= 0
+        self._settle_at = started_at + max(1.0, cooldown_seconds(self._now() - started_at))
         if ended:
             self._settle(table)
         return self._now()
 
-    def _take(self, table: JobTable, before: Mark | None) -> Job | None:
+    def _take(self, table: JobTable, before: Watermark | None) -> Job | None:
         """Claim the first waiting job."""
-        begun = self._settle_sometimes(table)
+        started_at = self._settle_if_due(table)
         while found := table.claim(self.lease, before):
-            if job := self._read(table, found, begun):
+            if job := self._read(table, found, started_at):
                 return job
-            begun = self._now()
+            started_at = self._now()
         return None
 
     def claim_this(self, number: int) -> Job | None:
         """Claim the job with this id out of turn. Return None unless it is waiting in this queue."""
-        table = self._ours()
-        begun = self._settle_sometimes(table)
+        table = self._job_table()
+        started_at = self._settle_if_due(table)
         found = table.claim_this(number, self.lease)
-        return self._read(table, found, begun) if found else None
+        return self._read(table, found, started_at) if found else None
 
-    def _read(self, table: JobTable, found: Claimed, begun: float) -> Job | None:
-        """Wrap a row claimed after `begun` in a `Job`, or dead-letter it if its data cannot be decoded."""
+    def _read(self, table: JobTable, found: Claimed, started_at: float) -> Job | None:
+        """Wrap a row claimed after `started_at` in a `Job`, or dead-letter it if its data cannot be decoded."""
         try:
-            hold = JobHold(found, begun + self.lease)
+            lease = JobLease(found, started_at + self.lease)
             options: Any = {"backoff": self.backoff, "keep": self.keep, "on_dead": self.on_dead}
-            return Job(table, self._holds, hold, **options)
+            return Job(table, self._renewer, lease, **options)
         except (ValueError, RecursionError) as error:
             log.warning("%s: job %d is now a dead letter: its data cannot be read: %s", self.name, found.id, error)
             table.fail(found.id, found.attempt, f"its data cannot be read: {error}", None)
-            tell_of_death(self.on_dead, self.name, found, error)
+            notify_dead(self.on_dead, self.name, found, error)
             return None
 
     def status(self, job: int) -> JobStatus:
@@ -280,7 +280,7 @@ class Queue:
 
     def find(self, key: str) -> int | None:
         """Return the id of the newest job with this key, or None if there is none or it has been deleted."""
-        return newest(self._database, self.name, key)
+        return newest_with_key(self._database, self.name, key)
 
     def size(self) -> int:
         """Return the number of pending jobs, including delayed ones."""
@@ -304,7 +304,7 @@ class Queue:
 
         Jobs enqueued during the iteration stay in the queue, as do jobs that fail and await a retry.
         """
-        now = self._ours().mark()
+        now = self._job_table().mark()
         while job := self._claim(0, now):
             yield job
 
@@ -314,10 +314,10 @@ class Queue:
         The leases of jobs that are still running are no longer renewed.
         """
         if not self._forked():
-            news, holds = self._news, self._holds
-            self._begin()
-            news.close()
-            holds.close()
+            notifier, renewer = self._notifier, self._renewer
+            self._init_process_state()
+            notifier.close()
+            renewer.close()
         self._database.close()
 
     def __enter__(self) -> Self:

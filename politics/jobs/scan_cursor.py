@@ -4,7 +4,7 @@ The index of waiting jobs then keeps a dead entry for every job finished since t
 scan must skip them all. After a slow full scan, claims therefore start at *marks*: the last id claimed per priority.
 
 **Order is preserved** for new jobs, whose ids are above every mark. A scan from the marks can miss a job with a lower
-id: one that was retried or released, or whose transaction committed late. `OVERLAP` covers slightly late commits.
+id: one that was retried or released, or whose transaction committed late. `OVERLAP_IDS` covers slightly late commits.
 
 **No job is missed for long.** A worker returns to a full scan after ten times the duration of the last one (at most ten
 seconds), or when it finds nothing from the marks. The job found by that scan is the first in the queue and becomes the
@@ -17,33 +17,33 @@ from sqlalchemy import BigInteger, ColumnElement, Select, and_, bindparam, func
 
 from politics.jobs.tables import jobs
 
-OVERLAP = 100
+OVERLAP_IDS = 100
 """How many ids before its mark a scan starts."""
-SLOW = 2.0
+SLOW_SCAN_FACTOR = 2.0
 """A scan is slow if it takes this many times as long as the fastest one so far."""
-RATIO = 10.0
+COOLDOWN_FACTOR = 10.0
 """The pause after an expensive query, as a multiple of its duration."""
-LONGEST = 10.0
-MOST = 4
+MAX_COOLDOWN_SECONDS = 10.0
+MAX_MARKS = 4
 """Limit on the priorities that have a mark, because each one lengthens the statement."""
 
 
-def rest(seconds: float) -> float:
+def cooldown_seconds(seconds: float) -> float:
     """Return how long to wait before repeating a query that took `seconds`, so that it uses a tenth of the time."""
-    return min(RATIO * seconds, LONGEST)
+    return min(COOLDOWN_FACTOR * seconds, MAX_COOLDOWN_SECONDS)
 
 
-class Marks:
+class ScanCursor:
     """The id of the last job that this process claimed at each priority. Thread-safe."""
 
     def __init__(self) -> None:
-        self._marks, self._made, self._end, self._quickest = dict[int, int](), 0.0, 0.0, 0.0
+        self._cursor, self._last_full_scan_at, self._end, self._fastest_seconds = dict[int, int](), 0.0, 0.0, 0.0
 
     def get(self, now: float) -> list[tuple[int, int]]:
         """Return (priority, mark) pairs, highest priority first, or an empty list if a full scan is due."""
-        return sorted(self._marks.items(), reverse=True) if now < self._end else []
+        return sorted(self._cursor.items(), reverse=True) if now < self._end else []
 
-    def note(self, begun: float, ended: float, found: tuple[int, int] | None, *, whole: bool) -> None:
+    def record(self, started_at: float, finished_at: float, found: tuple[int, int] | None, *, full_scan: bool) -> None:
         """Record the result of a scan.
 
         Args:
@@ -51,26 +51,33 @@ class Marks:
             found: the priority and id of the claimed job, if any.
             whole: whether it was a full scan.
         """
-        marks, seconds = self._marks, ended - begun
-        if whole:
-            self._made, self._end = ended, ended + rest(seconds) if seconds > SLOW * self._quickest else 0.0
+        marks, seconds = self._cursor, finished_at - started_at
+        if full_scan:
+            self._last_full_scan_at, self._end = (
+                finished_at,
+                finished_at + cooldown_seconds(seconds) if seconds > SLOW_SCAN_FACTOR * self._fastest_seconds else 0.0,
+            )
             if found:  # the scan did not reach lower priorities
                 marks = {priority: job for priority, job in marks.items() if priority > found[0]}
-        self._quickest = min(self._quickest or seconds, seconds)
-        if found and (whole or begun >= self._made):  # otherwise it started from obsolete marks
+        self._fastest_seconds = min(self._fastest_seconds or seconds, seconds)
+        if found and (full_scan or started_at >= self._last_full_scan_at):  # otherwise it started from obsolete marks
             marks = {**marks, found[0]: found[1]}
-            self._marks = marks if len(marks) <= MOST else dict([found])
+            self._cursor = marks if len(marks) <= MAX_MARKS else dict([found])
 
 
-def parameters(marks: list[tuple[int, int]]) -> dict[str, int]:
-    """Return the bind values for `after`."""
-    return {f"{name}{at}": value for at, mark in enumerate(marks) for name, value in zip(NAMES, mark, strict=True)}
+def mark_parameters(marks: list[tuple[int, int]]) -> dict[str, int]:
+    """Return the bind values for `first_after_marks`."""
+    return {
+        f"{name}{at}": value
+        for at, mark in enumerate(marks)
+        for name, value in zip(PARAMETER_PREFIXES, mark, strict=True)
+    }
 
 
-NAMES = "priority_", "after_"
+PARAMETER_PREFIXES = "priority_", "after_"
 
 
-def after(first: Select[tuple[int]], marks: int) -> ColumnElement[int]:
+def first_after_marks(first: Select[tuple[int]], marks: int) -> ColumnElement[int]:
     """Return an expression for the id of the first job after the marks.
 
     Args:
@@ -80,7 +87,10 @@ def after(first: Select[tuple[int]], marks: int) -> ColumnElement[int]:
     # Each part is an index range that PostgreSQL can seek to. COALESCE stops at the first range with a job.
     parts, below = list[ColumnElement[bool]](), list[ColumnElement[bool]]()
     for at in range(marks):
-        priority, job = (bindparam(f"{name}{at}", type_=BigInteger) for name in NAMES)
-        parts += and_(jobs.c.priority > priority, *below), and_(jobs.c.priority == priority, jobs.c.id > job - OVERLAP)
+        priority, job = (bindparam(f"{name}{at}", type_=BigInteger) for name in PARAMETER_PREFIXES)
+        parts += (
+            and_(jobs.c.priority > priority, *below),
+            and_(jobs.c.priority == priority, jobs.c.id > job - OVERLAP_IDS),
+        )
         below = [jobs.c.priority < priority]
     return func.coalesce(*(first.where(part).scalar_subquery() for part in (*parts, and_(*below))))

@@ -18,9 +18,9 @@ from sqlalchemy import Connection
 from sqlalchemy.orm import Session, scoped_session
 
 
-def is_open_here(path: Path) -> bool:
+def caller_has_open_transaction(path: Path) -> bool:
     """Return whether a caller has an open transaction on this SQLite file. A heuristic, which may miss one."""
-    return any(_has_open(value, path) for value in _values())
+    return any(_has_open(value, path) for value in _possible_connections())
 
 
 def _has_open(value: Any, path: Path) -> bool:
@@ -35,7 +35,7 @@ def _has_open(value: Any, path: Path) -> bool:
     return False
 
 
-def _values() -> Iterator[Any]:
+def _possible_connections() -> Iterator[Any]:
     """Yield objects that may be connections used by this thread."""
     if django := sys.modules.get("django.db"):
         with contextlib.suppress(Exception):  # e.g. Django is not configured

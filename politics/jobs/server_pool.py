@@ -17,20 +17,20 @@ from sqlalchemy.pool import NullPool
 
 from election.runtime.forks import ProcessLocal
 from election.stores.idle_connection import is_readable
-from politics.jobs.fair_semaphore import Permits
+from politics.jobs.fair_semaphore import FairSemaphore
 
-BUSY = 10.0
+LOCK_TIMEOUT_SECONDS = 10.0
 """How long to wait for a lock held by another client, or for a connection."""
-SLOW = 60.0
+TRANSACTION_TIMEOUT_SECONDS = 60.0
 """The timeout for slow work, such as admin queries and bulk changes."""
-GAP = 0.02
+PROBE_AFTER_IDLE_SECONDS = 0.02
 """A connection that has been idle for this long is probed before use."""
-PROBE = 2.0
-HURRY = 3.0
+PROBE_TIMEOUT_SECONDS = 2.0
+MIN_CONNECT_SECONDS = 3.0
 """The time that connecting always gets, even if the caller's deadline is sooner."""
-CONNECTIONS = 5
+DEFAULT_POOL_SIZE = 5
 """The default pool size, excluding connections that listen for notifications. Each call needs one only briefly."""
-LOOK = 0.5
+POLL_SECONDS = 0.5
 """The polling interval when the server cannot send notifications."""
 
 
@@ -38,7 +38,7 @@ class _Pool:
     """One process's idle connections, each with the time of its last use, and the permits to use a connection."""
 
     def __init__(self, size: int) -> None:
-        self.idle, self.permits = deque[tuple[Connection, float]](), Permits(size)
+        self.idle, self.permits = deque[tuple[Connection, float]](), FairSemaphore(size)
 
 
 class DatabaseServer(abc.ABC):
@@ -56,15 +56,15 @@ class DatabaseServer(abc.ABC):
         ValueError: `connections` is not a number.
     """
 
-    place = ""
+    identity = ""
 
     def __init__(self, dialect: str, seconds: float, options: dict[str, str]) -> None:
-        self._seconds, self._most = seconds, int(options.pop("connections", CONNECTIONS))
-        self._pool = ProcessLocal(functools.partial(_Pool, self._most))
+        self._connect_timeout, self._pool_size = seconds, int(options.pop("connections", DEFAULT_POOL_SIZE))
+        self._pool = ProcessLocal(functools.partial(_Pool, self._pool_size))
         # SQLAlchemy's pool would roll back returned connections, and log an error for dead ones. We close those.
         self._engine = create_engine(
             f"{dialect}://",
-            creator=lambda: self._connect(max(HURRY, self._remaining(seconds))),
+            creator=lambda: self._connect(max(MIN_CONNECT_SECONDS, self._remaining(seconds))),
             poolclass=NullPool,
             pool_reset_on_return=None,
             isolation_level="AUTOCOMMIT",
@@ -72,7 +72,7 @@ class DatabaseServer(abc.ABC):
         )
         dbapi: Any = self._engine.dialect.loaded_dbapi
         self.errors: type[Exception] = dbapi.Error
-        self._wanted = threading.local()
+        self._deadline = threading.local()
 
     @property
     def dialect(self) -> Dialect:
@@ -83,7 +83,7 @@ class DatabaseServer(abc.ABC):
     def _connect(self, seconds: float) -> Any:
         """Open a driver connection in autocommit mode."""
 
-    def _line(self, driver: Any) -> Any:
+    def _socket_of(self, driver: Any) -> Any:
         """Return a connection's socket."""
         return driver
 
@@ -104,11 +104,11 @@ class DatabaseServer(abc.ABC):
         return contextlib.nullcontext()
 
     @abc.abstractmethod
-    def make_tables(self, connection: Connection) -> None:
+    def create_tables(self, connection: Connection) -> None:
         """Create the missing tables. Other processes may be doing so concurrently."""
 
     @abc.abstractmethod
-    def has_undone(self, error: BaseException) -> bool:
+    def is_conflict(self, error: BaseException) -> bool:
         """Return whether the error means that a conflict rolled back the whole transaction."""
 
     @abc.abstractmethod
@@ -116,28 +116,28 @@ class DatabaseServer(abc.ABC):
         """Yield once, then whenever a job may have been enqueued, until `stop` is set."""
 
     @contextlib.contextmanager
-    def hurrying(self, seconds: float) -> Iterator[None]:
+    def connect_deadline(self, seconds: float) -> Iterator[None]:
         """Limit how long this thread waits for a connection inside the block.
 
         Only connecting is cut short. A statement that has been sent may take effect, so it keeps its full timeout.
         """
-        self._wanted.until = time.monotonic() + seconds
+        self._deadline.until = time.monotonic() + seconds
         try:
             yield
         finally:
-            del self._wanted.until
+            del self._deadline.until
 
     def _remaining(self, most: float) -> float:
-        return min(most, getattr(self._wanted, "until", most + time.monotonic()) - time.monotonic())
+        return min(most, getattr(self._deadline, "until", most + time.monotonic()) - time.monotonic())
 
     @contextlib.contextmanager
     def use(self) -> Iterator[Connection]:
         """Borrow a connection. After an error it is closed, which rolls back any open transaction."""
         pool = self._pool.get()
-        if not pool.permits.acquire(timeout=max(HURRY, self._remaining(BUSY))):
-            raise TimeoutError(f"all {self._most} connections are busy. Allow more with ?connections=20")
+        if not pool.permits.acquire(timeout=max(MIN_CONNECT_SECONDS, self._remaining(LOCK_TIMEOUT_SECONDS))):
+            raise TimeoutError(f"all {self._pool_size} connections are busy. Allow more with ?connections=20")
         try:
-            connection = self._kept(pool.idle) or self._engine.connect()
+            connection = self._take_live_connection(pool.idle) or self._engine.connect()
             try:
                 yield connection
             except BaseException:
@@ -147,17 +147,17 @@ class DatabaseServer(abc.ABC):
         finally:
             pool.permits.release()
 
-    def _kept(self, idle: deque[tuple[Connection, float]]) -> Connection | None:
+    def _take_live_connection(self, idle: deque[tuple[Connection, float]]) -> Connection | None:
         """Take a live connection from `idle`, if there is one."""
         with contextlib.suppress(IndexError):
             while True:
                 connection, since = idle.pop()
                 driver: Any = connection.connection.driver_connection
-                if time.monotonic() - since < GAP:
+                if time.monotonic() - since < PROBE_AFTER_IDLE_SECONDS:
                     return connection
                 try:
-                    if not is_readable(self._line(driver)):  # readable means closed by the server
-                        self._probe(driver, PROBE)
+                    if not is_readable(self._socket_of(driver)):  # readable means closed by the server
+                        self._probe(driver, PROBE_TIMEOUT_SECONDS)
                         return connection
                 except (self.errors, OSError):
                     self._close(idle)  # the others use the same route and have been idle even longer

@@ -20,19 +20,19 @@ from election.fence import full_fsync
 from election.runtime.forks import fork_detector
 from election.stores.sqlite.forks import close_before_fork
 from election.stores.sqlite.register import enable_full_sync
-from politics.jobs.self_deadlock import is_open_here
+from politics.jobs.self_deadlock import caller_has_open_transaction
 from politics.jobs.tables import metadata
 
-SOON = 0.5
+DEADLOCK_CHECK_SECONDS = 0.5
 """How long to wait for the write lock before checking whether this thread holds it."""
-LOOK = 0.01
-LOG = 1 << 22
+WAL_POLL_SECONDS = 0.01
+MAX_WAL_BYTES = 1 << 22
 """The approximate size limit of the write-ahead log. SQLite attempts its own checkpoint slightly earlier."""
-OWN = (
+SELF_DEADLOCK_HINT = (
     "this thread has its own write transaction on the file and would wait for itself. Pass that connection, "
     "as in put(…, on=connection), or end the transaction first"
 )
-STEADY = "politics_steady"
+MONOTONIC_FUNCTION = "politics_steady"
 """The SQL function that reads the monotonic clock. It is a function, not a parameter, so that it runs after SQLite has
 taken the write lock. With an earlier reading, the newest leases would appear to start in the future, and would be
 expired as leftovers from before a reboot."""
@@ -49,7 +49,7 @@ class SQLiteFile:
     """
 
     def __init__(self, path: Path, create: bool) -> None:
-        self.path, self._log = path, f"{path}-wal"
+        self.path, self._wal_path = path, f"{path}-wal"
         uri = f"{path.as_uri()}?mode={'rwc' if create else 'rw'}"
         self._engine = create_engine(
             URL.create("sqlite", database=str(path)),
@@ -59,7 +59,7 @@ class SQLiteFile:
             isolation_level="AUTOCOMMIT",
         )
         self.errors = sqlite3.Error
-        self._left_behind = list[Connection | None]()
+        self._inherited = list[Connection | None]()
         self._begin()
         close_before_fork(self)
 
@@ -67,7 +67,7 @@ class SQLiteFile:
         self._forked, self._lock = fork_detector(), threading.Lock()
         self._connection: Connection | None = None
         self._file: tuple[int, int] | None = None
-        self.place: object = None
+        self.identity: object = None
         """Replaced each time the file is opened, because the path may now refer to a different file."""
 
     @property
@@ -78,10 +78,10 @@ class SQLiteFile:
     def use(self) -> Iterator[Connection]:
         """Borrow the connection. After an error it is closed, which rolls back any open transaction."""
         if self._forked():
-            self._left_behind.append(self._connection)  # a child must not even close its parent's connection
+            self._inherited.append(self._connection)  # a child must not even close its parent's connection
             self._begin()
         with self._lock:
-            if self._connection is None or self._found() != self._file:  # the file may have been replaced
+            if self._connection is None or self._file_id() != self._file:  # the file may have been replaced
                 self._close()
                 self._open()
             assert self._connection is not None
@@ -98,18 +98,18 @@ class SQLiteFile:
         except BaseException:
             connection.close()
             raise
-        self._log = f"{os.path.realpath(self.path)}-wal"  # SQLite resolves symlinks for the WAL
-        self._connection, self._file, self.place = connection, self._found(), object()
+        self._wal_path = f"{os.path.realpath(self.path)}-wal"  # SQLite resolves symlinks for the WAL
+        self._connection, self._file, self.identity = connection, self._file_id(), object()
 
     def _set_up(self, driver: Any) -> None:
         (mode,) = self.execute(driver, "PRAGMA journal_mode = WAL", {}).fetchone()
         # In WAL mode, `sync` flushes to disk. Some network drives do not support WAL, and there SQLite must flush.
         driver.execute(f"PRAGMA synchronous = {'NORMAL' if mode == 'wal' else 'EXTRA'}")
-        driver.execute(f"PRAGMA journal_size_limit = {LOG}")
+        driver.execute(f"PRAGMA journal_size_limit = {MAX_WAL_BYTES}")
         enable_full_sync(driver)
-        driver.create_function(STEADY, 0, time.monotonic)
+        driver.create_function(MONOTONIC_FUNCTION, 0, time.monotonic)
 
-    def _found(self) -> tuple[int, int] | None:
+    def _file_id(self) -> tuple[int, int] | None:
         try:
             stat = os.stat(self.path)
         except FileNotFoundError:
@@ -130,18 +130,18 @@ class SQLiteFile:
         Raises:
             StoreUnavailable: this thread holds the lock through another connection.
         """
-        begun, pause = 0.0, 0.00001  # sleeps for about 60 µs in practice
+        started_at, pause = 0.0, 0.00001  # sleeps for about 60 µs in practice
         while True:
             try:
                 return driver.execute(sql, values)
             except sqlite3.OperationalError as error:
-                if not self.has_undone(error):
+                if not self.is_conflict(error):
                     raise
-                if begun and time.monotonic() - begun > SOON:
-                    if is_open_here(self.path):
-                        raise StoreUnavailable(f"{self.path}: {OWN}", permanent=True) from error
+                if started_at and time.monotonic() - started_at > DEADLOCK_CHECK_SECONDS:
+                    if caller_has_open_transaction(self.path):
+                        raise StoreUnavailable(f"{self.path}: {SELF_DEADLOCK_HINT}", permanent=True) from error
                     raise
-            begun = begun or time.monotonic()
+            started_at = started_at or time.monotonic()
             time.sleep(pause)
             pause = min(0.01, pause * 1.3)
 
@@ -149,11 +149,11 @@ class SQLiteFile:
         """Begin a transaction and take the write lock."""
         self.execute(connection.connection.driver_connection, "BEGIN IMMEDIATE", {})
 
-    def make_tables(self, connection: Connection) -> None:
+    def create_tables(self, connection: Connection) -> None:
         """Create the missing tables, inside a transaction."""
         metadata.create_all(connection)
 
-    def has_undone(self, error: BaseException) -> bool:
+    def is_conflict(self, error: BaseException) -> bool:
         """Return whether another connection held the lock, in which case nothing was changed."""
         return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY
 
@@ -164,18 +164,18 @@ class SQLiteFile:
         share one. The trade-off is that a worker may start a job just before `put` returns.
         """
         try:
-            log = os.open(self._log, os.O_RDWR)  # Windows cannot sync a read-only handle
+            wal = os.open(self._wal_path, os.O_RDWR)  # Windows cannot sync a read-only handle
         except FileNotFoundError:
             return  # the WAL was checkpointed and removed when the last connection closed
         try:
-            getattr(os, "fdatasync", full_fsync)(log)
-            size = os.fstat(log).st_size
+            getattr(os, "fdatasync", full_fsync)(wal)
+            size = os.fstat(wal).st_size
         finally:
-            os.close(log)
-        if size > LOG:
-            self._begin_log_anew()
+            os.close(wal)
+        if size > MAX_WAL_BYTES:
+            self._restart_wal()
 
-    def _begin_log_anew(self) -> None:
+    def _restart_wal(self) -> None:
         """Run a checkpoint that excludes writers, so that the next write restarts the WAL.
 
         SQLite's automatic checkpoints run alongside writers and never catch up under constant load, so the WAL would
@@ -192,18 +192,18 @@ class SQLiteFile:
         This polls the WAL's mtime, which is ten times cheaper than `PRAGMA data_version`. The mtime has a resolution of
         up to 10 ms, so each change yields two extra times to catch writes with the same timestamp.
         """
-        last, looks = object(), 0
+        last, yields_left = object(), 0
         while not stop.is_set():
             try:
-                found: object = os.stat(self._log).st_mtime_ns
+                found: object = os.stat(self._wal_path).st_mtime_ns
             except FileNotFoundError:
                 found = None
             if found != last:
-                last, looks = found, 3
-            if looks:
-                looks -= 1
+                last, yields_left = found, 3
+            if yields_left:
+                yields_left -= 1
                 yield
-            time.sleep(LOOK)  # half the CPU cost of `stop.wait`
+            time.sleep(WAL_POLL_SECONDS)  # half the CPU cost of `stop.wait`
 
     def close(self) -> None:
         """Close the connection, unless it was inherited from a parent process."""

@@ -52,7 +52,7 @@ class Prepared:
         cursor = execute(driver, sql, fixed | {name: call() for name, call in called.items()} | dict(values))
         if cursor.description:
             return cursor.fetchall()
-        return changed(cursor) if self.statement.is_insert else cursor.rowcount
+        return inserted_ids(cursor) if self.statement.is_insert else cursor.rowcount
 
 
 class Change:
@@ -96,6 +96,6 @@ class Change:
         return connection.execute(self._rows, found).all() if found["these"] else []
 
 
-def changed(inserted: Any) -> list[tuple[int]]:
+def inserted_ids(inserted: Any) -> list[tuple[int]]:
     """Return what an INSERT would have returned with `RETURNING id`."""
     return [(inserted.lastrowid,)] if inserted.rowcount else []

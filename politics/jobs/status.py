@@ -17,18 +17,18 @@ from politics.jobs.validation import decoded, error_summary
 log = logging.getLogger("politics")
 
 c = jobs.c
-_FATE = select(c.state, c.result, c.error, c.failures, c.queue).where(c.id == bindparam("job"))
-_SAME = c.queue == bindparam("its_queue"), c.key == bindparam("its_key")
+_JOB_ROW = select(c.state, c.result, c.error, c.failures, c.queue).where(c.id == bindparam("job"))
+_SAME_KEY = c.queue == bindparam("its_queue"), c.key == bindparam("its_key")
 _NEWEST = select(
     func.coalesce(  # try unfinished jobs first, because only their keys are indexed
-        select(c.id).where(*_SAME, c.state < JobState.DONE.sql).limit(1).scalar_subquery(),
-        select(func.max(c.id)).where(*_SAME).scalar_subquery(),
+        select(c.id).where(*_SAME_KEY, c.state < JobState.DONE.sql).limit(1).scalar_subquery(),
+        select(func.max(c.id)).where(*_SAME_KEY).scalar_subquery(),
     )
 )
 
 
 StateName = Literal["waiting", "running", "done", "failed", "dead", "gone"]
-_NAMES: dict[int, StateName] = {JobState.RUNNING: "running", JobState.DEAD: "dead"}
+_STATE_NAMES: dict[int, StateName] = {JobState.RUNNING: "running", JobState.DEAD: "dead"}
 
 
 class JobStatus(NamedTuple):
@@ -57,7 +57,7 @@ class DeadLetter(NamedTuple):
 OnDead = Callable[[DeadLetter], object]
 
 
-class Fate(NamedTuple):
+class JobRow(NamedTuple):
     """The columns that describe a job's outcome."""
 
     state: int
@@ -67,30 +67,30 @@ class Fate(NamedTuple):
     queue: str
 
 
-def fate(database: Database, job: int) -> Fate | None:
+def read_job(database: Database, job: int) -> JobRow | None:
     """Return a job's row, or None. The id may also be a string, for example from a URL."""
     number = int(job)
-    found = abs(number) < 1 << 63 and database.run(_FATE, {"job": number})  # databases reject larger ids
-    return Fate(*found[0]) if found else None
+    found = abs(number) < 1 << 63 and database.run(_JOB_ROW, {"job": number})  # databases reject larger ids
+    return JobRow(*found[0]) if found else None
 
 
 def status(database: Database, job: int) -> JobStatus:
-    if not (found := fate(database, job)):
+    if not (found := read_job(database, job)):
         return JobStatus("gone")
     why = error_summary(found.error) if found.error else None
     if found.state == JobState.DONE:
         return JobStatus("done", None, why)
-    name = _NAMES.get(found.state, "failed" if found.failures else "waiting")
+    name = _STATE_NAMES.get(found.state, "failed" if found.failures else "waiting")
     return JobStatus(name, found.result and loads(found.result), why)
 
 
-def newest(database: Database, queue: str, key: str) -> int | None:
+def newest_with_key(database: Database, queue: str, key: str) -> int | None:
     """Return the id of the newest job with this key, or None."""
     found: int | None = database.run(_NEWEST, {"its_queue": queue, "its_key": key})[0][0]
     return found
 
 
-def tell_of_death(on_dead: OnDead | None, queue: str, job: Claimed, error: BaseException) -> None:
+def notify_dead(on_dead: OnDead | None, queue: str, job: Claimed, error: BaseException) -> None:
     """Call `on_dead` if it is set, and log any exception that it raises."""
     if on_dead is None:
         return

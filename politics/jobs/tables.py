@@ -7,7 +7,7 @@ import enum
 from sqlalchemy import BigInteger, Boolean, Column, Double, Index, Integer, MetaData, Table, Text, literal_column
 from sqlalchemy.sql.elements import ColumnElement
 
-VERSION = 1
+SCHEMA_VERSION = 1
 """The schema version, stored in `politics_jobs_about`.
 
 A process rejects a database with a higher version, so increase this only if older releases would corrupt the data. A
@@ -15,7 +15,7 @@ new table (created on demand) or a new column with a default does not need a new
 """
 
 
-BATCH = 1000
+BATCH_SIZE = 1000
 """The most jobs that a bulk operation changes per transaction, so that it never blocks workers for long."""
 
 
@@ -76,7 +76,7 @@ queues = Table(
 )
 """One row per queue that has ever been paused or resumed."""
 
-about = Table("politics_jobs_about", metadata, Column("version", Integer, primary_key=True))
+schema_versions = Table("politics_jobs_about", metadata, Column("version", Integer, primary_key=True))
 
 # The next job is the first entry of this index, so a claim is fast however long the queue is.
 Index(

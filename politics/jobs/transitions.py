@@ -74,21 +74,21 @@ from sqlalchemy import (
 from election.clock import SystemClock
 from politics.jobs.bulk_insert import put_lines
 from politics.jobs.database import Change, Database, Prepared
-from politics.jobs.scan_cursor import Marks, after, parameters
-from politics.jobs.tables import BATCH, JobState, jobs, queues
-from politics.jobs.user_connection import Lent
+from politics.jobs.scan_cursor import ScanCursor, first_after_marks, mark_parameters
+from politics.jobs.tables import BATCH_SIZE, JobState, jobs, queues
+from politics.jobs.user_connection import UserConnection
 
 c = jobs.c
-GONE = "its worker has died, or has hung for longer than its hold: "
-FOREVER = 1e11
+LEASE_EXPIRED_ERROR = "its worker has died, or has hung for longer than its hold: "
+FOREVER_SECONDS = 1e11
 """Stands in for an infinite duration, which MySQL cannot store."""
 SECONDS: ColumnElement[float] = bindparam("seconds", type_=Double)
-HOPELESS = c.failures >= c.retries
-FREE = {"state": JobState.WAITING.sql, "until": null()}
+OUT_OF_RETRIES = c.failures >= c.retries
+MAKE_WAITING = {"state": JobState.WAITING.sql, "until": null()}
 
 When = datetime | timedelta | None
 """When a job is due: at a given time, after a delay, or immediately (None)."""
-Name = tuple[int, int]
+AttemptId = tuple[int, int]
 """A job's id and attempt number."""
 
 
@@ -103,7 +103,7 @@ class Claimed(NamedTuple):
     priority: int
 
 
-class Mark(NamedTuple):
+class Watermark(NamedTuple):
     """A point in a queue's history, which separates existing jobs from later ones."""
 
     newest: int
@@ -112,8 +112,7 @@ class Mark(NamedTuple):
     """The database's wall clock at that point."""
 
 
-class Outlook(NamedTuple):
-
+class QueueReadiness(NamedTuple):
     waiting: bool
     """Whether a job can be claimed now."""
     seconds: float
@@ -125,10 +124,10 @@ class JobTable:
 
     def __init__(self, database: Database, queue: str) -> None:
         self._database, self.queue, self._idle = database, queue, True
-        self._left, self._leaving, self._now = dict[str, float](), threading.Lock(), SystemClock().now
-        self._marks, self.hurrying = Marks(), database.hurrying
-        self._ours = c.queue == queue
-        self._running = and_(self._ours, c.state == JobState.RUNNING.sql)
+        self._skipped_prefixes, self._skip_lock, self._now = dict[str, float](), threading.Lock(), SystemClock().now
+        self._cursor, self.connect_deadline = ScanCursor(), database.connect_deadline
+        self._in_queue = c.queue == queue
+        self._running = and_(self._in_queue, c.state == JobState.RUNNING.sql)
         self._prepare_putting()
         first = self._prepare_claiming()
         self._prepare_ending()
@@ -137,20 +136,20 @@ class JobTable:
     def _prepare_putting(self) -> None:
         """Build the statements that enqueue a job and look up a duplicate key."""
         # Tables created by early versions have no column defaults.
-        begun = {"attempt": 0, "failures": 0}
+        counters = {"attempt": 0, "failures": 0}
         later = {"queue": self.queue, "state": JobState.LATER.sql, "put_at": self._database.now}
-        self._later = self._database.insert(jobs).values(**later, **begun)
+        self._later = self._database.insert(jobs).values(**later, **counters)
         self._insert = self._later.values(state=JobState.WAITING.sql)
-        self._put, self._put_once = self._one(self._insert)
-        same_key = and_(self._ours, c.key == bindparam("its_key", type_=Text), c.state < JobState.DONE.sql)
+        self._put, self._put_once = self._insert_statements(self._insert)
+        same_key = and_(self._in_queue, c.key == bindparam("its_key", type_=Text), c.state < JobState.DONE.sql)
         self._same_key = Prepared(select(c.id).where(same_key))
 
     def _prepare_claiming(self) -> Select[tuple[int]]:
         """Build the statements that claim and renew jobs. Return the query for the first waiting job."""
         now, steady = self._database.now, self._database.steady
         paused = exists().where(queues.c.name == self.queue, queues.c.paused)
-        left = (func.substr(c.data, 1, len(beginning)) != beginning for beginning in self._left)
-        waiting = select(c.id).where(self._ours, c.state == JobState.WAITING.sql, ~paused, *left)
+        left = (func.substr(c.data, 1, len(prefix)) != prefix for prefix in self._skipped_prefixes)
+        waiting = select(c.id).where(self._in_queue, c.state == JobState.WAITING.sql, ~paused, *left)
         this = waiting.where(c.id == bindparam("wanted"))
         if self._database.on_mysql:
             # With any other index, MySQL would sort and lock all waiting jobs.
@@ -170,7 +169,9 @@ class JobTable:
             Change(search, change, *columns, one=True) for search in searches
         )
         self._claim_after = functools.cache(
-            lambda marks, before: Prepared(change.where(c.id == after(searches[before], marks)).returning(*columns))
+            lambda marks, before: Prepared(
+                change.where(c.id == first_after_marks(searches[before], marks)).returning(*columns)
+            )
         )
         self._moment_now = Prepared(select(func.max(c.id), now))
         these = c.id.in_(bindparam("their_ids", expanding=True))  # so that MySQL locks only these rows
@@ -182,22 +183,22 @@ class JobTable:
 
     def _prepare_ending(self) -> None:
         """Build the statements that a worker runs on a job that it holds."""
-        now, said = self._database.now, bindparam("said", type_=Text)
-        mine = and_(self._running, c.id == bindparam("job"), c.attempt == bindparam("its_attempt"))
-        end = update(jobs).where(mine).values(ended_at=now)
-        done = {"state": JobState.DONE.sql, "until": now + SECONDS, "result": said}
-        done["error"] = bindparam("unkept", type_=Text)
-        self._complete, self._delete = Prepared(end.values(done)), Prepared(delete(jobs).where(mine))
-        self._fate = Prepared(select(c.state, c.attempt, c.error).where(c.id == bindparam("job")))
-        final = or_(HOPELESS, cast(SECONDS, Double).is_(None))
+        now, message = self._database.now, bindparam("message", type_=Text)
+        owned = and_(self._running, c.id == bindparam("job"), c.attempt == bindparam("its_attempt"))
+        end = update(jobs).where(owned).values(ended_at=now)
+        done = {"state": JobState.DONE.sql, "until": now + SECONDS, "result": message}
+        done["error"] = bindparam("result_error", type_=Text)
+        self._complete, self._delete = Prepared(end.values(done)), Prepared(delete(jobs).where(owned))
+        self._job_state = Prepared(select(c.state, c.attempt, c.error).where(c.id == bindparam("job")))
+        final = or_(OUT_OF_RETRIES, cast(SECONDS, Double).is_(None))
         again = {"state": case((final, JobState.DEAD.sql), else_=JobState.LATER.sql)}
         again["until"] = case((final, null()), else_=now + SECONDS)
-        failed = _set(ended_at=now, error=said, **again, failures=c.failures + 1)
-        self._fail = Change(select(c.id).where(mine).with_for_update(), failed, c.state, one=True)
-        self._release = Prepared(end.values(FREE))
-        self._put_off = Prepared(end.values(state=JobState.LATER.sql, until=now + SECONDS, error=said))
-        self._report = Prepared(update(jobs).where(mine).values(result=said))
-        self._free_key = Prepared(update(jobs).where(mine).values(key=null()))
+        failed = _set(ended_at=now, error=message, **again, failures=c.failures + 1)
+        self._fail = Change(select(c.id).where(owned).with_for_update(), failed, c.state, one=True)
+        self._release = Prepared(end.values(MAKE_WAITING))
+        self._put_off = Prepared(end.values(state=JobState.LATER.sql, until=now + SECONDS, error=message))
+        self._report = Prepared(update(jobs).where(owned).values(result=message))
+        self._free_key = Prepared(update(jobs).where(owned).values(key=null()))
 
     def _prepare_settling(self, first: Select[tuple[int]]) -> None:
         """Build the statements that apply time-based transitions, and the query for the next one."""
@@ -206,25 +207,25 @@ class JobTable:
         if not self._database.on_server:  # a lease that starts in the future predates a reboot: see `Database`
             expired = and_(self._running, or_(c.until <= steady, c.until - c.lease > steady))
         gone = {
-            "state": case((HOPELESS, JobState.DEAD.sql), else_=JobState.WAITING.sql),
+            "state": case((OUT_OF_RETRIES, JobState.DEAD.sql), else_=JobState.WAITING.sql),
             "until": null(),
             "ended_at": now,
         }
-        due = and_(self._ours, c.state == JobState.LATER.sql, c.until <= now)
-        old = and_(self._ours, c.state == JobState.DONE.sql, c.until <= now)
-        self._settle = Change(_unlocked(due), update(jobs).values(FREE)), Change(_unlocked(old), delete(jobs))
-        lost = _set(**gone, error=GONE + c.holder, failures=c.failures + 1)
+        due = and_(self._in_queue, c.state == JobState.LATER.sql, c.until <= now)
+        old = and_(self._in_queue, c.state == JobState.DONE.sql, c.until <= now)
+        self._settle = Change(_unlocked(due), update(jobs).values(MAKE_WAITING)), Change(_unlocked(old), delete(jobs))
+        lost = _set(**gone, error=LEASE_EXPIRED_ERROR + c.holder, failures=c.failures + 1)
         self._expire = Change(_unlocked(expired), lost, *(c[name] for name in Claimed._fields), c.state, c.error)
-        soonest = select(func.min(c.until)).where(self._ours, c.until.is_not(None))
+        soonest = select(func.min(c.until)).where(self._in_queue, c.until.is_not(None))
         clocks = {JobState.LATER: now, JobState.RUNNING: steady, JobState.DONE: now}
         ends = (soonest.where(c.state == state.sql).scalar_subquery() - clock for state, clock in clocks.items())
         # With EXISTS, PostgreSQL would scan the whole table, including finished jobs.
-        self._look = Prepared(select(first.scalar_subquery().is_not(None), *ends))
+        self._readiness = Prepared(select(first.scalar_subquery().is_not(None), *ends))
 
-    def _one(self, insert: Any) -> tuple[Prepared, Prepared]:
+    def _insert_statements(self, insert: Any) -> tuple[Prepared, Prepared]:
         """Return two INSERTs for one job: an unconditional one, and one that skips a duplicate key."""
         values = {name: bindparam(name, type_=c[name].type) for name in ("data", "priority", "key", "retries")}
-        rows = (row := insert.values(values)), self._database.once(row)
+        rows = (row := insert.values(values)), self._database.ignore_duplicate(row)
         put, once = (Prepared(each.returning(c.id) if self._database.returning else each) for each in rows)
         return put, once
 
@@ -233,65 +234,71 @@ class JobTable:
             return literal(when.timestamp(), Double)
         return self._database.now + when.total_seconds()
 
-    def put(self, job: dict[str, Any], when: When, on: Lent | None) -> int:
+    def put(self, job: dict[str, Any], when: When, on: UserConnection | None) -> int:
         """Enqueue a job and return its id. If its key is taken, return the existing job's id."""
         put, once = (
-            (self._put, self._put_once) if when is None else self._one(self._later.values(until=self._moment(when)))
+            (self._put, self._put_once)
+            if when is None
+            else self._insert_statements(self._later.values(until=self._moment(when)))
         )
         while not (found := self._database.run(put if job["key"] is None else once, job, on)):
             if found := self._database.run(self._same_key, {"its_key": job["key"]}, on):
                 return int(found[0][0])  # otherwise the job with that key has just finished, so try again
-        self._database.tell(self.queue, on)
+        self._database.notify(self.queue, on)
         return int(found[0][0])
 
-    def put_many(self, lines: IO[str], same: dict[str, Any], when: When, on: Lent | None) -> list[int]:
-        """Atomically enqueue one keyless job per line and return their ids. `same` has the other column values."""
+    def put_many(self, lines: IO[str], common: dict[str, Any], when: When, on: UserConnection | None) -> list[int]:
+        """Atomically enqueue one keyless job per line and return their ids. `common` has the other column values."""
 
         def put(connection: Connection) -> list[int]:
             times = self._database.now, null() if when is None else self._moment(when)
             put_at, until = connection.execute(select(*times)).one()
             state = JobState.WAITING if when is None else JobState.LATER
-            row = {"queue": self.queue, "state": int(state), "attempt": 0, "failures": 0, **same}
+            row = {"queue": self.queue, "state": int(state), "attempt": 0, "failures": 0, **common}
             return put_lines(self._database, connection, {**row, "put_at": put_at, "until": until}, lines)
 
         if on is None:
-            found = self._database.together(put)
-        elif isinstance(mine := self._database.lent(on), Connection):
-            found = put(mine)
+            found = self._database.run_in_transaction(put)
+        elif isinstance(owned := self._database.user_connection(on), Connection):
+            found = put(owned)
         else:
             lines.seek(0)
-            found = [self.put({"data": line[:-1], "key": None, **same}, when, on) for line in lines]
-        self._database.tell(self.queue, on)
+            found = [self.put({"data": line[:-1], "key": None, **common}, when, on) for line in lines]
+        self._database.notify(self.queue, on)
         return found
 
-    def mark(self) -> Mark:
+    def mark(self) -> Watermark:
         """Return the current point in the queue's history."""
         newest, moment = self._database.run(self._moment_now)[0]
-        return Mark(newest or 0, moment)
+        return Watermark(newest or 0, moment)
 
-    def claim(self, seconds: float, before: Mark | None = None) -> Claimed | None:
+    def claim(self, seconds: float, before: Watermark | None = None) -> Claimed | None:
         """Lease the first waiting job for `seconds`, or return None if there is none.
 
         With `before`, consider only jobs that existed at that point and have not been claimed since.
         """
-        if self._left:
-            self._leave()
+        if self._skipped_prefixes:
+            self._update_skipped()
         if self._idle and not self._database.on_postgresql and not self._database.run(self._first):
             return None  # the update below would lock an SQLite file even if it changed nothing
         values = {"seconds": seconds, **(before._asdict() if before else {})}
-        marks = self._marks.get(self._now()) if self._database.on_postgresql else []
-        claimed = marks and self._search(self._claim_after(len(marks), before is not None), values | parameters(marks))
+        marks = self._cursor.get(self._now()) if self._database.on_postgresql else []
+        claimed = marks and self._search(
+            self._claim_after(len(marks), before is not None), values | mark_parameters(marks)
+        )
         if not claimed:
-            claimed = self._search(self._claim_before if before else self._claim, values, whole=True)
+            claimed = self._search(self._claim_before if before else self._claim, values, full_scan=True)
         self._idle = not claimed
         return claimed or None
 
-    def _search(self, claim: Prepared | Change, values: Mapping[str, Any], *, whole: bool = False) -> Claimed | None:
-        begun = self._now()
+    def _search(
+        self, claim: Prepared | Change, values: Mapping[str, Any], *, full_scan: bool = False
+    ) -> Claimed | None:
+        counters = self._now()
         # After a power failure SQLite may reissue this attempt number, but its previous holder is dead too.
         found = self._database.run(claim, values, safe=False)
         claimed = Claimed(*found[0]) if found else None
-        self._marks.note(begun, self._now(), claimed and (claimed.priority, claimed.id), whole=whole)
+        self._cursor.record(counters, self._now(), claimed and (claimed.priority, claimed.id), full_scan=full_scan)
         return claimed
 
     def claim_this(self, job: int, seconds: float) -> Claimed | None:
@@ -299,10 +306,10 @@ class JobTable:
         found = self._database.run(self._claim_this, {"seconds": seconds, "wanted": job}, safe=False)
         return Claimed(*found[0]) if found else None
 
-    def look(self) -> Outlook:
+    def readiness(self) -> QueueReadiness:
         """Return whether a job is waiting and when the next transition is due. Read-only."""
-        waiting, *ends = self._database.run(self._look)[0]
-        return Outlook(bool(waiting), min((end for end in ends if end is not None), default=math.inf))
+        waiting, *ends = self._database.run(self._readiness)[0]
+        return QueueReadiness(bool(waiting), min((end for end in ends if end is not None), default=math.inf))
 
     def settle(self) -> list[tuple[Claimed, JobState, str]]:
         """Apply time-based transitions: activate due jobs, delete old results and expire leases.
@@ -314,7 +321,7 @@ class JobTable:
         lost = self._database.run(self._expire, safe=False)
         return [(Claimed(*job), JobState(state), error) for *job, state, error in lost]
 
-    def renew(self, held: Collection[Name]) -> tuple[set[Name], set[Name]]:
+    def renew(self, held: Collection[AttemptId]) -> tuple[set[AttemptId], set[AttemptId]]:
         """Renew these leases. Return the renewed ones and the lost ones.
 
         A job in neither set is still ours, but its row is locked, perhaps by our own `complete(on=…)`. Waiting for that
@@ -327,19 +334,27 @@ class JobTable:
         return renewed, set(held) - renewed - {(job, attempt) for job, attempt in self._database.run(self._held, names)}
 
     def complete(
-        self, job: int, attempt: int, result: str | None, keep: float, on: Lent | None, unkept: str | None = None
+        self,
+        job: int,
+        attempt: int,
+        result: str | None,
+        keep: float,
+        on: UserConnection | None,
+        result_error: str | None = None,
     ) -> bool:
         """Mark a job as done and keep it for `keep` seconds. Return False if the lease was lost.
 
-        `unkept` explains a missing result and is stored in the error column. Version 0.2.0 neither writes nor reads it,
+        `result_error` explains a missing result and is stored in the error column. Version 0.2.0 ignores it,
         so if the worker or the caller runs that version, the caller sees a result of None.
         """
-        mine: dict[str, Any] = {"job": job, "its_attempt": attempt}
-        keep = min(keep, FOREVER) if self._database.on_mysql else keep
+        owned: dict[str, Any] = {"job": job, "its_attempt": attempt}
+        keep = min(keep, FOREVER_SECONDS) if self._database.on_mysql else keep
         if keep:
-            changed = self._database.run(self._complete, mine | {"said": result, "unkept": unkept, "seconds": keep}, on)
+            changed = self._database.run(
+                self._complete, owned | {"message": result, "result_error": result_error, "seconds": keep}, on
+            )
         else:
-            changed = self._database.run(self._delete, mine, on)
+            changed = self._database.run(self._delete, owned, on)
         if changed or on is not None:
             return bool(changed)
         # An earlier call may have succeeded and lost its response. The row then has our attempt, or is deleted.
@@ -348,7 +363,7 @@ class JobTable:
 
     def _found(self, job: int) -> tuple[int, int, str | None] | None:
         """Return a job's state, attempt and error, or None if it has been deleted."""
-        return next(iter(self._database.run(self._fate, {"job": job})), None)
+        return next(iter(self._database.run(self._job_state, {"job": job})), None)
 
     def fail(self, job: int, attempt: int, error: str, pause: float | None) -> JobState | None:
         """Record a failure and schedule a retry in `pause` seconds.
@@ -356,43 +371,43 @@ class JobTable:
         If `pause` is None or no retries are left, the job is dead-lettered. Return its new state, or None if the lease
         was lost.
         """
-        mine = {"job": job, "its_attempt": attempt, "seconds": pause}
+        owned = {"job": job, "its_attempt": attempt, "seconds": pause}
         try:
-            found = self._database.run(self._fail, {**mine, "said": error})
+            found = self._database.run(self._fail, {**owned, "message": error})
         except UnicodeEncodeError:  # the database uses a legacy encoding
             error = error.encode("ascii", "backslashreplace").decode()
-            found = self._database.run(self._fail, {**mine, "said": error})
+            found = self._database.run(self._fail, {**owned, "message": error})
         if found:
             state = found[0][0]
         else:  # an earlier call may have succeeded, as in `complete`
             state, *how = self._found(job) or (None,)
             if how != [attempt, error]:
                 return None
-        self._database.tell(self.queue)  # so that idle workers learn when the retry is due
+        self._database.notify(self.queue)  # so that idle workers learn when the retry is due
         return JobState(state)
 
-    def leave_to_others(self, beginning: str, seconds: float) -> None:
+    def skip_prefix(self, prefix: str, seconds: float) -> None:
         """Skip jobs whose data has this prefix for `seconds`. The number of prefixes is capped to bound the query."""
-        if len(self._left) < 100:
-            self._leave({beginning: self._now() + seconds})
+        if len(self._skipped_prefixes) < 100:
+            self._update_skipped({prefix: self._now() + seconds})
 
-    def _leave(self, more: Mapping[str, float] = {}) -> None:
+    def _update_skipped(self, more: Mapping[str, float] = {}) -> None:
         """Add skipped prefixes and drop expired ones."""
-        with self._leaving:
-            now, before = self._now(), self._left
-            self._left = {each: end for each, end in {**before, **more}.items() if end > now}
-            if self._left.keys() != before.keys():
+        with self._skip_lock:
+            now, before = self._now(), self._skipped_prefixes
+            self._skipped_prefixes = {each: end for each, end in {**before, **more}.items() if end > now}
+            if self._skipped_prefixes.keys() != before.keys():
                 self._prepare_settling(self._prepare_claiming())
 
     def put_off(self, job: int, attempt: int, why: str, pause: float) -> None:
         """Delay a job that we hold by `pause` seconds, without counting a failure."""
-        self._database.run(self._put_off, {"job": job, "its_attempt": attempt, "said": why, "seconds": pause})
-        self._database.tell(self.queue)
+        self._database.run(self._put_off, {"job": job, "its_attempt": attempt, "message": why, "seconds": pause})
+        self._database.notify(self.queue)
 
     def report(self, job: int, attempt: int, progress: str) -> bool:
         """Store a running job's progress in its result column. Return False if the lease was lost."""
-        mine = {"job": job, "its_attempt": attempt, "said": progress}
-        return bool(self._database.run(self._report, mine, safe=False))
+        owned = {"job": job, "its_attempt": attempt, "message": progress}
+        return bool(self._database.run(self._report, owned, safe=False))
 
     def free_key(self, job: int, attempt: int) -> bool:
         """Clear a running job's deduplication key. Return False if the lease was lost."""
@@ -402,7 +417,7 @@ class JobTable:
         """Return a job to the queue. Return False if the lease was lost."""
         changed = bool(self._database.run(self._release, {"job": job, "its_attempt": attempt}, safe=False))
         if changed:
-            self._database.tell(self.queue)
+            self._database.notify(self.queue)
         return changed
 
 
@@ -414,7 +429,7 @@ def _set(**values: Any) -> Update:
     return update(jobs).ordered_values(*((c[name], value) for name, value in values.items()))
 
 
-def _unlocked(condition: ColumnElement[bool], most: int | None = BATCH) -> Select[tuple[int]]:
+def _unlocked(condition: ColumnElement[bool], most: int | None = BATCH_SIZE) -> Select[tuple[int]]:
     """Return a query that selects and locks the ids of matching jobs, skipping rows that are already locked.
 
     On PostgreSQL, only enqueueing a duplicate key then waits for a row lock. This rules out deadlocks between workers,

@@ -17,7 +17,7 @@ from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
-TYPED = "typed "
+TYPED_PREFIX = "typed "
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -32,20 +32,20 @@ class Fields:
 
 def _pack_fields(value: Fields) -> list[Any]:
     parts = [value.values, value.state] if value.state else [value.values]
-    return [value.name, *({name: _packed(each) for name, each in part.items()} for part in parts)]
+    return [value.name, *({name: _pack(each) for name, each in part.items()} for part in parts)]
 
 
 def _unpack_fields(parts: list[Any]) -> Fields:
-    return Fields(parts[0], *({name: _made(each) for name, each in part.items()} for part in parts[1:3]))
+    return Fields(parts[0], *({name: _unpack(each) for name, each in part.items()} for part in parts[1:3]))
 
 
-def _moment(value: dt.datetime) -> str:
+def _format_datetime(value: dt.datetime) -> str:
     """Format a datetime with its UTC offset and, following RFC 9557, its time zone name."""
     zone = value.tzinfo
     return value.isoformat() + (f"[{zone.key}]" if isinstance(zone, zoneinfo.ZoneInfo) and zone.key else "")
 
 
-def _from_moment(text: str) -> dt.datetime:
+def _parse_datetime(text: str) -> dt.datetime:
     moment, _, zone = text.partition("[")
     found = dt.datetime.fromisoformat(moment)
     try:
@@ -55,7 +55,7 @@ def _from_moment(text: str) -> dt.datetime:
 
 
 _TYPES: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[[Any], Any]]] = {
-    "datetime": (dt.datetime, _moment, _from_moment),  # before `date`, of which it is a subclass
+    "datetime": (dt.datetime, _format_datetime, _parse_datetime),  # before `date`, of which it is a subclass
     "date": (dt.date, dt.date.isoformat, dt.date.fromisoformat),
     "time": (dt.time, dt.time.isoformat, dt.time.fromisoformat),
     "timedelta": (
@@ -67,32 +67,32 @@ _TYPES: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[
     "uuid": (UUID, str, UUID),
     "bytes": ((bytes, bytearray, memoryview), lambda value: b64encode(value).decode(), b64decode),
     "object": (Fields, _pack_fields, _unpack_fields),
-    "dict": ((), dict, lambda items: {key: _made(value) for key, value in items.items()}),
+    "dict": ((), dict, lambda items: {key: _unpack(value) for key, value in items.items()}),
 }
 """Tag -> (types, encoder, decoder)."""
 
 
-def _packed(value: Any) -> Any:
+def _pack(value: Any) -> Any:
     for name, (kinds, pack, _) in _TYPES.items():
         if isinstance(value, kinds):
             return {f"${name}": pack(value)}
     if isinstance(value, dict):
-        packed = {key: _packed(item) for key, item in value.items()}
-        return {"$dict": packed} if _is_ours(packed) else packed
-    return [*map(_packed, value)] if isinstance(value, list | tuple) else value
+        packed = {key: _pack(item) for key, item in value.items()}
+        return {"$dict": packed} if _is_tagged(packed) else packed
+    return [*map(_pack, value)] if isinstance(value, list | tuple) else value
 
 
-def _is_ours(value: dict[Any, Any]) -> bool:
+def _is_tagged(value: dict[Any, Any]) -> bool:
     return len(value) == 1 and str(next(iter(value))).startswith("$")
 
 
-def _made(value: Any) -> Any:
+def _unpack(value: Any) -> Any:
     if isinstance(value, list):
-        return [*map(_made, value)]
+        return [*map(_unpack, value)]
     if not isinstance(value, dict):
         return value
-    if not _is_ours(value):
-        return {key: _made(item) for key, item in value.items()}
+    if not _is_tagged(value):
+        return {key: _unpack(item) for key, item in value.items()}
     ((name, packed),) = value.items()
     if name[1:] not in _TYPES:
         raise ValueError(f"Unknown type {name}, written by a newer version. Upgrade politics")
@@ -108,19 +108,19 @@ def dumps(data: Any, *, ascii_only: bool = True) -> str:
     try:
         return text(data)
     except TypeError:
-        return TYPED + text(_packed(data))
+        return TYPED_PREFIX + text(_pack(data))
 
 
 def loads(text: str) -> Any:
     """Deserialize data. Raise `ValueError` or `RecursionError` if it is malformed."""
-    if not text.startswith(TYPED):
+    if not text.startswith(TYPED_PREFIX):
         return json.loads(text)
     try:
-        return _made(as_json(text))
+        return _unpack(as_json(text))
     except (TypeError, ArithmeticError, LookupError, AttributeError) as error:  # e.g. a hand-edited row
         raise ValueError(f"{text:.99}: {error!r}") from error
 
 
 def as_json(text: str) -> Any:
     """Parse serialized data as plain JSON, leaving extended values as tagged objects."""
-    return json.loads(text.removeprefix(TYPED))
+    return json.loads(text.removeprefix(TYPED_PREFIX))

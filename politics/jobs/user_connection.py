@@ -32,10 +32,10 @@ class DjangoConnection(Protocol):
         """Connect if necessary."""
 
 
-Lent = Connection | Session | scoped_session[Any] | DjangoConnection
+UserConnection = Connection | Session | scoped_session[Any] | DjangoConnection
 
 
-def connection_of(on: Lent) -> Connection | DjangoConnection:
+def connection_of(on: UserConnection) -> Connection | DjangoConnection:
     """Return a session's connection, or `on` itself if it is a connection. Raise `BadJob` for anything else."""
     if isinstance(on, Session | scoped_session):
         return on.connection()
@@ -47,34 +47,38 @@ def connection_of(on: Lent) -> Connection | DjangoConnection:
     raise BadJob(f"on={on!r} must be {known}")
 
 
-def database_of(on: Lent) -> str | None:
+def database_of(on: UserConnection) -> str | None:
     """Return the database name that the user's connection was configured with."""
-    mine = connection_of(on)
-    return mine.engine.url.database if isinstance(mine, Connection) else str(mine.settings_dict["NAME"])
+    connection = connection_of(on)
+    return (
+        connection.engine.url.database if isinstance(connection, Connection) else str(connection.settings_dict["NAME"])
+    )
 
 
-def is_open(on: Lent) -> bool:
+def is_open(on: UserConnection) -> bool:
     """Return whether a transaction is open on `on`."""
     on = on() if isinstance(on, scoped_session) else on
     return on.in_transaction() if isinstance(on, Connection | Session) else on.in_atomic_block
 
 
-def _kind(mine: Connection | DjangoConnection) -> str:
-    return mine.dialect.name if isinstance(mine, Connection) else str(getattr(mine, "vendor", ""))
+def _dialect_name(connection: Connection | DjangoConnection) -> str:
+    return connection.dialect.name if isinstance(connection, Connection) else str(getattr(connection, "vendor", ""))
 
 
-def check_server(mine: Connection | DjangoConnection, *others: str) -> None:
+def check_server(connection: Connection | DjangoConnection, *others: str) -> None:
     """Raise `BadJob` if the user's connection has one of these dialects, e.g. SQLite in a test suite."""
-    if (kind := _kind(mine)) in others:
+    if (kind := _dialect_name(connection)) in others:
         raise BadJob(f"on= must be a connection to the job database, not to a {kind} database")
 
 
-def check_file(mine: Connection | DjangoConnection, path: Path) -> None:
+def check_file(connection: Connection | DjangoConnection, path: Path) -> None:
     """Raise `BadJob` unless the user's connection is to this SQLite file. No worker would find a job elsewhere."""
     found = "a server"
-    if _kind(mine) == "sqlite":
-        execute = mine.exec_driver_sql if isinstance(mine, Connection) else mine.connection.execute
-        found = next(file for _, name, file in execute("PRAGMA database_list") if name == "main") or "a database in memory"
+    if _dialect_name(connection) == "sqlite":
+        execute = connection.exec_driver_sql if isinstance(connection, Connection) else connection.connection.execute
+        found = (
+            next(file for _, name, file in execute("PRAGMA database_list") if name == "main") or "a database in memory"
+        )
         if os.path.realpath(found) == os.path.realpath(path):
             return
         with contextlib.suppress(OSError):  # one of the files does not exist yet

@@ -11,9 +11,9 @@ from politics.jobs.errors import BadJob
 from politics.jobs.transitions import When
 from politics.jobs.typed_json import as_json, dumps, loads
 
-MAX_BYTES = 1 << 20
+MAX_DATA_BYTES = 1 << 20
 """The size limit for a job's data, as UTF-8 JSON."""
-MAX_ERROR = 20_000
+MAX_ERROR_CHARS = 20_000
 """The limit for a stored error: half for the traceback and half for the message."""
 TRACEBACK = "Traceback (most recent call last):\n"
 
@@ -26,11 +26,12 @@ def encoded(data: Any) -> str:
         supported = "JSON values, dates, times, Decimal, UUID and bytes"
         raise BadJob(f"Cannot serialize job data: {error}. Use {supported}, and pass other objects by id") from error
     # The stored text is ASCII, for databases with legacy encodings. 東 takes six bytes there, but counts as three.
-    if len(text) > MAX_BYTES:
+    if len(text) > MAX_DATA_BYTES:
         size = len(dumps(data, ascii_only=False).encode(errors="replace"))
-        if size > MAX_BYTES:
+        if size > MAX_DATA_BYTES:
             raise BadJob(
-                f"The job data has {size} bytes, but at most {MAX_BYTES} are allowed. Store it in a file and pass the path"
+                f"The job data has {size} bytes, but at most {MAX_DATA_BYTES} are allowed. "
+                "Store it in a file and pass the path"
             )
     return text
 
@@ -71,13 +72,13 @@ def checked_key(key: str | None) -> str | None:
     raise BadJob(f"key={key!r:.99} must be a string of 1 to 500 printable bytes")
 
 
-def legible(error: str) -> str:
+def sanitize_error(error: str) -> str:
     """Escape the null characters and lone surrogates in an error, which databases reject.
 
     A long error is truncated by dropping the start of the traceback and the end of the message.
     """
-    if len(error) > MAX_ERROR:
-        at, half = _raised(error), MAX_ERROR // 2
+    if len(error) > MAX_ERROR_CHARS:
+        at, half = _message_offset(error), MAX_ERROR_CHARS // 2
         end = error[max(0, at - half) : at].partition("\n")[2]
         error = (error[:at] if at <= half else f"{TRACEBACK}  ...\n{end}") + error[at : at + half]
     return error.replace("\0", "\\0").encode(errors="backslashreplace").decode()
@@ -88,10 +89,10 @@ def error_summary(error: str) -> str:
 
     The last line is often useless: database errors end with a lone `^`, and exception groups with dashes.
     """
-    return error[_raised(error) :].partition("\n")[0].strip()
+    return error[_message_offset(error) :].partition("\n")[0].strip()
 
 
-def _raised(error: str) -> int:
+def _message_offset(error: str) -> int:
     """Return the offset of the last exception's message."""
     start = error.rfind(TRACEBACK)
     begin = 0 if start < 0 else start + len(TRACEBACK)

@@ -18,7 +18,7 @@ from sqlalchemy import text
 
 from election.errors import BadStoreURL, StoreUnavailable, StoreUnusable
 from politics.jobs import Queue, database
-from politics.jobs.admin import waiting
+from politics.jobs.admin import queues_with_waiting_jobs
 from tests.jobs.conftest import ON_MYSQL, ON_POSTGRESQL, Make
 from tests.jobs.test_queue import drained, taken
 from tests.support import warm
@@ -35,22 +35,24 @@ def test_no_job_is_lost_when_workers_are_killed(url: str) -> None:
 
 
 @pytest.mark.parametrize("kind", [ON_POSTGRESQL, ON_MYSQL])
-def test_queue_recovers_after_a_database_restart(request: pytest.FixtureRequest, kind: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_queue_recovers_after_a_database_restart(
+    request: pytest.FixtureRequest, kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
     server: PostgreSQLServer | MySQLServer = request.getfixturevalue(kind)
     with Queue(server.url, "killed") as queue, ThreadPoolExecutor(1) as pool:
         queue.put("held")
         job = taken(queue)
         waiting = pool.submit(taken, queue)
-        until(lambda: queue._news._live)
+        until(lambda: queue._notifier._listening)
         server.stop()
         with pytest.raises(StoreUnavailable):
             queue.put("too early")
         if kind == "postgresql":  # MySQL has no notifications
-            until(lambda: not queue._news._live)
+            until(lambda: not queue._notifier._listening)
         server.start()
         with job:
             assert job.remaining() > 0
-        until(lambda: queue._news._live)
+        until(lambda: queue._notifier._listening)
         queue.put("after")
         with waiting.result(DEADLINE) as job:
             assert job.data == "after"
@@ -69,7 +71,7 @@ def test_full_disk_rejects_put_and_loses_nothing(tmp_path: Path) -> None:
 
 
 def test_put_times_out_while_the_file_is_locked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(database, "BUSY", 0.1)
+    monkeypatch.setattr(database, "LOCK_TIMEOUT_SECONDS", 0.1)
     code = f"""
 import signal, sqlite3
 other = sqlite3.connect({str(tmp_path / "jobs.db")!r}, isolation_level=None)
@@ -103,7 +105,7 @@ def test_put_and_complete_sync_the_wal_even_through_a_symlink(tmp_path: Path, mo
 @pytest.mark.parametrize("what", ["no database", "a folder", "no folder", "a newer one"])
 def test_unusable_file_fails_fast_and_is_left_unchanged(tmp_path: Path, what: str) -> None:
     path = tmp_path / "jobs.db"
-    said = {"no database": "not an SQLite", "a newer one": "Upgrade"}.get(what, "cannot open")
+    message = {"no database": "not an SQLite", "a newer one": "Upgrade"}.get(what, "cannot open")
     if what == "no database":
         path.write_text("dear diary\n" * 100)
     elif what == "a folder":
@@ -116,7 +118,7 @@ def test_unusable_file_fails_fast_and_is_left_unchanged(tmp_path: Path, what: st
             queue._database.run(text("UPDATE politics_jobs_about SET version = 99"))
     with Queue(f"sqlite:///{path}") as queue:
         for use in (queue.claim, lambda: queue.put(1)):
-            with pytest.raises((StoreUnavailable, StoreUnusable), match=said) as refusal:
+            with pytest.raises((StoreUnavailable, StoreUnusable), match=message) as refusal:
                 use()
             assert "\n" not in str(refusal.value)
     assert what != "no database" or path.read_text() == "dear diary\n" * 100
@@ -152,7 +154,7 @@ def test_shared_statement_is_compiled_per_dialect(postgresql: PostgreSQLServer, 
     for url in (postgresql.url, f"sqlite:///{tmp_path}/jobs.db"):
         with Queue(url, name := uuid.uuid4().hex) as queue:
             queue.put("Ann")
-            assert name in waiting(queue._database)
+            assert name in queues_with_waiting_jobs(queue._database)
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mysql"])
@@ -207,8 +209,8 @@ def test_claim_does_not_spin_on_a_locked_row(make: Make, url: str) -> None:
         return  # SQLite has no row locks
     queue, other = make(), make()
     number, looks = queue.put("x"), list[Any]()
-    look = queue._ours().look
-    queue._table.look = lambda: looks.append(1) or look()  # type: ignore[func-returns-value,method-assign]
+    look = queue._job_table().readiness
+    queue._table.readiness = lambda: looks.append(1) or look()  # type: ignore[func-returns-value,method-assign]
     with ThreadPoolExecutor(1) as pool:
         with other._database.transaction() as connection:
             connection.execute(text(f"SELECT 1 FROM politics_jobs WHERE id = {number} FOR UPDATE"))
@@ -226,14 +228,16 @@ def test_long_transaction_does_not_block_other_renewals(make: Make, url: str) ->
     first, second = taken(queue), taken(queue)
     with other._database.transaction() as connection:
         first.complete(on=connection)
-        queue._holds.add(first._hold)  # as if a renewal were in progress
+        queue._renewer.add(first._job_lease)  # as if a renewal were in progress
         assert other.claim(3.5) is None
         assert second.remaining() > 0
     assert other.claim(0) is None
 
 
 @pytest.mark.parametrize("days", [-1, 1])
-def test_wrong_wall_clock_does_not_affect_leases(make: Make, url: str, monkeypatch: pytest.MonkeyPatch, days: int) -> None:
+def test_wrong_wall_clock_does_not_affect_leases(
+    make: Make, url: str, monkeypatch: pytest.MonkeyPatch, days: int
+) -> None:
     right, wrong = make(), make()
     right.put("x")
     with taken(right) as job:
@@ -253,7 +257,9 @@ def test_sqlite_leases_expire_after_a_reboot(tmp_path: Path, caplog: pytest.LogC
     with Queue(url) as queue:
         queue.put("x")
         job = taken(queue)
-        queue._database.run(text("UPDATE politics_jobs SET until = until + 1e9"))  # the uptime was higher before the reboot
+        queue._database.run(
+            text("UPDATE politics_jobs SET until = until + 1e9")
+        )  # the uptime was higher before the reboot
         with Queue(url) as reborn:
             assert taken(reborn).attempt == 2
         assert job.attempt == 1

@@ -103,7 +103,7 @@ def test_connection_closed_by_wait_timeout_is_replaced(settings: MySQLServer) ->
 
 def test_claim_uses_the_index_without_sorting(queue: Queue) -> None:
     queue.put_many(range(1000))
-    first = queue._ours()._first
+    first = queue._job_table()._first
     explain = "EXPLAIN FORMAT=TRADITIONAL" if MYSQLD else "EXPLAIN"
     queue._database.run(first)
     with queue._database.transaction() as connection:
@@ -137,7 +137,7 @@ def test_deadlocked_transaction_is_retried(make: Make, mysql: MySQLServer) -> No
         cursor.execute("SELECT 1 FROM politics_jobs WHERE id = %s FOR UPDATE", [second])
 
         def both() -> None:
-            queue._database.together(
+            queue._database.run_in_transaction(
                 lambda connection: [
                     connection.execute(text(f"UPDATE politics_jobs SET error = 'x' WHERE id = {number}"))
                     for number in (first, second)
@@ -170,7 +170,7 @@ def test_missing_permissions_are_a_permanent_error(mysql: MySQLServer, queue: Qu
 
 
 def test_unsupported_server_version_is_rejected(mysql: MySQLServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("politics.jobs.mysql.OLDEST", {"MariaDB": (99, 1), "MySQL": (99, 1)})
+    monkeypatch.setattr("politics.jobs.mysql.MIN_VERSIONS", {"MariaDB": (99, 1), "MySQL": (99, 1)})
     mysql.sql("CREATE DATABASE old")
     with Queue(mysql.url_of("old")) as queue, pytest.raises(StoreUnusable, match=r"need 99\.1 or later"):
         queue.claim()

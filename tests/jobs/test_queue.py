@@ -50,7 +50,7 @@ def row(queue: Queue, job: int) -> Any:
 
 
 @pytest.fixture
-def mine(url: str, queue: Queue) -> Iterator[Callable[[], Connection]]:
+def connect(url: str, queue: Queue) -> Iterator[Callable[[], Connection]]:
     """A factory for user connections to the job database, which has a table `effects`."""
     options = {"prepare_threshold": None} if url.startswith("postgresql") else {}  # for PgBouncer
     drivers = url.partition("?")[0].replace("postgresql:", "postgresql+psycopg:").replace("mysql:", "mysql+pymysql:")
@@ -64,8 +64,8 @@ def mine(url: str, queue: Queue) -> Iterator[Callable[[], Connection]]:
     engine.dispose()
 
 
-def effects(mine: Callable[[], Connection]) -> int:
-    with mine() as connection:
+def effects(connect: Callable[[], Connection]) -> int:
+    with connect() as connection:
         return int(connection.execute(text("SELECT count(*) FROM effects")).scalar() or 0)
 
 
@@ -76,7 +76,7 @@ def test_jobs_are_claimed_in_fifo_order(queue: Queue) -> None:
 
 
 def test_put_many_is_ordered_and_atomic_across_batches(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bulk_insert, "BATCH", 2)
+    monkeypatch.setattr(bulk_insert, "BATCH_SIZE", 2)
 
     def broken() -> Iterator[int]:
         yield 9
@@ -178,7 +178,9 @@ def test_failed_job_is_retried_and_then_dead_lettered(make: Make, caplog: pytest
 
 
 def test_error_with_null_and_surrogate_characters_is_stored(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logging.getLogger("politics"), "disabled", True)  # the test runner cannot serialize this log line
+    monkeypatch.setattr(
+        logging.getLogger("politics"), "disabled", True
+    )  # the test runner cannot serialize this log line
     queue = make(retries=0)
     number = queue.put("bad")
     with taken(queue):
@@ -280,39 +282,41 @@ except JobLost as error: print("lost:", error)"""
     assert row(queue, number).state == JobState.DONE
 
 
-def test_side_effects_commit_atomically_with_the_job(queue: Queue, mine: Callable[[], Connection]) -> None:
+def test_side_effects_commit_atomically_with_the_job(queue: Queue, connect: Callable[[], Connection]) -> None:
     number = queue.put("x")
-    with taken(queue) as job, mine() as connection, connection.begin():
+    with taken(queue) as job, connect() as connection, connection.begin():
         connection.execute(text("INSERT INTO effects VALUES (1)"))
         job.complete(on=connection)
         raise ValueError("too bad")
-    assert (effects(mine), row(queue, number).failures) == (0, 1)
-    with taken(queue) as job, mine() as connection, connection.begin():
+    assert (effects(connect), row(queue, number).failures) == (0, 1)
+    with taken(queue) as job, connect() as connection, connection.begin():
         connection.execute(text("INSERT INTO effects VALUES (1)"))
         job.complete("done", on=connection)
-    assert (effects(mine), row(queue, number).state, row(queue, number).result) == (1, JobState.DONE, '"done"')
+    assert (effects(connect), row(queue, number).state, row(queue, number).result) == (1, JobState.DONE, '"done"')
 
 
-def test_fence_guard_commits_atomically_with_the_side_effect(mine: Callable[[], Connection]) -> None:
+def test_fence_guard_commits_atomically_with_the_side_effect(connect: Callable[[], Connection]) -> None:
     guard = FenceGuard(uuid.uuid4().hex)
-    with mine() as connection:
+    with connect() as connection:
         guard.prepare(connection)
     for fence, committed in ((7, True), (9, False), (8, True)):
-        with mine() as connection, connection.begin() as transaction:
+        with connect() as connection, connection.begin() as transaction:
             guard.check(connection, fence)
             connection.execute(text("INSERT INTO effects VALUES (1)"))
             if not committed:
                 transaction.rollback()
-    assert effects(mine) == 2
-    with mine() as connection, connection.begin(), pytest.raises(StaleFence, match="fence 7"):
+    assert effects(connect) == 2
+    with connect() as connection, connection.begin(), pytest.raises(StaleFence, match="fence 7"):
         guard.check(connection, 7)
 
 
-def test_error_after_complete_rolls_back_the_enclosing_transaction(queue: Queue, mine: Callable[[], Connection]) -> None:
+def test_error_after_complete_rolls_back_the_enclosing_transaction(
+    queue: Queue, connect: Callable[[], Connection]
+) -> None:
     number = queue.put("x")
 
     def work() -> None:
-        with mine() as connection, connection.begin(), taken(queue) as job:
+        with connect() as connection, connection.begin(), taken(queue) as job:
             job.complete(on=connection)
             raise ValueError("too bad")
 
@@ -321,25 +325,25 @@ def test_error_after_complete_rolls_back_the_enclosing_transaction(queue: Queue,
     assert taken(queue).id == number
 
 
-def test_lost_job_rolls_back_its_side_effects(queue: Queue, mine: Callable[[], Connection]) -> None:
+def test_lost_job_rolls_back_its_side_effects(queue: Queue, connect: Callable[[], Connection]) -> None:
     queue.put("x")
     job = taken(queue)
-    job._holds.remove(job._hold)  # as if this process had been frozen
+    job._renewer.remove(job._job_lease)  # as if this process had been frozen
     other = taken(queue)
 
     def work() -> None:
-        with mine() as connection, connection.begin():
+        with connect() as connection, connection.begin():
             connection.execute(text("INSERT INTO effects VALUES (1)"))
             job.complete(on=connection)
 
     with pytest.raises(JobLost):
         work()
-    assert effects(mine) == 0
+    assert effects(connect) == 0
     assert other.attempt == 2
 
 
-def test_put_joins_the_users_transaction(queue: Queue, mine: Callable[[], Connection]) -> None:
-    with mine() as connection:
+def test_put_joins_the_users_transaction(queue: Queue, connect: Callable[[], Connection]) -> None:
+    with connect() as connection:
         with connection.begin():
             queue.put("kept", on=connection)
             queue.put_many(["kept, too"], on=connection)
@@ -357,7 +361,7 @@ def test_put_in_another_process_wakes_a_waiting_claim(queue: Queue, url: str) ->
     queue = Queue(url, queue.name)
     with queue, ThreadPoolExecutor() as pool:
         waiting = pool.submit(taken, queue)
-        until(lambda: queue._news._live)
+        until(lambda: queue._notifier._listening)
         with python(code):
             assert waiting.result().data == "news"
 
@@ -381,7 +385,7 @@ def test_close_stops_threads_and_wakes_waiting_claims(make: Make) -> None:
     queue, before = make(), set(threading.enumerate())
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(queue.claim)
-        until(lambda: queue._news._live)
+        until(lambda: queue._notifier._listening)
         queue.close()
         assert waiting.result(DEADLINE) is None
     assert set(threading.enumerate()) <= before
@@ -423,14 +427,16 @@ def test_forked_child_can_use_the_queue(make: Make) -> None:
     assert drained(queue) == ["by the child", "by the parent again"]
 
 
-def test_outcome_is_recorded_once_when_the_response_is_lost(queue: Queue, monkeypatch: pytest.MonkeyPatch, caplog: Any) -> None:
+def test_outcome_is_recorded_once_when_the_response_is_lost(
+    queue: Queue, monkeypatch: pytest.MonkeyPatch, caplog: Any
+) -> None:
     caplog.set_level(logging.WARNING)
-    real, told = queue._database.run, list[Any]()
+    real, failed_once = queue._database.run, list[Any]()
 
     def run(statement: Any, *args: Any, **options: Any) -> Any:
         found = real(statement, *args, **options)
-        if statement in ends and statement not in told:
-            told.append(statement)
+        if statement in ends and statement not in failed_once:
+            failed_once.append(statement)
             raise StoreUnavailable("the answer was lost")
         return found
 
@@ -444,7 +450,7 @@ def test_outcome_is_recorded_once_when_the_response_is_lost(queue: Queue, monkey
             job.keep = keep
             if error:
                 raise error
-    assert told == ends
+    assert failed_once == ends
     assert "could not be recorded" not in caplog.text
     assert row(queue, numbers[0]).state == JobState.DONE
     assert row(queue, numbers[1]) is None
@@ -461,7 +467,7 @@ def test_error_after_complete_is_only_logged(queue: Queue, caplog: pytest.LogCap
 
 
 @pytest.mark.parametrize(
-    ("put", "said"),
+    ("put", "message"),
     [
         ({"data": object()}, "Cannot serialize"),
         ({"data": float("nan")}, "Cannot serialize"),
@@ -474,9 +480,9 @@ def test_error_after_complete_is_only_logged(queue: Queue, caplog: pytest.LogCap
         ({"data": 1, "priority": 1 << 40}, "32-bit"),
     ],
 )
-def test_invalid_job_is_rejected(make: Make, put: dict[str, Any], said: str) -> None:
+def test_invalid_job_is_rejected(make: Make, put: dict[str, Any], message: str) -> None:
     queue = make()
-    with pytest.raises(BadJob, match=said):
+    with pytest.raises(BadJob, match=message):
         queue.put(**put)
     assert queue.claim(0) is None
 

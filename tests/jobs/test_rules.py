@@ -22,7 +22,6 @@ Held = tuple[int, float] | None
 
 
 class Row(NamedTuple):
-
     state: int = JobState.WAITING
     attempt: int = 0
     failures: int = 0
@@ -168,8 +167,10 @@ BREAKAGES = [
 ]
 
 
-@pytest.mark.parametrize(("name", "rule", "broken", "said"), BREAKAGES)
-def test_removing_a_condition_breaks_an_invariant(explorer: Explorer, name: str, rule: str, broken: str, said: str) -> None:
+@pytest.mark.parametrize(("name", "rule", "broken", "message"), BREAKAGES)
+def test_removing_a_condition_breaks_an_invariant(
+    explorer: Explorer, name: str, rule: str, broken: str, message: str
+) -> None:
     next(iter(dict(explorer.steps(World()))))  # compiles them
     dict(explorer.steps(World(Row(JobState.RUNNING, 1, 0, NOW + 1), ((1, 1.0), None))))
     table: Any = explorer.table
@@ -178,5 +179,5 @@ def test_removing_a_condition_breaks_an_invariant(explorer: Explorer, name: str,
         compiled = statement.known["sqlite"]
         statement.known["sqlite"] = compiled._replace(sql=compiled.sql.replace(rule, broken))
     assert broken in statement.known["sqlite"].sql
-    with pytest.raises(AssertionError, match=said):
+    with pytest.raises(AssertionError, match=message):
         explorer.explore()

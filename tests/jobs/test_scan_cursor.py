@@ -6,7 +6,7 @@ import pytest
 
 from politics.jobs import Queue
 from politics.jobs import scan_cursor as marks
-from politics.jobs.scan_cursor import OVERLAP, Marks
+from politics.jobs.scan_cursor import OVERLAP_IDS, ScanCursor
 from tests.jobs.conftest import Make
 from tests.jobs.test_queue import drained
 from tests.support.servers.postgresql import PostgreSQLServer
@@ -23,7 +23,7 @@ def url(postgresql: PostgreSQLServer) -> str:
 @pytest.fixture
 def slow(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat every full scan as slow, and never let the marks expire."""
-    for name, value in {"SLOW": -1.0, "RATIO": 1e9, "LONGEST": math.inf}.items():
+    for name, value in {"SLOW_SCAN_FACTOR": -1.0, "COOLDOWN_FACTOR": 1e9, "MAX_COOLDOWN_SECONDS": math.inf}.items():
         monkeypatch.setattr(marks, name, value)
 
 
@@ -43,7 +43,7 @@ def test_only_the_first_claim_scans_dead_index_entries(postgresql: PostgreSQLSer
         until(lambda: not postgresql.sql(others), "the session to close and flush its statistics")
         read = "SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'politics_jobs_next'"
         [(entries,)] = postgresql.sql(read, "backup")
-        assert 2900 < entries <= 3000 + 100 * OVERLAP
+        assert 2900 < entries <= 3000 + 100 * OVERLAP_IDS
 
 
 @pytest.mark.usefixtures("slow")
@@ -62,32 +62,32 @@ def test_new_jobs_keep_their_priority_order(make: Make) -> None:
 @pytest.mark.usefixtures("slow")
 def test_released_job_is_found_by_the_next_full_scan(make: Make) -> None:
     queue = make(lease=600)
-    queue.put_many(range(OVERLAP + 10))
-    held = [queue.claim(0) for _ in range(OVERLAP + 5)]
+    queue.put_many(range(OVERLAP_IDS + 10))
+    held = [queue.claim(0) for _ in range(OVERLAP_IDS + 5)]
     for job in held[:4]:
         job.release()
-    assert queue.claim(0).data == OVERLAP + 5
-    queue._table._marks._end = 0.0
+    assert queue.claim(0).data == OVERLAP_IDS + 5
+    queue._table._cursor._end = 0.0
     again = [queue.claim(0) for _ in range(5)]
-    assert [job.data for job in again] == [0, 1, 2, 3, OVERLAP + 6]
+    assert [job.data for job in again] == [0, 1, 2, 3, OVERLAP_IDS + 6]
     again[0].release()
-    assert drained(queue) == [OVERLAP + 7, OVERLAP + 8, OVERLAP + 9, 0]
+    assert drained(queue) == [OVERLAP_IDS + 7, OVERLAP_IDS + 8, OVERLAP_IDS + 9, 0]
 
 
 def test_marks_expire_in_proportion_to_the_scan_time() -> None:
-    marks = Marks()
+    marks = ScanCursor()
     for seconds, use in ((0.25, 2.5), (0.375, 0.0), (0.625, 6.25), (3.0, 10.0)):
-        marks.note(0.0, seconds, (0, 7), whole=True)
+        marks.record(0.0, seconds, (0, 7), full_scan=True)
         assert bool(marks.get(seconds + use - 0.125)) == bool(use)
         assert not marks.get(seconds + use)
 
 
 def test_stale_scan_does_not_overwrite_a_newer_full_scan() -> None:
-    marks = Marks()
-    marks.note(0, 4, (5, 900), whole=True)
-    marks.note(4, 5, (0, 800), whole=False)
-    marks.note(5, 9, (0, 17), whole=True)
-    marks.note(6, 10, (0, 801), whole=False)
+    marks = ScanCursor()
+    marks.record(0, 4, (5, 900), full_scan=True)
+    marks.record(4, 5, (0, 800), full_scan=False)
+    marks.record(5, 9, (0, 17), full_scan=True)
+    marks.record(6, 10, (0, 801), full_scan=False)
     assert marks.get(10) == [(5, 900), (0, 17)]
-    marks.note(10, 11, (0, 18), whole=False)
+    marks.record(10, 11, (0, 18), full_scan=False)
     assert marks.get(11) == [(5, 900), (0, 18)]

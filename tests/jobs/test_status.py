@@ -95,8 +95,8 @@ with Queue({url!r}, {queue.name!r}, 0.3).claim(): os.kill(os.getpid(), 9)"""
         worker.result()
     until(lambda: queue.claim(0) or letters, "the end of the hold")
     assert (letters[0].id, letters[0].data, type(letters[0].error)) == (number, "poison", JobLost)
-    said = f"job {number} failed on attempt 1 and is now a dead letter: its worker has died"
-    assert said in caplog.text
+    message = f"job {number} failed on attempt 1 and is now a dead letter: its worker has died"
+    assert message in caplog.text
     assert f":{worker.popen.pid}\n" in caplog.text
 
 

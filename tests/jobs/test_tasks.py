@@ -40,7 +40,7 @@ def jobs(tmp_path: Path) -> Iterator[Jobs]:
         yield made
 
 
-def why(jobs: Jobs, data: Any, queue: str = "default") -> str:
+def deferral_reason(jobs: Jobs, data: Any, queue: str = "default") -> str:
     """Enqueue raw data, and return the reason for which a worker defers it."""
     receipt = jobs.receipt(jobs.queue(queue).put(data))
     with JobWorker(jobs):
@@ -86,7 +86,7 @@ def test_object_is_looked_up_by_id_with_retries(jobs: Jobs) -> None:
 
     class User:
         def __init__(self, number: int | None) -> None:
-            self.id, self.lock = number, threading.Lock()  # which JSON does not have
+            self.id, self.lock = number, threading.Lock()  # not serializable
 
         def greet(self) -> str:
             return f"Dear {self.id}"
@@ -96,13 +96,13 @@ def test_object_is_looked_up_by_id_with_retries(jobs: Jobs) -> None:
     def find(number: int) -> User | None:
         found = users.get(number)
         if number == 9:
-            users[9] = User(9)  # its transaction is committed after the first look
+            users[9] = User(9)  # its transaction commits after the first lookup
         return found
 
     jobs.task(find=find, backoff=0)(User)
     with JobWorker(jobs):
         assert jobs.later(users[7].greet).result(DEADLINE) == "Dear 7"
-        with pytest.raises(NoResult, match="there is no User 8 any more"):
+        with pytest.raises(NoResult, match="User 8 does not exist"):
             jobs.later(User(8).greet).result(DEADLINE)
         assert jobs.later(User(9).greet).result(DEADLINE) == "Dear 9"
     with pytest.raises(BadJob, match="has no id"):
@@ -122,21 +122,18 @@ def test_task_can_wait_for_subtasks_with_one_thread(jobs: Jobs) -> None:
 
 
 class Size(Enum):
-
     SMALL = "S"
     LARGE = "L"
 
 
 @dataclass(frozen=True)
 class Parcel:
-
     size: Size
     sent: datetime | None = None
 
 
 @dataclass(frozen=True)
 class Order:
-
     number: UUID
     price: Decimal
     parcels: list[Parcel]
@@ -197,36 +194,36 @@ def test_dataclasses_keep_their_state(jobs: Jobs) -> None:
 
 def test_unannotated_class_is_rejected(jobs: Jobs) -> None:
     see = jobs.task(name="see")(lambda order: order)
-    with pytest.raises(BadJob, match="no Order can travel, unless it is the type of a parameter"):
+    with pytest.raises(BadJob, match="Cannot serialize Order"):
         see.later(ORDER)
-    assert "no parameter of this task has the type Order" in why(jobs, {"task": "see", "args": [Fields("Order", {})]})
+    assert "no parameter of this task has the type Order" in deferral_reason(
+        jobs, {"task": "see", "args": [Fields("Order", {})]}
+    )
 
 
 def test_unknown_task_is_deferred_for_a_newer_worker(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
     length = jobs.task(name="length")(len)
     newer = Jobs(jobs.database.url)
     encode = newer.task(retries=0, name="encode")(lambda video: video)
-    monkeypatch.setattr(politics.jobs.tasks.worker, "TRIES", 3)
+    monkeypatch.setattr(politics.jobs.tasks.worker, "MAX_UNKNOWN_TASK_ATTEMPTS", 3)
     jobs.queue("default").backoff = 0.01
-    unknown = r"no task 'encode' is known to this worker, only: length\. Import"
+    unknown = r"Unknown task 'encode'.*: length\. Import"
     with JobWorker(jobs), pytest.raises(NoResult, match=unknown):
         encode.later(7).result(DEADLINE)
-    monkeypatch.setattr(politics.jobs.job, "AWAY", 60.0)
+    monkeypatch.setattr(politics.jobs.job, "DEFER_SECONDS", 60.0)
     jobs.queue("default").backoff = 60.0
     receipts = [encode.later(number) for number in range(3)]
     with JobWorker(jobs, concurrency=1):
         assert length.later("behind them").result(DEADLINE) == 11
-    with pytest.raises(TimeoutError, match="is not done yet: no task 'encode'"):
+    with pytest.raises(TimeoutError, match="is not done yet: Unknown task 'encode'"):
         receipts[0].result(0)
-    assert jobs.queue("default").stats()[1:3] == (1, 2), "it takes more of them than it must to see what they are"
+    assert jobs.queue("default").stats()[1:3] == (1, 2), "only one of the unknown jobs should be claimed"
     with contextlib.closing(newer), JobWorker(newer):
         assert JobAdmin(newer.database).retry(receipts[0].id)
         assert [receipt.result(DEADLINE) for receipt in receipts] == [0, 1, 2]
 
 
-def test_deferral_is_retried_during_a_database_outage(
-    jobs: Jobs, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_deferral_is_retried_during_a_database_outage(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the lease would expire, which counts as a failure."""
     jobs.task(len)
     put_off, away = JobTable.put_off, [StoreUnavailable("restarting")]
@@ -237,15 +234,15 @@ def test_deferral_is_retried_during_a_database_outage(
         put_off(*args)
 
     monkeypatch.setattr(JobTable, "put_off", restarted)
-    assert "no task 'encode'" in why(jobs, {"task": "encode"})
+    assert "Unknown task 'encode'" in deferral_reason(jobs, {"task": "encode"})
 
 
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (7, "not put by a task"),
-        ({"task": ["note"]}, "not put by a task"),
-        ({"task": "os.system", "args": ["true"]}, "no task 'os.system'"),
+        (7, "not a task call"),
+        ({"task": ["note"]}, "not a task call"),
+        ({"task": "os.system", "args": ["true"]}, "Unknown task 'os.system'"),
         ({"task": "note", "args": []}, "missing a required argument"),
         ({"task": "note", "args": 7}, "cannot be called with args=7"),
         ({"task": "note", "args": ["a"], "kwargs": [["text", "b"]]}, "cannot be called"),
@@ -254,9 +251,9 @@ def test_deferral_is_retried_during_a_database_outage(
         ({"task": "Note", "method": "kind", "object": {"text": "a"}}, "no public method 'kind'"),
         (
             {"task": "Note", "method": "show", "object": {"txt": "a"}},
-            "Note cannot be called so: missing a required argument: 'text'",
+            "Note: missing a required argument: 'text'",
         ),
-        ({"task": "Note", "method": "show", "object": 7}, "no Note can be made of"),
+        ({"task": "Note", "method": "show", "object": 7}, "Cannot build a Note"),
         ({"task": "Note", "method": "show", "object": {"text": "a"}, "args": [1]}, "too many positional arguments"),
     ],
     ids=str,
@@ -277,7 +274,7 @@ def test_forged_job_cannot_call_arbitrary_code(jobs: Jobs, data: Any, reason: st
         def _hide(self) -> None:
             called.append(self.text)
 
-    assert reason in why(jobs, data)
+    assert reason in deferral_reason(jobs, data)
     assert called == []
 
 
@@ -296,17 +293,17 @@ def test_invalid_tasks_and_calls_are_rejected_immediately(jobs: Jobs) -> None:
     for wrong, message in (
         (lambda: encode.later(), "missing a required argument: 'video'"),
         (lambda: encode.later(7, quality=1), "unexpected keyword argument 'quality'"),
-        (lambda: encode.later({7}), "must be what JSON can say"),
-        (lambda: jobs.later(print, 7), "print is no task"),
-        (lambda: jobs.enqueue(Plain()), "Plain.perform is no task"),
+        (lambda: encode.later({7}), "Cannot serialize"),
+        (lambda: jobs.later(print, 7), "print is not a task"),
+        (lambda: jobs.enqueue(Plain()), "Plain.perform is not a task"),
         (lambda: jobs.enqueue(7), "has no method perform"),
-        (lambda: jobs.task(encode), "there is a task 'encode' already"),
+        (lambda: jobs.task(encode), "'encode' already exists"),
         (lambda: jobs.task(lambda: None), "has no name"),
-        (lambda: jobs.task(Plain), "no Plain can travel"),
+        (lambda: jobs.task(Plain), "Cannot serialize Plain"),
         (lambda: jobs.task(Plain.perform), "is a method"),
         (lambda: jobs.task(wants_key), "has the parameter 'key'"),
-        (lambda: jobs.task(queue="")(len), "cannot be the name of a queue"),
-        (lambda: jobs.task(retries=-1)(len), "retries=-1"),
+        (lambda: jobs.task(queue="")(len), "queue name"),
+        (lambda: jobs.task(retries=-1)(len), "retries must be"),
         (lambda: jobs.task(timeout=0)(len), "timeout=0"),
     ):
         with pytest.raises(BadJob) as caught:
@@ -356,7 +353,7 @@ def test_base_exception_in_a_task_does_not_stop_the_worker(jobs: Jobs, error: Ba
         raise error
 
     with JobWorker(jobs, concurrency=1) as worker:
-        with pytest.raises(NoResult, match=f"the task raised {re.escape(repr(error))}"):
+        with pytest.raises(NoResult, match=f"task raised {re.escape(repr(error))}"):
             leave.later().result(DEADLINE)
         assert worker.running
 
@@ -387,7 +384,7 @@ def test_exit_in_an_async_task_does_not_affect_others(jobs: Jobs) -> None:
 
     with JobWorker(jobs):
         running = stay.later(True)
-        with pytest.raises(NoResult, match=re.escape("the task raised SystemExit(3)")):
+        with pytest.raises(NoResult, match=re.escape("task raised SystemExit(3)")):
             leave.later().result(DEADLINE)
         assert stay.later(False).result(DEADLINE)
         left.set()
@@ -409,7 +406,7 @@ def test_async_tasks_share_an_event_loop_and_can_time_out(jobs: Jobs) -> None:
 
     with JobWorker(jobs):
         assert [receipt.result(DEADLINE) for receipt in (meet.later(), meet.later())] == [True, True]
-        with pytest.raises(NoResult, match="longer than its timeout"):
+        with pytest.raises(NoResult, match="exceeded its timeout"):
             hang.later().result(DEADLINE)
     assert len(loops) == 1
 
@@ -423,18 +420,18 @@ def test_result_is_unavailable_too_early_and_too_late(jobs: Jobs) -> None:
     early = drop.later()
     with pytest.raises(TimeoutError):
         early.result(0)
-    with JobWorker(jobs), pytest.raises(NoResult, match="not there any more"):
+    with JobWorker(jobs), pytest.raises(NoResult, match="does not exist"):
         early.result(DEADLINE)
 
 
 @pytest.mark.parametrize(
     ("code", "reason"),
     [
-        ("'x' * 2_000_000", "2000002 bytes are too much for a job: at most 1048576 are allowed. Put them into a file"),
-        ("{7}", "must be what JSON can say, .*: Object of type set"),
-        ("float('nan')", "must be what JSON can say, .*: Out of range float"),
-        ("{(1, 2): 3}", "must be what JSON can say, .*: keys must be str"),
-        ("[knot := [], knot.append(knot)]", "must be what JSON can say, .*: Circular reference"),
+        ("'x' * 2_000_000", "2000002 bytes.* at most 1048576"),
+        ("{7}", "serialize.*: Object of type set"),
+        ("float('nan')", "serialize.*: Out of range float"),
+        ("{(1, 2): 3}", "serialize.*: keys must be str"),
+        ("[knot := [], knot.append(knot)]", "serialize.*: Circular reference"),
     ],
 )
 def test_unserializable_result_raises_no_result(
@@ -443,10 +440,10 @@ def test_unserializable_result_raises_no_result(
     task = jobs.task(name="task")(eval)
     with JobWorker(jobs):
         receipt = task.later(code)
-        with pytest.raises(NoResult, match=f"job {receipt.id} is done, but its result could not be kept: .*{reason}"):
+        with pytest.raises(NoResult, match=f"Job {receipt.id} is done, but its result could not be kept: .*{reason}"):
             receipt.result(DEADLINE)
         assert task.later("None").result(DEADLINE) is None
-    assert "its result is not kept" in caplog.text
+    assert "its result could not be stored" in caplog.text
     assert (jobs.queue("default").stats().done, jobs.queue("default").stats().dead) == (2, 0)
 
 
@@ -465,8 +462,8 @@ def test_no_result_reports_the_first_line_of_the_error(jobs: Jobs) -> None:
             group.create_task(fail())
 
     with JobWorker(jobs):
-        for task, said in ((ask, "ValueError: column x does not exist"), (send, "ValueError: no stamps")):
-            with pytest.raises(NoResult, match=f"dead letter: {said}$"):
+        for task, message in ((ask, "ValueError: column x does not exist"), (send, "ValueError: no stamps")):
+            with pytest.raises(NoResult, match=f"dead letter: {message}$"):
                 task.later().result(DEADLINE)
 
 
@@ -489,9 +486,9 @@ def test_results_in_memcached_fall_back_to_the_database(tmp_path: Path, own_memc
             assert [receipt.result(DEADLINE) for receipt in kept] == [[1, "x"], None]
             with contextlib.closing(Jobs(f"sqlite:///{tmp_path}/jobs.db")) as others, pytest.raises(NoResult) as caught:
                 others.receipt(kept[0].id).result(DEADLINE)
-            assert "is in memcached: give your Jobs the results= of its worker" in str(caught.value)
+            assert "results=" in str(caught.value)
             own_memcached.ask("flush_all")
-            with pytest.raises(NoResult, match="not in memcached any more"):
+            with pytest.raises(NoResult, match="no longer in memcached"):
                 kept[0].result(DEADLINE)
             own_memcached.stop()
             assert echo.later(8).result(DEADLINE) == 8
@@ -501,7 +498,7 @@ def test_results_in_memcached_fall_back_to_the_database(tmp_path: Path, own_memc
 
 def test_later_joins_the_users_transaction(jobs: Jobs, tmp_path: Path) -> None:
     echo, engine = jobs.task(name="echo")(lambda value: value), create_engine(f"sqlite:///{tmp_path}/jobs.db")
-    assert jobs.queue("default").claim(0) is None  # the tables are there
+    assert jobs.queue("default").claim(0) is None  # creates the tables
     with engine.connect() as connection:
         echo.later("never", on=connection)
         connection.rollback()
@@ -546,7 +543,7 @@ def test_job_is_released_when_grace_expires(jobs: Jobs, caplog: pytest.LogCaptur
         assert receipt.result(DEADLINE) == 2
         go.set()
     assert receipt.result(DEADLINE) == 2
-    assert "has not ended in time, and is given to another worker" in caplog.text
+    assert "releasing it" in caplog.text
 
 
 def test_running_job_finishes_when_another_thread_fails(
@@ -563,7 +560,7 @@ def test_running_job_finishes_when_another_thread_fails(
     def long() -> int:
         assert worker._run
         until(lambda: worker._run and worker._run.failure, "the failure of the other thread")
-        worker._run.thread.join(0.5)  # which is longer than its grace
+        worker._run.thread.join(0.5)  # longer than the grace period
         return current_job().attempt
 
     receipt = long.later()
@@ -572,4 +569,4 @@ def test_running_job_finishes_when_another_thread_fails(
     with pytest.raises(StoreUnusable):
         worker.run()
     assert receipt.result(DEADLINE) == 1
-    assert "given to another worker" not in caplog.text
+    assert "another worker" not in caplog.text

@@ -34,7 +34,9 @@ def test_results_subtasks_and_dead_letters(jobs: Jobs, monkeypatch: pytest.Monke
         assert wait.later(7).result(DEADLINE) == 1
         with pytest.raises(NoResult, match="division by zero"):
             second_time.later(0).result(DEADLINE)
-        monkeypatch.setattr(politics.jobs.tasks.worker, "TRIES", 3)  # give up on an unknown task quickly
+        monkeypatch.setattr(
+            politics.jobs.tasks.worker, "MAX_UNKNOWN_TASK_ATTEMPTS", 3
+        )  # give up on an unknown task quickly
         jobs.queue("default").backoff = 0.01
         with pytest.raises(NoResult, match="Unknown task 'encode'"):
             jobs.receipt(jobs.queue("default").put({"task": "encode"})).result(DEADLINE)

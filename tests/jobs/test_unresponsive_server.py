@@ -37,8 +37,8 @@ def url(server: PostgreSQLServer | MySQLServer, proxy: Proxy) -> str:
 
 
 def test_dead_connection_is_replaced(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_pool, "GAP", 0.0)
-    monkeypatch.setattr(server_pool, "PROBE", 0.5)
+    monkeypatch.setattr(server_pool, "PROBE_AFTER_IDLE_SECONDS", 0.0)
+    monkeypatch.setattr(server_pool, "PROBE_TIMEOUT_SECONDS", 0.5)
     with Queue(url, "forgotten") as queue:
         queue.put("before")
         proxy.forget()
@@ -53,8 +53,8 @@ def test_dead_connection_is_replaced(proxy: Proxy, url: str, monkeypatch: pytest
 
 
 def test_calls_time_out_while_the_server_hangs(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(postgresql, "BUSY", 0.1)
-    monkeypatch.setattr(mysql, "BUSY", 1.0)
+    monkeypatch.setattr(postgresql, "LOCK_TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr(mysql, "LOCK_TIMEOUT_SECONDS", 1.0)
     with Queue(url, "hanging") as queue:
         queue.put("before")
         with proxy.holding(proxy.answers):
@@ -65,10 +65,12 @@ def test_calls_time_out_while_the_server_hangs(proxy: Proxy, url: str, monkeypat
             assert job.data == "before"
 
 
-def test_connection_that_dies_during_a_statement_is_reported(proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(postgresql, "BUSY", 0.1)
-    monkeypatch.setattr(mysql, "BUSY", 1.0)
-    monkeypatch.setattr(server_pool, "GAP", 60.0)
+def test_connection_that_dies_during_a_statement_is_reported(
+    proxy: Proxy, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(postgresql, "LOCK_TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr(mysql, "LOCK_TIMEOUT_SECONDS", 1.0)
+    monkeypatch.setattr(server_pool, "PROBE_AFTER_IDLE_SECONDS", 60.0)
     with Queue(url, "in the middle") as queue:
         queue.put("before")
         proxy.forget()
@@ -82,8 +84,8 @@ def test_pool_size_is_limited(proxy: Proxy, url: str, monkeypatch: pytest.Monkey
         with ThreadPoolExecutor(20) as pool:
             assert len({*pool.map(queue.put, range(100))}) == 100
         assert len(proxy.connections) <= 2
-        monkeypatch.setattr(server_pool, "BUSY", 0.1)
-        monkeypatch.setattr(server_pool, "HURRY", 0.1)
+        monkeypatch.setattr(server_pool, "LOCK_TIMEOUT_SECONDS", 0.1)
+        monkeypatch.setattr(server_pool, "MIN_CONNECT_SECONDS", 0.1)
         busy = queue._database.transaction(), queue._database.transaction()
         with busy[0], busy[1], pytest.raises(StoreUnavailable, match=r"all 2 connections .* \?connections=20"):
             queue.put("no way")
@@ -100,5 +102,5 @@ with Queue({url!r}, "interrupted") as queue:
             per_put = {b"INSERT INTO politics_jobs ": 1, b"SELECT @@read_only": 2}  # the second on MySQL only
             until(lambda: any(proxy.sent(sql) > n * len(program.lines) for sql, n in per_put.items()), "a hung request")
             program.popen.send_signal(signal.SIGINT)
-            status, said = program.result()
-    assert (status, "KeyboardInterrupt" in said) == (-signal.SIGINT, True)
+            status, message = program.result()
+    assert (status, "KeyboardInterrupt" in message) == (-signal.SIGINT, True)

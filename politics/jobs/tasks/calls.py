@@ -17,14 +17,14 @@ from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
 from politics.jobs.errors import BadJob, ObjectGone
-from politics.jobs.tasks.typed_arguments import apart, classes_of, extra_state, restored, together
+from politics.jobs.tasks.typed_arguments import classes_of, extra_state, pack_objects, restored, unpack_objects
 from politics.jobs.typed_json import dumps
 from politics.runtime.validation import check_plain_callables, signature
 
-OURS = {"priority", "run_at", "key", "once", "on"}
+RESERVED_PARAMETERS = {"priority", "run_at", "key", "once", "on"}
 """The options of `later`. They are not passed on, so a task cannot have parameters with these names."""
 
-EMPTY: dict[str, Any] = {"args": [], "kwargs": {}, "object": None, "state": {}}
+CALL_DEFAULTS: dict[str, Any] = {"args": [], "kwargs": {}, "object": None, "state": {}}
 """The default for each key that is missing from a stored call."""
 
 
@@ -40,7 +40,7 @@ class TaskOptions:
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Known:
+class RegisteredTask:
     """A registered task: a function, or a class whose methods can be called later.
 
     Raises:
@@ -75,16 +75,16 @@ class Known:
         data: dict[str, Any] = {"task": self.name}
         if isinstance(self.work, type):
             owner, method = work.__self__, self._method(work.__name__)
-            _refuse_wrong_arguments(f"{self.name}.{work.__name__}", method, (owner, *args), kwargs)
-            data |= {"method": work.__name__, "object": self._about(owner)}
+            _check_arguments(f"{self.name}.{work.__name__}", method, (owner, *args), kwargs)
+            data |= {"method": work.__name__, "object": self._identify(owner)}
         else:
-            _refuse_wrong_arguments(self.name, self.work, args, kwargs)
+            _check_arguments(self.name, self.work, args, kwargs)
         data |= {name: value for name, value in (("args", args), ("kwargs", kwargs)) if value}
         try:
             classes = self._classes(data.get("method"))
             if "method" in data and not self.find and (state := extra_state(work.__self__, classes)):
                 data["state"] = state
-            return {name: value if name == "state" else apart(value, classes) for name, value in data.items()}
+            return {name: value if name == "state" else pack_objects(value, classes) for name, value in data.items()}
         except RecursionError as error:
             raise BadJob(f"The arguments of {self.name} are nested too deeply") from error
 
@@ -92,7 +92,7 @@ class Known:
         """Return the classes whose instances are allowed as arguments."""
         return classes_of(self.work, self._method(method)) if isinstance(self.work, type) else classes_of(self.work)
 
-    def _about(self, owner: Any) -> Any:
+    def _identify(self, owner: Any) -> Any:
         if not self.find:
             return {each.name: getattr(owner, each.name) for each in dataclasses.fields(owner) if each.init}
         if (number := getattr(owner, "id", None)) is None:
@@ -107,13 +107,15 @@ class Known:
             ObjectGone: `find` returned None.
         """
         classes, work = self._classes(data.get("method")), self.work
-        args, kwargs, about, state = (together(data.get(name, empty), classes) for name, empty in EMPTY.items())
+        args, kwargs, about, state = (
+            unpack_objects(data.get(name, empty), classes) for name, empty in CALL_DEFAULTS.items()
+        )
         if not isinstance(args, list) or not isinstance(kwargs, dict):
             raise BadJob(f"{self.name} cannot be called with args={args!r} and kwargs={kwargs!r}")
         if isinstance(work, type):
             work = self._method(data.get("method"))
             args = [self._object(about, state, classes), *args]
-        _refuse_wrong_arguments(self.name, work, args, kwargs)
+        _check_arguments(self.name, work, args, kwargs)
         return functools.partial(work, *args, **kwargs)
 
     def _method(self, name: object) -> Callable[..., Any]:
@@ -129,25 +131,25 @@ class Known:
             return found
         if not isinstance(about, dict) or not isinstance(state, dict):
             raise BadJob(f"Cannot build a {self.name} from {about!r}")
-        _refuse_wrong_arguments(self.name, self.work, (), about)
+        _check_arguments(self.name, self.work, (), about)
         assert isinstance(self.work, type)
         return restored(self.work, about, state, classes)
 
 
-def same_task(data: Any) -> str:
+def task_marker(data: Any) -> str:
     """Return the substring that identifies this task in encoded job data, or "" if `data` is not a task call."""
     return f'"task":{dumps(data["task"])}' if isinstance(data, dict) and "task" in data else ""
 
 
-def refuse_unknown(name: str, known: Mapping[str, Known]) -> NoReturn:
-    there = ", ".join(sorted(known)) or "none"
+def raise_unknown_task(name: str, task: Mapping[str, RegisteredTask]) -> NoReturn:
+    there = ", ".join(sorted(task)) or "none"
     raise BadJob(
         f"Unknown task {name!r}. This worker has: {there}. Import the task's module from the one that defines your "
         f"Jobs, or upgrade the worker. Then retry the job if it is a dead letter"
     )
 
 
-def _refuse_wrong_arguments(name: str, work: Callable[..., Any], args: Any, kwargs: Mapping[str, Any]) -> None:
+def _check_arguments(name: str, work: Callable[..., Any], args: Any, kwargs: Mapping[str, Any]) -> None:
     try:
         _signature(work).bind(*args, **kwargs)
     except TypeError as error:
@@ -158,6 +160,6 @@ def _refuse_wrong_arguments(name: str, work: Callable[..., Any], args: Any, kwar
 def _signature(work: Callable[..., Any]) -> inspect.Signature:
     """Return a task's signature. Raise `BadJob` if a parameter name clashes with an option of `later`."""
     found = signature(work)
-    if (taken := OURS & found.parameters.keys()) and not isinstance(work, type):
+    if (taken := RESERVED_PARAMETERS & found.parameters.keys()) and not isinstance(work, type):
         raise BadJob(f"{work!r} has the parameter {min(taken)!r}, which is an option of later(). Rename it")
     return found

@@ -17,11 +17,11 @@ from politics.jobs.database import Database
 from politics.jobs.errors import BadJob
 from politics.jobs.queue import Queue
 from politics.jobs.status import OnDead
-from politics.jobs.tasks.calls import Known, TaskOptions, refuse_unknown
+from politics.jobs.tasks.calls import RegisteredTask, TaskOptions, raise_unknown_task
 from politics.jobs.tasks.receipts import Receipt, ResultStore
 from politics.jobs.tasks.scheduled import put_once
 from politics.jobs.transitions import When
-from politics.jobs.user_connection import Lent
+from politics.jobs.user_connection import UserConnection
 from politics.worker.term import Term
 
 P = ParamSpec("P")
@@ -60,7 +60,7 @@ class Task(Generic[P, R]):
         run_at: When = None,
         key: str | None = None,
         once: Term | None = None,
-        on: Lent | None = None,
+        on: UserConnection | None = None,
         **kwargs: Any,
     ) -> Receipt:
         """Enqueue a call with these arguments. See `Jobs.later`."""
@@ -106,7 +106,7 @@ class Jobs:
     ) -> None:
         self.database, self.lease, self.on_dead = Database(url), total_seconds(lease), on_dead
         self.results = ResultStore(results) if results else None
-        self._known: dict[str, Known] = {}
+        self._tasks: dict[str, RegisteredTask] = {}
         self._queues: dict[str, Queue] = {}
         self._lock = threading.Lock()
 
@@ -164,18 +164,18 @@ class Jobs:
         return self._add(work, name, options, find)
 
     def _add(self, work: Any, name: str | None, options: TaskOptions, find: Callable[[Any], Any] | None) -> Any:
-        known = Known(name or str(getattr(work, "__name__", "")), work, options, find)
-        if known.name in self._known:
-            raise BadJob(f"A task named {known.name!r} already exists. Pass a different name= for one of them")
+        task = RegisteredTask(name or str(getattr(work, "__name__", "")), work, options, find)
+        if task.name in self._tasks:
+            raise BadJob(f"A task named {task.name!r} already exists. Pass a different name= for one of them")
         # Validate the options.
         Queue(self.database, options.queue, retries=options.retries, backoff=options.backoff, keep=options.keep)
-        self._known[known.name] = known
-        return work if isinstance(work, type) else Task(self, work, known.name)
+        self._tasks[task.name] = task
+        return work if isinstance(work, type) else Task(self, work, task.name)
 
     @property
-    def tasks(self) -> Mapping[str, Known]:
+    def tasks(self) -> Mapping[str, RegisteredTask]:
         """The registered tasks, by name."""
-        return MappingProxyType(self._known)
+        return MappingProxyType(self._tasks)
 
     def queue(self, name: str) -> Queue:
         """Return the queue with this name.
@@ -197,7 +197,7 @@ class Jobs:
         run_at: When = None,
         key: str | None = None,
         once: Term | None = None,
-        on: Lent | None = None,
+        on: UserConnection | None = None,
         **kwargs: Any,
     ) -> Receipt:
         """Enqueue a call to a task, or to a method of a task class. Returns once the job is on disk.
@@ -220,9 +220,9 @@ class Jobs:
             StaleFence: another process has taken over and enqueued calls for a later tick than `once`.
             StoreUnavailable: the database did not respond. The call may have been enqueued.
         """
-        known = self._find(work)
-        data = known.describe(work, args, kwargs)
-        queue, retries = self.queue(known.options.queue), known.options.retries
+        task = self._find(work)
+        data = task.describe(work, args, kwargs)
+        queue, retries = self.queue(task.options.queue), task.options.retries
         put = functools.partial(queue.put, data, priority=priority, run_at=run_at, key=key, retries=retries)
         if once is None:
             return self.receipt(put(on=on))
@@ -249,14 +249,14 @@ class Jobs:
         """Return the number of pending jobs, including delayed ones, for each queue that has jobs."""
         return sizes(self.database)
 
-    def _find(self, work: Any) -> Known:
+    def _find(self, work: Any) -> RegisteredTask:
         """Return the registered task for a function, or for the class of a bound method."""
         if isinstance(work, Task) and work.jobs is self:
-            return self._known[work.name]
+            return self._tasks[work.name]
         owner = type(getattr(work, "__self__", None))
-        for known in self._known.values():
-            if known.work is owner:
-                return known
+        for task in self._tasks.values():
+            if task.work is owner:
+                return task
         what = getattr(work, "__qualname__", repr(work))
         raise BadJob(f"{what} is not a task. Put @jobs.task on the function, or on the method's class")
 
@@ -266,15 +266,15 @@ class Jobs:
         Raises:
             BadJob: the task is unknown, or the arguments do not match it.
         """
-        known = self.task_of(data)
-        return TaskCall(known.name, known.options, known.call(data))
+        task = self.task_of(data)
+        return TaskCall(task.name, task.options, task.call(data))
 
-    def task_of(self, data: Any) -> Known:
+    def task_of(self, data: Any) -> RegisteredTask:
         """Return the task that a job's data refers to. Raise `BadJob` if it is unknown."""
         name = data.get("task") if isinstance(data, dict) else None
         if not isinstance(name, str):
             raise BadJob("This job is not a task call. Process it with Queue.claim()")
-        return self._known.get(name) or refuse_unknown(name, self._known)
+        return self._tasks.get(name) or raise_unknown_task(name, self._tasks)
 
     def __reduce__(self) -> tuple[Callable[[str, str], Any], tuple[str, str]]:
         """Pickle by name, like a function. Importing the module registers the tasks in the other process."""

@@ -19,11 +19,11 @@ from politics.runtime.run import Run
 
 log = logging.getLogger("politics")
 
-LATER = 2.0
+RELEASE_SECONDS = 2.0
 """Extra time, beyond their own grace period, that the processes get to release their jobs."""
-LOOK = 0.05
+EXIT_POLL_SECONDS = 0.05
 """The polling interval for a process's exit, on platforms without `os.waitid`."""
-SETTLED = 10.0
+STARTUP_SECONDS = 10.0
 """A process that runs for this long has started successfully, which resets the restart backoff."""
 
 
@@ -51,9 +51,9 @@ class WorkerProcesses(Run):
         passed: Sequence[int] = (),
         doing: Callable[[int], str] = lambda _: "",
     ) -> None:
-        super().__init__("worker processes", grace + LATER, SystemClock())
+        super().__init__("worker processes", grace + RELEASE_SECONDS, SystemClock())
         self._command, self._count, self._passed, self._doing = command, count, passed, doing
-        self._lock, self._outlasted = threading.Lock(), False
+        self._lock, self._timed_out = threading.Lock(), False
         self._children = set[subprocess.Popen[bytes]]()
 
     @property
@@ -70,7 +70,7 @@ class WorkerProcesses(Run):
     def give_up(self) -> bool:
         """Kill the processes that have not exited in time. Return whether there were any."""
         if not self.is_inside():
-            self.thread.join(LATER)
+            self.thread.join(RELEASE_SECONDS)
         self._send(signal.SIGKILL)
         return self.alive
 
@@ -81,28 +81,28 @@ class WorkerProcesses(Run):
 
     def _main(self) -> None:
         for _ in range(self._count):
-            self._add_thread(self._keep, "politics-jobs-process")
+            self._add_thread(self._supervise, "politics-jobs-process")
         self._stop.wait()
 
     def _has_running_work(self) -> bool:
         return bool(self._threads)
 
     def _end(self) -> None:
-        if self._outlasted:  # reported only now, so that the other processes get their full grace period
+        if self._timed_out:  # reported only now, so that the other processes get their full grace period
             self.failure = self.failure or SystemExit(EXIT_TIMED_OUT)
 
-    def _keep(self) -> None:
+    def _supervise(self) -> None:
         """Restart one process whenever it exits, until we are asked to stop."""
         now, failures = self._clock.now, 0
         while not self._stop.is_set():
-            began = now()
+            started_at = now()
             how, status = self._run_one()
             if self._stop.is_set():
                 if status == EXIT_TIMED_OUT:
-                    self._outlasted = True
+                    self._timed_out = True
                 return
             log.warning("%s: starting another one", how)
-            failures = 0 if status == EXIT_TIMED_OUT or now() - began > SETTLED else failures + 1
+            failures = 0 if status == EXIT_TIMED_OUT or now() - started_at > STARTUP_SECONDS else failures + 1
             if failures > 1:
                 self._stop.wait(backoff(failures - 1, random.random(), first=0.2, longest=5.0))
 
@@ -116,16 +116,16 @@ class WorkerProcesses(Run):
             except OSError as error:  # e.g. out of memory
                 return f"cannot start a process: {error}", 1
             self._children.add(child)
-        status = self._end_of(child)
+        status = self._wait_for_exit(child)
         how = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"exited with status {status}"
         return f"process {child.pid} {how}{'' if self._stop.is_set() else self._doing(child.pid)}", status
 
-    def _end_of(self, child: subprocess.Popen[bytes]) -> int:
+    def _wait_for_exit(self, child: subprocess.Popen[bytes]) -> int:
         """Wait for a process to exit and return its status. If it failed, its process group is killed too."""
         if hasattr(os, "waitid"):  # Python 3.11 and 3.12 lack it on macOS
             os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         while (status := self._reap(child)) is None:
-            time.sleep(LOOK)
+            time.sleep(EXIT_POLL_SECONDS)
         assert child.stdin
         child.stdin.close()
         return status

@@ -20,22 +20,22 @@ from election.retries import retrying
 from election.stores.memcached.register import MemcachedRegister
 from politics.jobs.database import Database
 from politics.jobs.errors import NoResult
-from politics.jobs.status import JobStatus, fate, status
+from politics.jobs.status import JobStatus, read_job, status
 from politics.jobs.tables import JobState
 from politics.jobs.typed_json import dumps, loads
 from politics.jobs.validation import error_summary
 
 log = logging.getLogger("politics")
 
-ELSEWHERE = "politics.result"
+REFERENCE_KEY = "politics.result"
 """For a result in memcached, the database stores a dict that maps this key to the memcached key."""
 
 
-def _is_elsewhere(result: Any) -> bool:
-    return isinstance(result, dict) and result.keys() == {ELSEWHERE}
+def _is_reference(result: Any) -> bool:
+    return isinstance(result, dict) and result.keys() == {REFERENCE_KEY}
 
 
-def _may_pass(error: BaseException) -> bool:
+def _is_transient(error: BaseException) -> bool:
     return isinstance(error, TimeoutError) or (isinstance(error, StoreUnavailable) and not error.permanent)
 
 
@@ -70,7 +70,7 @@ class ResultStore:
         except StoreUnavailable as error:
             log.warning("storing the result of job %d in the database instead: %s", job, error)
             return result
-        return {ELSEWHERE: name}
+        return {REFERENCE_KEY: name}
 
     def get(self, result: Any) -> Any:
         """Resolve a value that `put` returned.
@@ -79,9 +79,9 @@ class ResultStore:
             NoResult: memcached has dropped the result.
             StoreUnavailable: memcached is unreachable.
         """
-        if not _is_elsewhere(result):
+        if not _is_reference(result):
             return result
-        name = str(result[ELSEWHERE])
+        name = str(result[REFERENCE_KEY])
         if found := self._server(name).read(name):
             return loads(found.data.decode())
         raise NoResult("The result is no longer in memcached")
@@ -90,7 +90,7 @@ class ResultStore:
         self._register.close()
 
 
-helper: ContextVar[Callable[[int, str], None]] = ContextVar("politics_helper")
+start_awaited_job: ContextVar[Callable[[int, str], None]] = ContextVar("politics_helper")
 """Set inside a task. Takes a job id and queue name, and starts that job now if this worker can claim it."""
 
 
@@ -131,7 +131,7 @@ class Receipt:
             SystemClock(),
             first=0.02,
             longest=0.5,
-            retry=retry_if_exception(_may_pass),
+            retry=retry_if_exception(_is_transient),
             wake=threading.Event(),
             stop=lambda _: now() >= end,
             remaining=lambda: end - now(),
@@ -139,14 +139,14 @@ class Receipt:
 
     def _find(self) -> Any:
         """Return the result without waiting. Raises the same errors as `result`."""
-        found = fate(self._database, self.id)
+        found = read_job(self._database, self.id)
         if not found:
             why = "Results expire after `keep` seconds, and a job enqueued with on= exists only after you commit"
             raise NoResult(f"Job {self.id} does not exist. {why}")
         state, text, error, _, queue = found
         if state == JobState.DEAD:
             raise NoResult(f"Job {self.id} is a dead letter: {error_summary(error or 'canceled')}")
-        if state < JobState.RUNNING and (begin := helper.get(None)):
+        if state < JobState.RUNNING and (begin := start_awaited_job.get(None)):
             begin(self.id, queue)
         if state != JobState.DONE:
             raise TimeoutError(f"Job {self.id} is not done yet{f': {error_summary(error)}' if error else ''}")
@@ -155,6 +155,6 @@ class Receipt:
         result = None if text is None else loads(text)
         if self._results:
             return self._results.get(result)
-        if _is_elsewhere(result):
+        if _is_reference(result):
             raise NoResult(f"The result of job {self.id} is in memcached. Pass the same results= as the worker")
         return result

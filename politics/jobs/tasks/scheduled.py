@@ -77,4 +77,4 @@ def put_once(database: Database, term: Term, call: object, put: Callable[[Connec
             connection.execute(insert(ticks).values(schedule=name, call=digest, tick=tick, job=job))
         return int(job)
 
-    return database.together(put_in)
+    return database.run_in_transaction(put_in)

@@ -17,11 +17,11 @@ from politics.runtime.daemon import EXIT_TIMED_OUT
 
 log = logging.getLogger("politics")
 
-STUCK = 5.0
+KILL_DELAY_SECONDS = 5.0
 """How long after the timeout SIGALRM kills a process that has failed to exit by itself."""
 
 
-class Outlasted(TimeoutError):
+class JobTimedOut(TimeoutError):
     """Raised when a job exceeds its `timeout`."""
 
     def __init__(self, seconds: float) -> None:
@@ -29,8 +29,8 @@ class Outlasted(TimeoutError):
 
 
 @contextlib.contextmanager
-def process_ends_after(seconds: float, job: Job, tell: Callable[[], None]) -> Iterator[None]:
-    """Exit the process if the block takes longer than `seconds`, after recording the failure and calling `tell`.
+def exit_process_after(seconds: float, job: Job, report: Callable[[], None]) -> Iterator[None]:
+    """Exit the process if the block takes longer than `seconds`, after recording the failure and calling `report`.
 
     Use this only in a process that runs nothing else.
     """
@@ -38,16 +38,16 @@ def process_ends_after(seconds: float, job: Job, tell: Callable[[], None]) -> It
 
     def end() -> None:
         if first.acquire(blocking=False):
-            error = Outlasted(seconds)
-            job.__exit__(Outlasted, error, None)
-            tell()
+            error = JobTimedOut(seconds)
+            job.__exit__(JobTimedOut, error, None)
+            report()
             log.error("%r: exiting the process to stop the job", job)
             os._exit(EXIT_TIMED_OUT)
 
     timer = threading.Timer(seconds, end)
     timer.daemon = True
     timer.start()
-    signal.setitimer(signal.ITIMER_REAL, seconds + STUCK)
+    signal.setitimer(signal.ITIMER_REAL, seconds + KILL_DELAY_SECONDS)
     try:
         yield
     finally:

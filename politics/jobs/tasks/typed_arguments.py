@@ -24,31 +24,31 @@ def classes_of(*works: Callable[..., Any]) -> Mapping[str, type]:
     """Return the dataclasses and enums reachable from the annotations of these callables, by name."""
     found = dict[str, type]()
 
-    def see(hint: Any) -> None:
+    def visit(hint: Any) -> None:
         if isinstance(hint, type) and (dataclasses.is_dataclass(hint) or issubclass(hint, enum.Enum)):
             if hint.__name__ in found:
                 return
             found[hint.__name__] = hint
-            see_all(hint)
+            visit_annotations(hint)
         for each in get_args(hint):  # Order | None, list[Order]
-            see(each)
+            visit(each)
 
-    def see_all(work: Any) -> None:
+    def visit_annotations(work: Any) -> None:
         with contextlib.suppress(Exception):  # e.g. a name imported only under TYPE_CHECKING
             for hint in get_type_hints(work).values():
-                see(hint)
+                visit(hint)
 
     for work in works:
-        see_all(work)
+        visit_annotations(work)
     return found
 
 
-def apart(value: Any, classes: Mapping[str, type]) -> Any:
+def pack_objects(value: Any, classes: Mapping[str, type]) -> Any:
     """Replace the dataclasses and enums in `value` with `Fields`. Raise `BadJob` for a class not in `classes`."""
     if isinstance(value, dict):
-        return {key: apart(item, classes) for key, item in value.items()}
+        return {key: pack_objects(item, classes) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [apart(item, classes) for item in value]
+        return [pack_objects(item, classes) for item in value]
     if isinstance(value, enum.Enum) and not isinstance(value, str | int | float):  # those are plain JSON values
         parts = {"value": value.value}
     elif dataclasses.is_dataclass(value) and not isinstance(value, type):
@@ -58,7 +58,9 @@ def apart(value: Any, classes: Mapping[str, type]) -> Any:
     name = type(value).__name__
     if classes.get(name) is not type(value):
         raise BadJob(f"Cannot serialize {name}. Annotate a parameter with it: def task(name: {name})")
-    return Fields(name, apart(parts, classes), {} if isinstance(value, enum.Enum) else extra_state(value, classes))
+    return Fields(
+        name, pack_objects(parts, classes), {} if isinstance(value, enum.Enum) else extra_state(value, classes)
+    )
 
 
 def extra_state(instance: Any, classes: Mapping[str, type]) -> dict[str, Any]:
@@ -66,7 +68,7 @@ def extra_state(instance: Any, classes: Mapping[str, type]) -> dict[str, Any]:
 
     def pack(value: Any) -> Any:
         try:
-            dumps(packed := apart(value, classes))
+            dumps(packed := pack_objects(value, classes))
         except (BadJob, TypeError, ValueError) as error:
             raise CannotTravel(str(error)) from None
         return packed
@@ -82,19 +84,19 @@ def restored(cls: type, fields: dict[str, Any], state: dict[str, Any], classes: 
 
     def unchanged(constructed: Any, stored: Any) -> bool:
         try:
-            return dumps(apart(constructed, classes)) == dumps(apart(stored, classes))
+            return dumps(pack_objects(constructed, classes)) == dumps(pack_objects(stored, classes))
         except (BadJob, TypeError, ValueError):
             return False
 
     return rebuild(cls, fields, state, unchanged)
 
 
-def together(value: Any, classes: Mapping[str, type]) -> Any:
-    """Reverse `apart`. Raise `BadJob` for a class not in `classes`."""
+def unpack_objects(value: Any, classes: Mapping[str, type]) -> Any:
+    """Reverse `pack_objects`. Raise `BadJob` for a class not in `classes`."""
     if isinstance(value, Fields):
         if not (made := classes.get(value.name)):
             raise BadJob(f"No parameter of this task has the type {value.name}. Upgrade the worker")
-        return restored(made, together(value.values, classes), together(value.state, classes), classes)
+        return restored(made, unpack_objects(value.values, classes), unpack_objects(value.state, classes), classes)
     if isinstance(value, dict):
-        return {key: together(item, classes) for key, item in value.items()}
-    return [together(item, classes) for item in value] if isinstance(value, list) else value
+        return {key: unpack_objects(item, classes) for key, item in value.items()}
+    return [unpack_objects(item, classes) for item in value] if isinstance(value, list) else value

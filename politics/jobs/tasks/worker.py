@@ -15,14 +15,14 @@ from election.clock import SystemClock
 from election.durations import Duration, total_seconds
 from election.errors import ElectionError, StoreUnavailable
 from election.retries import LogThrottle, OutageTracker
-from politics.jobs.admin import waiting
+from politics.jobs.admin import queues_with_waiting_jobs
 from politics.jobs.errors import BadJob, ObjectGone
 from politics.jobs.job import Job
-from politics.jobs.notifier import News
-from politics.jobs.tasks.calls import same_task
+from politics.jobs.notifier import ChangeNotifier
+from politics.jobs.tasks.calls import task_marker
 from politics.jobs.tasks.jobs import Jobs, TaskCall
-from politics.jobs.tasks.receipts import helper
-from politics.jobs.tasks.timeouts import Outlasted, process_ends_after
+from politics.jobs.tasks.receipts import start_awaited_job
+from politics.jobs.tasks.timeouts import JobTimedOut, exit_process_after
 from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.run import Run
@@ -31,9 +31,9 @@ from politics.runtime.validation import is_async, trim_traceback
 
 log = logging.getLogger("politics")
 
-LOOKS = 3
+MAX_MISSING_OBJECT_ATTEMPTS = 3
 """Attempts before a job whose object cannot be found is dead-lettered."""
-TRIES = 200
+MAX_UNKNOWN_TASK_ATTEMPTS = 200
 """Attempts (about a day's worth) before a job with an unknown task or arguments is dead-lettered. During a deployment,
 old workers claim calls that only new workers understand."""
 
@@ -93,9 +93,9 @@ class JobWorker(Daemon):
         warn_of_class_settings(self, {"queues": queues, "concurrency": concurrency, "grace": grace, "alone": alone})
         self.jobs, self.concurrency, self.grace = jobs, concurrency, total_seconds(grace)
         self.alone, self.on_end = alone, on_end
-        self.queues = tuple(queues or dict.fromkeys(known.options.queue for known in jobs.tasks.values()))
-        for name, known in jobs.tasks.items():
-            if known.options.timeout and known.options.queue in self.queues and not (alone or is_async(known.work)):
+        self.queues = tuple(queues or dict.fromkeys(task.options.queue for task in jobs.tasks.values()))
+        for name, task in jobs.tasks.items():
+            if task.options.timeout and task.options.queue in self.queues and not (alone or is_async(task.work)):
                 raise BadJob(
                     f"{name} has a timeout, which cannot be enforced in a thread. "
                     "Add --processes 4, make it async, or exclude its queue with --queues"
@@ -132,15 +132,15 @@ class JobRun(Run):
         super().__init__(", ".join(worker.queues), grace, SystemClock())
         self._worker, self._jobs = worker, worker.jobs
         self._queues = [worker.jobs.queue(name) for name in worker.queues]
-        self._silence = OutageTracker(log, self.group, self._clock, first=0.1, longest=5.0, store="the database")
-        self._unknown = LogThrottle(log, self._clock)
-        self._news, self._claiming = News(worker.jobs.database), threading.Lock()
+        self._outage = OutageTracker(log, self.group, self._clock, first=0.1, longest=5.0, store="the database")
+        self._log_throttle = LogThrottle(log, self._clock)
+        self._notifier, self._claiming = ChangeNotifier(worker.jobs.database), threading.Lock()
         self._running = dict[Job, None]()
 
     def ask_to_stop(self, reason: str) -> None:
         """Stop claiming jobs, and finish when the running ones have."""
         super().ask_to_stop(reason)
-        self._news.wake()
+        self._notifier.wake()
 
     def give_up(self) -> bool:
         """Release the jobs that are still running. Return whether there were any."""
@@ -156,20 +156,26 @@ class JobRun(Run):
     def _main(self) -> None:
         about = self.group, self._worker.concurrency, ", ".join(sorted(self._jobs.tasks))
         log.info("%s: waiting for jobs, %d at a time; tasks: %s", *about)
-        theirs = {known.options.queue for known in self._jobs.tasks.values()}
+        task_queues = {task.options.queue for task in self._jobs.tasks.values()}
         for queue in self._worker.queues:
-            if queue not in theirs:  # not an error, because a job can be enqueued in any queue
-                log.warning("no task uses the queue %r; tasks use: %s", queue, ", ".join(sorted(theirs)))
+            if queue not in task_queues:  # not an error, because a job can be enqueued in any queue
+                log.warning("no task uses the queue %r; tasks use: %s", queue, ", ".join(sorted(task_queues)))
         for number in range(self._worker.concurrency):
             self._add_thread(self._work, f"politics-job-{number + 1}")
-        self._say_what_is_left()
+        self._log_other_queues()
         self._stop.wait()
 
-    def _say_what_is_left(self) -> None:
+    def _log_other_queues(self) -> None:
         """Log other queues with waiting jobs, in case a name is misspelled or a task has moved to a new queue."""
-        with contextlib.suppress(ElectionError), self._jobs.database.hurrying(1.0):
-            if others := [name for name in waiting(self._jobs.database) if name not in self._worker.queues]:
-                log.info("%s: jobs are waiting in other queues that this worker does not serve: %s", self.group, ", ".join(others))
+        with contextlib.suppress(ElectionError), self._jobs.database.connect_deadline(1.0):
+            if others := [
+                name for name in queues_with_waiting_jobs(self._jobs.database) if name not in self._worker.queues
+            ]:
+                log.info(
+                    "%s: jobs are waiting in other queues that this worker does not serve: %s",
+                    self.group,
+                    ", ".join(others),
+                )
 
     def _wait_for_work(self) -> None:
         """Wait for running jobs even if another thread has failed, so that other workers do not repeat them."""
@@ -178,7 +184,7 @@ class JobRun(Run):
                 thread.join()
 
     def _end(self) -> None:
-        self._news.close()
+        self._notifier.close()
         super()._end()
 
     def _work(self) -> None:
@@ -188,13 +194,13 @@ class JobRun(Run):
     def _run_job(self, job: Job) -> None:
         self._running[job] = None
         try:
-            self._do(job)
+            self._execute(job)
         except Exception:
             log.warning("%r finished after it was released to another worker", job, exc_info=True)
         finally:
             del self._running[job]
 
-    def _help(self, number: int, queue: str) -> None:
+    def _start_awaited_job(self, number: int, queue: str) -> None:
         """Start a job that one of our tasks is waiting for, unless another worker has claimed it.
 
         It runs on a new thread, so that it gets its own connections to the application's databases.
@@ -206,28 +212,28 @@ class JobRun(Run):
         """Wait for the next job. Return None when asked to stop."""
         with self._claiming:
             while not self._stop.is_set():
-                count = self._news.count()
+                count = self._notifier.count()
                 try:
                     for queue in self._queues:
                         if job := queue.claim(0):
-                            self._silence.record_success()
+                            self._outage.record_success()
                             return job
                     seconds = min(queue.rest() for queue in self._queues)
-                    self._silence.record_success()
+                    self._outage.record_success()
                 except StoreUnavailable as error:
-                    if error.permanent and not self._silence.answered:
+                    if error.permanent and not self._outage.answered:
                         raise  # unwrapped, because existing applications catch this class
-                    seconds = self._silence.record_failure(error)
+                    seconds = self._outage.record_failure(error)
                 if not self._stop.is_set():
-                    self._news.wait(count, seconds)
+                    self._notifier.wait(count, seconds)
         return None
 
-    def _do(self, job: Job) -> None:
+    def _execute(self, job: Job) -> None:
         """Run a job and report its outcome."""
-        name, done, began = "", False, self._clock.now()
+        name, done, started_at = "", False, self._clock.now()
 
-        def tell() -> None:
-            ended = JobResult(name, done, self._clock.now() - began)
+        def report() -> None:
+            ended = JobResult(name, done, self._clock.now() - started_at)
             if done:
                 fields = {"job": job.id, "task": name, "attempt": job.attempt, "seconds": ended.seconds}
                 log.info("%s: job %d done in %.3g s", name, job.id, ended.seconds, extra=fields)
@@ -235,21 +241,21 @@ class JobRun(Run):
 
         with job:
             try:
-                known = self._jobs.task_of(job.data)
-                name, job.backoff, job.keep = known.name, known.options.backoff, known.options.keep
+                task = self._jobs.task_of(job.data)
+                name, job.backoff, job.keep = task.name, task.options.backoff, task.options.keep
                 call = self._jobs.call(job.data)
             except BadJob as error:
                 gone = isinstance(error, ObjectGone)
-                if job.attempt >= (LOOKS if gone else TRIES):
+                if job.attempt >= (MAX_MISSING_OBJECT_ATTEMPTS if gone else MAX_UNKNOWN_TASK_ATTEMPTS):
                     raise
                 why = f"{error}, or the transaction that creates it is still open" if gone else str(error)
-                if self._unknown.due("unknown"):
+                if self._log_throttle.due("unknown"):
                     log.warning("%r cannot start here: leaving it and similar jobs to other workers: %s", job, why)
-                job.put_off(why, "" if gone else same_task(job.data))
+                job.put_off(why, "" if gone else task_marker(job.data))
                 return
-            token, help_token = _current.set(job), helper.set(self._help)
+            token, help_token = _current.set(job), start_awaited_job.set(self._start_awaited_job)
             try:
-                result = run_work(lambda: self._call(call, job, tell), self.group, f"job {job.id}")
+                result = run_work(lambda: self._call(call, job, report), self.group, f"job {job.id}")
             except BaseException as error:
                 trim_traceback(error)
                 if child_was_killed(error) and self._stop.wait(SIGNAL_SPREAD_SECONDS):
@@ -263,12 +269,12 @@ class JobRun(Run):
                 result = None
             finally:
                 _current.reset(token)
-                helper.reset(help_token)
-            self._keep(result, job)
+                start_awaited_job.reset(help_token)
+            self._store_result(result, job)
             done = True
-        tell()
+        report()
 
-    def _keep(self, result: Any, job: Job) -> None:
+    def _store_result(self, result: Any, job: Job) -> None:
         """Store a task's result with its job, or in memcached."""
         try:
             job.keep_result(result)
@@ -277,11 +283,11 @@ class JobRun(Run):
         except BadJob as error:  # the job succeeded, and running it again would not help
             log.warning("%r is done, but its result could not be stored: %s", job, error)
 
-    def _call(self, call: TaskCall, job: Job, tell: Callable[[], None]) -> Any:
+    def _call(self, call: TaskCall, job: Job, report: Callable[[], None]) -> Any:
         """Call a task, enforce its timeout and return its result."""
         limit = call.options.timeout
         hard = limit and self._worker.alone and not is_async(call.work)
-        with process_ends_after(limit, job, tell) if limit and hard else contextlib.nullcontext():
+        with exit_process_after(limit, job, report) if limit and hard else contextlib.nullcontext():
             result = call.work()
             return self._await(result, limit, call.name) if inspect.iscoroutine(result) else result
 
@@ -297,7 +303,7 @@ class JobRun(Run):
                     return await work
             except TimeoutError:
                 if limit and scope.expired():
-                    raise Outlasted(limit) from None
+                    raise JobTimedOut(limit) from None
                 raise
 
         return event_loop_for(self).wait(limited(), name)

@@ -27,7 +27,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.one_process("rabbitmq")  # these tests share one server
 
 TTL = 1.0
-CALM = 4.0
+LONG_TTL = 4.0
 """The TTL for tests without a failover. It gives a busy machine more time between heartbeats."""
 
 PROGRAM = """
@@ -82,7 +82,7 @@ def once(seen: Iterable[str]) -> list[str]:
     return [body for body, _ in itertools.groupby(seen)]
 
 
-class Diary:
+class RecordingHandler:
     """A handler that records each message and then calls `act`."""
 
     def __init__(self, act: Callable[[Any, LeaseTerm], object] = lambda _message, _term: None) -> None:
@@ -101,12 +101,12 @@ def test_failover_keeps_order_after_kill_and_freeze(
 ) -> None:
     publish(rabbitmq, queue, 1, "hold", 2)
 
-    def said(process: Process) -> list[list[str]]:
+    def journal(process: Process) -> list[list[str]]:
         return [line.split() for line in process.lines if line.startswith(("begins", "ends"))]
 
     def holder(processes: Sequence[Process]) -> Process:
         waits = ["begins", "hold"]
-        return until(lambda: next((p for p in processes if [line[:2] for line in said(p)][-1:] == [waits]), None))
+        return until(lambda: next((p for p in processes if [line[:2] for line in journal(p)][-1:] == [waits]), None))
 
     with contextlib.ExitStack() as stack:
         released = tmp_path / "released"
@@ -121,13 +121,13 @@ def test_failover_keeps_order_after_kill_and_freeze(
         (last,) = processes
         holder(processes)
         released.touch()
-        until(lambda: ["ends", "2", "valid"] in [[*line[:2], line[3]] for line in said(last)])
+        until(lambda: ["ends", "2", "valid"] in [[*line[:2], line[3]] for line in journal(last)])
         assert frozen.stop() == 0
         assert last.stop() == 0
-    lines = [line for process in (killed, frozen, last) for line in said(process)]
+    lines = [line for process in (killed, frozen, last) for line in journal(process)]
     done = sorted((int(fence), number, body) for number, (_, body, fence, how) in enumerate(lines) if how == "valid")
     assert once(body for _, _, body in done) == ["1", "hold", "2"]
-    *_, (what, body, fence, how) = said(frozen)
+    *_, (what, body, fence, how) = journal(frozen)
     assert (what, body, how) == ("ends", "hold", "late")
     assert int(fence) < done[-1][0]
 
@@ -141,7 +141,7 @@ def test_stop_finishes_a_long_message_before_handing_over(rabbitmq: RabbitMQ, qu
         begun.set()
         pause.wait(3.5)  # three heartbeats, after which RabbitMQ would close a silent connection
 
-    one, other = Diary(work), Diary()
+    one, other = RecordingHandler(work), RecordingHandler()
     with ElectedConsumer(rabbitmq.url, queue, one, store=old_store, lease_ttl=ttl) as consumer:
         assert begun.wait(60)
         consumer.stop()
@@ -154,7 +154,7 @@ def test_stop_finishes_a_long_message_before_handing_over(rabbitmq: RabbitMQ, qu
 def test_hung_consumer_loses_the_queue_with_its_lease(rabbitmq: RabbitMQ, queue: str) -> None:
     publish(rabbitmq, queue, "a", "b")
     store, free = FaultyStore(SystemClock()), threading.Event()
-    hanging, other, link = Diary(lambda _message, _term: free.wait(60)), Diary(), store.link()
+    hanging, other, link = RecordingHandler(lambda _message, _term: free.wait(60)), RecordingHandler(), store.link()
     with ElectedConsumer(rabbitmq.url, queue, hanging, store=link, lease_ttl=TTL, grace=60):
         until(lambda: hanging.seen)
         with ElectedConsumer(rabbitmq.url, queue, other, store=store.link(), lease_ttl=TTL):
@@ -173,10 +173,10 @@ def test_failing_message_is_retried_and_then_dead_lettered(
         if message.payload["n"] == "bad":
             raise ZeroDivisionError("as it says")
 
-    diary = Diary(work)
-    with ElectedConsumer(rabbitmq.url, queue, diary, attempts=2, store=old_store, lease_ttl=CALM):
-        until(lambda: len(diary.seen) == 3)
-    assert [each["n"] for each in diary.seen] == ["bad", "bad", "good"]
+    handler = RecordingHandler(work)
+    with ElectedConsumer(rabbitmq.url, queue, handler, attempts=2, store=old_store, lease_ttl=LONG_TTL):
+        until(lambda: len(handler.seen) == 3)
+    assert [each["n"] for each in handler.seen] == ["bad", "bad", "good"]
     assert [r.getMessage() for r in caplog.records if r.levelno == logging.ERROR] == [
         f"{queue}: a message from {queue} failed (attempt 1): retrying",
         f"{queue}: a message failed 2 times and is being moved to the queue {queue}.failed",
@@ -200,10 +200,10 @@ def test_redelivered_message_keeps_its_progress(
         if message.payload == "bad":
             raise ZeroDivisionError
 
-    diary = Diary(work)
-    with ElectedConsumer(rabbitmq.url, queue, diary, attempts=2, prefetch=2, store=old_store, lease_ttl=CALM):
-        until(lambda: "last" in diary.seen)
-    assert diary.seen == ["bad", "bad", "long", "last"]
+    handler = RecordingHandler(work)
+    with ElectedConsumer(rabbitmq.url, queue, handler, attempts=2, prefetch=2, store=old_store, lease_ttl=LONG_TTL):
+        until(lambda: "last" in handler.seen)
+    assert handler.seen == ["bad", "bad", "long", "last"]
     assert "PRECONDITION_FAILED - unknown delivery tag 99" in caplog.text
     assert size(rabbitmq, f"{queue}.failed") == 1
 
@@ -217,27 +217,27 @@ def test_handler_can_reject_or_requeue_a_message(rabbitmq: RabbitMQ, queue: str,
         elif not message.delivery_info["redelivered"] and message.payload == "back":
             raise LeadershipLost("somebody wants it")
 
-    diary = Diary(work)
-    with ElectedConsumer(rabbitmq.url, [queue], diary, store=old_store, lease_ttl=CALM):
-        until(lambda: "rest" in diary.seen)
-    assert (diary.seen, diary.again) == (["reject", "back", "back", "rest"], [False, False, True, False])
+    handler = RecordingHandler(work)
+    with ElectedConsumer(rabbitmq.url, [queue], handler, store=old_store, lease_ttl=LONG_TTL):
+        until(lambda: "rest" in handler.seen)
+    assert (handler.seen, handler.again) == (["reject", "back", "back", "rest"], [False, False, True, False])
 
 
 def test_consumer_reconnects_after_an_outage(
     rabbitmq: RabbitMQ, queue: str, old_store: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    diary = Diary()
+    handler = RecordingHandler()
     with Proxy(rabbitmq.port) as proxy:
         url = rabbitmq.url.replace(str(rabbitmq.port), str(proxy.port))
-        with ElectedConsumer(url, queue, diary, store=old_store, lease_ttl=CALM):
+        with ElectedConsumer(url, queue, handler, store=old_store, lease_ttl=LONG_TTL):
             publish(rabbitmq, queue, "one")
-            until(lambda: diary.seen)
+            until(lambda: handler.seen)
             proxy.refuse()
             publish(rabbitmq, queue, "two")
             until(lambda: "retrying" in caplog.text)
             proxy.accept()
-            until(lambda: "two" in diary.seen)
-    assert once(diary.seen) == ["one", "two"]
+            until(lambda: "two" in handler.seen)
+    assert once(handler.seen) == ["one", "two"]
     warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
     assert len(warnings) == 2
     assert "guest:**@" in warnings[0]
@@ -281,10 +281,10 @@ def test_quorum_delivery_limit_drops_only_the_poison_message(rabbitmq: RabbitMQ,
         if message.payload == "bad":
             raise LeadershipLost("as if it had ended the process")
 
-    diary = Diary(work)
-    with ElectedConsumer(rabbitmq.url, queues, diary, prefetch=3, store=old_store, lease_ttl=TTL):
-        until(lambda: diary.seen.count("last") == 2)
-    assert sorted(diary.seen) == ["bad"] * 4 + ["good"] * 2 + ["last"] * 2
+    handler = RecordingHandler(work)
+    with ElectedConsumer(rabbitmq.url, queues, handler, prefetch=3, store=old_store, lease_ttl=TTL):
+        until(lambda: handler.seen.count("last") == 2)
+    assert sorted(handler.seen) == ["bad"] * 4 + ["good"] * 2 + ["last"] * 2
 
 
 async def coroutine(_message: object, _term: object) -> None:
@@ -292,7 +292,7 @@ async def coroutine(_message: object, _term: object) -> None:
 
 
 @pytest.mark.parametrize(
-    ("error", "says", "change"),
+    ("error", "message", "change"),
     [
         (BadPolicy, "broker must be a URL that starts with amqp", {"broker": "redis://localhost"}),
         (BadPolicy, "Port could not be cast", {"broker": "amqp://localhost:port"}),
@@ -309,6 +309,6 @@ async def coroutine(_message: object, _term: object) -> None:
         (TypeError, "lease_tll", {"lease_tll": 3}),
     ],
 )
-def test_invalid_settings_are_rejected(error: type[Exception], says: str, change: dict[str, Any]) -> None:
-    with pytest.raises(error, match=says):
+def test_invalid_settings_are_rejected(error: type[Exception], message: str, change: dict[str, Any]) -> None:
+    with pytest.raises(error, match=message):
         ElectedConsumer(**{"broker": "amqp://", "queue": "orders", "work": print} | change)

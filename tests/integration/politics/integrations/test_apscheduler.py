@@ -345,11 +345,13 @@ def test_hung_job_store_causes_a_handover_without_duplicates(
         each.start()
         until(lambda: leaders[0].lead)
     until(silent.is_set)
-    monkeypatch.setattr(apscheduler, "PATIENCE", 0.5)  # only now, or a slow query could trigger an earlier handover
-    leaders[0]._news.set()
+    monkeypatch.setattr(
+        apscheduler, "JOB_STORE_TIMEOUT_SECONDS", 0.5
+    )  # only now, or a slow query could trigger an earlier handover
+    leaders[0]._wakeup.set()
     until(lambda: leaders[1].lead and ran and not other.get_jobs())
     answer.set()
-    until(lambda: leaders[0]._asked == math.inf)  # the late response has been processed
+    until(lambda: leaders[0]._query_started_at == math.inf)  # the late response has been processed
     for each in (one, other):
         each.shutdown()
     assert len(ran) == 1

@@ -270,7 +270,7 @@ def test_ticks_are_caught_up_after_a_broker_outage(beats: Beats, broker: RedisSe
 def test_dead_broker_connection_is_replaced(
     broker: RedisServer, old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(politics_celery, "SILENCE", 0.5)
+    monkeypatch.setattr(politics_celery, "BROKER_TIMEOUT_SECONDS", 0.5)
     caplog.set_level(logging.INFO)
     with Proxy(broker.port) as proxy:
         url = f"redis://127.0.0.1:{proxy.port}"
@@ -287,7 +287,7 @@ def test_dead_broker_connection_is_replaced(
 
 
 def test_hung_beat_resigns(old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    monkeypatch.setattr(politics_celery, "HANG", 0.5)
+    monkeypatch.setattr(politics_celery, "HANG_TIMEOUT_SECONDS", 0.5)
     answer, ended = threading.Event(), threading.Event()
 
     class Silent(schedule):

@@ -82,7 +82,7 @@ def test_short_lived_processes_and_forks_flush_their_records(service: str) -> No
 def test_records_are_buffered_while_the_collector_is_down(
     service: str, logger: logging.Logger, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(logs, "PATIENCE", 0.01)
+    monkeypatch.setattr(logs, "FIND_TIMEOUT_SECONDS", 0.01)
     logger.info("first")
     until(lambda: "buffering records" in caplog.text)
     for number in range(5):
@@ -101,7 +101,7 @@ def test_records_are_buffered_while_the_collector_is_down(
 def test_close_reports_undelivered_records(
     logger: logging.Logger, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(logs, "PATIENCE", 0.01)
+    monkeypatch.setattr(logs, "FIND_TIMEOUT_SECONDS", 0.01)
     logger.info("nobody writes this")
     logger.handlers[0].close()
     assert capsys.readouterr().err.startswith("The last records did not reach the log")

@@ -24,7 +24,7 @@ from celery.utils.imports import load_extension_class_names
 from election import BadPolicy, Candidate, look
 from election.record import MAX_HOST_LENGTH, MAX_NAME_BYTES, MAX_NUMBER, MAX_RECORD_BYTES, Record, State
 from election.stores.memory import MemoryRegister
-from politics.integrations.beat_agenda import BeatAgenda, microseconds, moment
+from politics.integrations.beat_agenda import BeatAgenda, microseconds, to_datetime
 from politics.integrations.beat_record import Position, digest_of, last_of_interval
 from politics.integrations.celery import LeaderScheduler, last_run
 from tests.support.waiting import until
@@ -231,14 +231,14 @@ def test_crontab_in_the_dst_hour_is_sent_once(start: str, expected: list[str], m
         sent += send_until(beat, now, now + minutes * 60 * SECOND)
         position = beat.position
     zone = ZoneInfo("Europe/Berlin")
-    assert [moment(when, zone).isoformat()[5:] for name, when in sent if name == "night"] == expected
+    assert [to_datetime(when, zone).isoformat()[5:] for name, when in sent if name == "night"] == expected
 
 
 def test_relative_interval_is_rounded_like_celerys() -> None:
     start = at("2026-11-24T10:37:12+01:00")
     entries = {"relative": schedule(timedelta(hours=2), relative=True), "other": 600}
     sent = send_until(agenda(entries), start, start + 6 * 3600 * SECOND)
-    hours = [moment(when, UTC).strftime("%H:%M:%S") for name, when in sent if name == "relative"]
+    hours = [to_datetime(when, UTC).strftime("%H:%M:%S") for name, when in sent if name == "relative"]
     assert hours == ["11:00:00", "13:00:00", "15:00:00"]
 
 
@@ -326,7 +326,7 @@ class Interrupted(MemoryRegister):
         return version
 
 
-def tick_for_ever(beat: LeaderScheduler) -> NoReturn:
+def tick_forever(beat: LeaderScheduler) -> NoReturn:
     while True:
         beat.tick()
 
@@ -337,7 +337,7 @@ def test_close_releases_a_lease_won_by_an_interrupted_campaign() -> None:
     app.conf.update(politics_store=store, result_expires=None)
     beat = LeaderScheduler(app)
     with pytest.raises(SystemExit):
-        tick_for_ever(beat)
+        tick_forever(beat)
     found = look(store, "shop.beat")
     assert found
     assert found.state is State.HELD

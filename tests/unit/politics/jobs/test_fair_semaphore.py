@@ -3,12 +3,12 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from politics.jobs.fair_semaphore import Permits
+from politics.jobs.fair_semaphore import FairSemaphore
 from tests.support.waiting import DEADLINE, until
 
 
 def test_releasing_thread_cannot_overtake_a_waiter() -> None:
-    permits, go_on = Permits(1), threading.Event()
+    permits, go_on = FairSemaphore(1), threading.Event()
     assert permits.acquire(0)
     assert not permits.acquire(0.01)
 
