@@ -106,13 +106,13 @@ class ElectedConsumer(Daemon):
         **options: Unpack[Options],
     ) -> None:
         queues = [queue] if isinstance(queue, str | Queue) else queue
-        self._queues = [Queue(each) if isinstance(each, str) else each for each in queues]
-        if not self._queues or not all(each.name for each in self._queues):
+        self._queues = [Queue(item) if isinstance(item, str) else item for item in queues]
+        if not self._queues or not all(item.name for item in self._queues):
             raise BadPolicy("queue must be a queue name or a non-empty list of names")
-        for each in self._queues:
-            if (kind := _queue_type(each)) != "classic" and not _has_single_active_consumer(each):
+        for item in self._queues:
+            if (kind := _queue_type(item)) != "classic" and not _has_single_active_consumer(item):
                 raise BadPolicy(
-                    f"The {kind} queue {each.name!r} allows concurrent consumers. "
+                    f"The {kind} queue {item.name!r} allows concurrent consumers. "
                     f"Declare it with queue_arguments={{'x-queue-type': {kind!r}, 'x-single-active-consumer': True}}"
                 )
         for setting, value in (("prefetch", prefetch), ("attempts", attempts)):

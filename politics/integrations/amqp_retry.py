@@ -40,7 +40,7 @@ class MessageRetrier:
         group: the prefix for log lines.
         work: the handler, called with a message and the term.
         attempts: the number of failures before a message is dead-lettered, or None for no limit.
-        set_aside: dead-letters a message. Called with the message and its last error.
+        dead_letter: dead-letters a message. Called with the message and its last error.
         term: the current term.
         wake: interrupts the backoff.
         clock: times the backoff.

@@ -137,6 +137,8 @@ class LeaderScheduler(Scheduler):
         conf = app.conf
         self._policy = LeasePolicy(ttl=conf.get("politics_lease_ttl", 10.0))
         catch_up = conf.get("politics_catch_up", max(60.0, 3 * self._policy.ttl))
+        if catch_up is None:
+            raise BadPolicy("politics_catch_up must be a duration, not None")
         self._catch_up = to_seconds(catch_up, "politics_catch_up", maximum=YEAR_SECONDS)
         self._inner = _inner_scheduler_class(conf)(app=app, lazy=lazy, **options)
         self._inner.connection = _connection_with_timeouts(app, max(BROKER_TIMEOUT_SECONDS, self._policy.ttl))

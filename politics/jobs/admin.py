@@ -131,9 +131,9 @@ class JobAdmin:
         other = jobs.alias("other")
         key = literal_column("other.open_key") if self._database.on_mysql else other.c.key  # the indexed column
         same = exists().where(other.c.queue == c.queue, key == c.key, other.c.state < JobState.DONE.sql)
-        may = ((c.state == JobState.DEAD.sql) & ~same) | (c.state == JobState.LATER.sql)
+        retryable = ((c.state == JobState.DEAD.sql) & ~same) | (c.state == JobState.LATER.sql)
         changes = {"state": JobState.WAITING.sql, "until": null(), "failures": 0}
-        return self._change(_batch_of_ids(*which, may), update(jobs).values(changes))
+        return self._change(_batch_of_ids(*which, retryable), update(jobs).values(changes))
 
     def cancel(self, job: int) -> bool:
         """Dead-letter a job, or return False if it has already finished. A running job is not interrupted."""
@@ -143,8 +143,10 @@ class JobAdmin:
 
     def retry_dead(self, queue: str) -> Iterator[int]:
         """Retry all dead letters in a queue, yielding the size of each batch."""
-        begun = self._database.run(select(self._database.now))[0][0]  # jobs that fail again during this call stay dead
-        dead = c.queue == queue, c.state == JobState.DEAD.sql, c.ended_at <= begun
+        started_at = self._database.run(select(self._database.now))[0][
+            0
+        ]  # jobs that fail again during this call stay dead
+        dead = c.queue == queue, c.state == JobState.DEAD.sql, c.ended_at <= started_at
         while changed := self._retry(*dead, c.key.is_(None)):
             yield changed
         keyed = select(c.id).where(*dead, c.key.is_not(None))
@@ -154,8 +156,8 @@ class JobAdmin:
     def purge(self, queue: str, states: Collection[JobState]) -> Iterator[int]:
         """Delete the jobs in these states, yielding the size of each batch."""
         last = self._database.run(select(func.max(c.id)))[0][0]  # jobs enqueued during this call are kept
-        some = _batch_of_ids(c.queue == queue, c.state.in_(map(int, states)), c.id <= last)
-        while deleted := self._database.run(Change(some, delete(jobs), listed=True)):
+        batch = _batch_of_ids(c.queue == queue, c.state.in_(map(int, states)), c.id <= last)
+        while deleted := self._database.run(Change(batch, delete(jobs), listed=True)):
             yield deleted
 
     def pause(self, queue: str, paused: bool) -> None:
@@ -175,7 +177,7 @@ class JobAdmin:
 
 def sizes(database: Database) -> dict[str, int]:
     """Return the number of pending jobs, including delayed ones, for each queue that has jobs."""
-    return {each.queue: each.waiting + each.later for each in JobAdmin(database).stats()}
+    return {row.queue: row.waiting + row.later for row in JobAdmin(database).stats()}
 
 
 def queues_with_waiting_jobs(database: Database) -> Iterator[str]:

@@ -22,13 +22,13 @@ def put_lines(database: Database, connection: Connection, row: dict[str, Any], l
     rows = ({**row, "data": line[:-1]} for line in lines)
     if database.on_postgresql:
         returning = insert(jobs).returning(c.id, sort_by_parameter_order=True)
-        return [job for some in _batches(rows) for job in connection.scalars(returning, some)]
+        return [job for batch in _batches(rows) for job in connection.scalars(returning, batch)]
     return _put_in_mysql(connection, rows) if database.on_mysql else _put_in_sqlite(connection, row, rows)
 
 
 def _batches(rows: Iterator[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
-    while some := list(itertools.islice(rows, BATCH_SIZE)):
-        yield some
+    while batch := list(itertools.islice(rows, BATCH_SIZE)):
+        yield batch
 
 
 def _put_in_sqlite(connection: Connection, row: dict[str, Any], rows: Iterator[dict[str, Any]]) -> list[int]:
@@ -44,6 +44,6 @@ def _put_in_mysql(connection: Connection, rows: Iterator[dict[str, Any]]) -> lis
     """MySQL cannot return the ids, so tag the rows with a random value in `lease`, which is unused until a claim."""
     mark = float(secrets.randbelow(10**15))
     last = connection.scalar(select(func.max(c.id))) or 0
-    for some in _batches({**row, "lease": mark} for row in rows):
-        connection.execute(insert(jobs), some)
+    for batch in _batches({**row, "lease": mark} for row in rows):
+        connection.execute(insert(jobs), batch)
     return list(connection.scalars(select(c.id).where(c.id > last, c.lease == mark).order_by(c.id)))

@@ -346,7 +346,7 @@ def _create_sqlite_tables(execute: Callable[[str], Any]) -> None:
     """Create missing SQLite tables inside the user's transaction, which may have locked out our own connection."""
     if not execute("SELECT 1 FROM sqlite_master WHERE name = 'politics_jobs'").fetchone():
         known = sqlite.dialect()
-        engine = create_mock_engine("sqlite://", lambda each, *_, **__: execute(str(each.compile(dialect=known))))
+        engine = create_mock_engine("sqlite://", lambda ddl, *_, **__: execute(str(ddl.compile(dialect=known))))
         metadata.create_all(engine, checkfirst=False)
 
 

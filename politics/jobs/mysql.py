@@ -118,8 +118,8 @@ class MySQLServer(DatabaseServer):
                 connection, self._sockets[connection] = open_connection(
                     settings, endpoint, self._path, self._tls, **options
                 )
-                for each in SESSION_SETTINGS:
-                    connection.query(each)
+                for setting in SESSION_SETTINGS:
+                    connection.query(setting)
                 if len(settings.endpoints) == 1 or not _is_read_only(connection):
                     return connection
                 connection.close()

@@ -82,6 +82,8 @@ class Queue:
     ) -> None:
         if not name or not name.isprintable() or len(name.encode()) > 80:
             raise BadJob(f"A queue name must be 1 to 80 bytes of printable text, not {name!r}")
+        if None in (lease, backoff, keep):
+            raise BadJob("lease, backoff and keep must be durations, not None")
         lease = to_seconds(lease, "lease", minimum=0.1, maximum=86400, error=BadJob)
         backoff = to_seconds(backoff, "backoff", maximum=3600, error=BadJob)
         keep = to_seconds(keep, "keep", infinite=True, error=BadJob)
@@ -151,7 +153,7 @@ class Queue:
         self._check_same_database(on)
         with tempfile.SpooledTemporaryFile(SPOOL_CHARS, "w+", encoding="ascii") as lines:
             # Consume `data` before starting the transaction, because it may be slow or raise.
-            lines.writelines(f"{encoded(each)}\n" for each in data)
+            lines.writelines(f"{encoded(item)}\n" for item in data)
             return self._job_table().put_many(lines, same, when, on) if lines.tell() else []
 
     def _check_same_database(self, on: UserConnection | None) -> None:
@@ -162,7 +164,7 @@ class Queue:
         if on is None or not self._database.on_server or (name := database_of(on)) in self._same:
             return
         ask = Prepared(select(func.current_database() if self._database.on_postgresql else func.database()))
-        ours, theirs = (self._database.run(ask, on=each)[0][0] for each in (None, on))
+        ours, theirs = (self._database.run(ask, on=item)[0][0] for item in (None, on))
         if ours != theirs:
             raise BadJob(f"on= must be a connection to the job database {ours}, not to {theirs}")
         self._same.add(name)
@@ -293,7 +295,7 @@ class Queue:
 
     def queues(self) -> list[str]:
         """Return the names of all queues in this database that have jobs."""
-        return [each.queue for each in JobAdmin(self._database).stats()]
+        return [item.queue for item in JobAdmin(self._database).stats()]
 
     def sizes(self) -> dict[str, int]:
         """Return the `size` of every queue in this database that has jobs."""

@@ -47,9 +47,9 @@ class ScanCursor:
         """Record the result of a scan.
 
         Args:
-            begun, ended: when the scan started and finished.
+            started_at, finished_at: when the scan started and finished.
             found: the priority and id of the claimed job, if any.
-            whole: whether it was a full scan.
+            full_scan: whether it was a full scan.
         """
         marks, seconds = self._cursor, finished_at - started_at
         if full_scan:

@@ -39,15 +39,15 @@ def _possible_connections() -> Iterator[Any]:
     """Yield objects that may be connections used by this thread."""
     if django := sys.modules.get("django.db"):
         with contextlib.suppress(Exception):  # e.g. Django is not configured
-            yield from [each.connection for each in django.connections.all(initialized_only=True)]
+            yield from [item.connection for item in django.connections.all(initialized_only=True)]
     frame: FrameType | None = sys._getframe()
     while frame := frame and frame.f_back:
         yield from tuple(frame.f_locals.values())
         yield from _attributes(frame.f_locals.get("self"))
         for value in tuple(frame.f_globals.values()):
-            for each in (value, *_attributes(value)):  # Flask-SQLAlchemy has db.session
-                if type(each) is scoped_session and each.registry.has():
-                    yield each()
+            for item in (value, *_attributes(value)):  # Flask-SQLAlchemy has db.session
+                if type(item) is scoped_session and item.registry.has():
+                    yield item()
 
 
 def _attributes(value: Any) -> tuple[Any, ...]:

@@ -163,7 +163,7 @@ class JobTable:
         claimed["result"] = null()  # clear the previous attempt's progress
         change = update(jobs).values(**claimed, until=steady + SECONDS, lease=SECONDS)
         before = c.id <= bindparam("newest"), func.coalesce(c.began_at, 0.0) < bindparam("moment", type_=Double)
-        searches = [each.with_for_update(skip_locked=True) for each in (first, first.where(*before), this)]
+        searches = [item.with_for_update(skip_locked=True) for item in (first, first.where(*before), this)]
         columns = [c[name] for name in Claimed._fields]
         self._claim, self._claim_before, self._claim_this = (
             Change(search, change, *columns, one=True) for search in searches
@@ -226,7 +226,7 @@ class JobTable:
         """Return two INSERTs for one job: an unconditional one, and one that skips a duplicate key."""
         values = {name: bindparam(name, type_=c[name].type) for name in ("data", "priority", "key", "retries")}
         rows = (row := insert.values(values)), self._database.ignore_duplicate(row)
-        put, once = (Prepared(each.returning(c.id) if self._database.returning else each) for each in rows)
+        put, once = (Prepared(item.returning(c.id) if self._database.returning else item) for item in rows)
         return put, once
 
     def _moment(self, when: datetime | timedelta) -> ColumnElement[float]:
@@ -395,7 +395,7 @@ class JobTable:
         """Add skipped prefixes and drop expired ones."""
         with self._skip_lock:
             now, before = self._now(), self._skipped_prefixes
-            self._skipped_prefixes = {each: end for each, end in {**before, **more}.items() if end > now}
+            self._skipped_prefixes = {item: end for item, end in {**before, **more}.items() if end > now}
             if self._skipped_prefixes.keys() != before.keys():
                 self._prepare_settling(self._prepare_claiming())
 

@@ -32,11 +32,11 @@ class Fields:
 
 def _pack_fields(value: Fields) -> list[Any]:
     parts = [value.values, value.state] if value.state else [value.values]
-    return [value.name, *({name: _pack(each) for name, each in part.items()} for part in parts)]
+    return [value.name, *({name: _pack(item) for name, item in part.items()} for part in parts)]
 
 
 def _unpack_fields(parts: list[Any]) -> Fields:
-    return Fields(parts[0], *({name: _unpack(each) for name, each in part.items()} for part in parts[1:3]))
+    return Fields(parts[0], *({name: _unpack(item) for name, item in part.items()} for part in parts[1:3]))
 
 
 def _format_datetime(value: dt.datetime) -> str:

@@ -269,7 +269,7 @@ def test_concurrent_clients_can_create_the_tables(url: str) -> None:
     gate = threading.Barrier(10)
 
     def put(_: int) -> int:
-        with Queue(url, "at once") as queue:
+        with Queue(url, "concurrent") as queue:
             gate.wait()
             return queue.put(os.getpid())
 

@@ -196,9 +196,7 @@ def test_unannotated_class_is_rejected(jobs: Jobs) -> None:
     see = jobs.task(name="see")(lambda order: order)
     with pytest.raises(BadJob, match="Cannot serialize Order"):
         see.later(ORDER)
-    assert "no parameter of this task has the type Order" in deferral_reason(
-        jobs, {"task": "see", "args": [Fields("Order", {})]}
-    )
+    assert "has the type Order" in deferral_reason(jobs, {"task": "see", "args": [Fields("Order", {})]})
 
 
 def test_unknown_task_is_deferred_for_a_newer_worker(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -304,6 +302,7 @@ def test_invalid_tasks_and_calls_are_rejected_immediately(jobs: Jobs) -> None:
         (lambda: jobs.task(wants_key), "has the parameter 'key'"),
         (lambda: jobs.task(queue="")(len), "queue name"),
         (lambda: jobs.task(retries=-1)(len), "retries must be"),
+        (lambda: jobs.task(keep=None)(len), "not None"),
         (lambda: jobs.task(timeout=0)(len), "timeout=0"),
     ):
         with pytest.raises(BadJob) as caught:

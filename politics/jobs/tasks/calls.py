@@ -94,7 +94,7 @@ class RegisteredTask:
 
     def _identify(self, owner: Any) -> Any:
         if not self.find:
-            return {each.name: getattr(owner, each.name) for each in dataclasses.fields(owner) if each.init}
+            return {field.name: getattr(owner, field.name) for field in dataclasses.fields(owner) if field.init}
         if (number := getattr(owner, "id", None)) is None:
             raise BadJob(f"This {self.name} has no id for a worker to find it by. Save it first")
         return number
@@ -107,14 +107,14 @@ class RegisteredTask:
             ObjectGone: `find` returned None.
         """
         classes, work = self._classes(data.get("method")), self.work
-        args, kwargs, about, state = (
+        args, kwargs, identity, state = (
             unpack_objects(data.get(name, empty), classes) for name, empty in CALL_DEFAULTS.items()
         )
         if not isinstance(args, list) or not isinstance(kwargs, dict):
             raise BadJob(f"{self.name} cannot be called with args={args!r} and kwargs={kwargs!r}")
         if isinstance(work, type):
             work = self._method(data.get("method"))
-            args = [self._object(about, state, classes), *args]
+            args = [self._object(identity, state, classes), *args]
         _check_arguments(self.name, work, args, kwargs)
         return functools.partial(work, *args, **kwargs)
 
@@ -124,16 +124,16 @@ class RegisteredTask:
             raise BadJob(f"{self.name} has no public method {name!r}")
         return found
 
-    def _object(self, about: Any, state: Any, classes: Mapping[str, type]) -> Any:
+    def _object(self, identity: Any, state: Any, classes: Mapping[str, type]) -> Any:
         if self.find:
-            if (found := self.find(about)) is None:
-                raise ObjectGone(f"{self.name} {about!r} does not exist")
+            if (found := self.find(identity)) is None:
+                raise ObjectGone(f"{self.name} {identity!r} does not exist")
             return found
-        if not isinstance(about, dict) or not isinstance(state, dict):
-            raise BadJob(f"Cannot build a {self.name} from {about!r}")
-        _check_arguments(self.name, self.work, (), about)
+        if not isinstance(identity, dict) or not isinstance(state, dict):
+            raise BadJob(f"Cannot build a {self.name} from {identity!r}")
+        _check_arguments(self.name, self.work, (), identity)
         assert isinstance(self.work, type)
-        return restored(self.work, about, state, classes)
+        return restored(self.work, identity, state, classes)
 
 
 def task_marker(data: Any) -> str:
@@ -142,9 +142,9 @@ def task_marker(data: Any) -> str:
 
 
 def raise_unknown_task(name: str, task: Mapping[str, RegisteredTask]) -> NoReturn:
-    there = ", ".join(sorted(task)) or "none"
+    names = ", ".join(sorted(task)) or "none"
     raise BadJob(
-        f"Unknown task {name!r}. This worker has: {there}. Import the task's module from the one that defines your "
+        f"Unknown task {name!r}. This worker has: {names}. Import the task's module from the one that defines your "
         f"Jobs, or upgrade the worker. Then retry the job if it is a dead letter"
     )
 

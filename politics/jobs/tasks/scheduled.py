@@ -62,16 +62,16 @@ def put_once(database: Database, term: Term, call: object, put: Callable[[Connec
     digest = hashlib.sha256(json.dumps(as_json(dumps(call)), sort_keys=True).encode()).hexdigest()
     largest = case((ticks.c.tick < tick, tick), else_=ticks.c.tick)
     last = database.upsert(database.insert(ticks).values(schedule=name, call="", tick=tick, job=0), tick=largest)
-    ours = ticks.c.schedule == name
+    in_schedule = ticks.c.schedule == name
 
     def put_in(connection: Connection) -> int:
         # Locks the header row, so other processes with the same schedule wait for our commit.
         connection.execute(last)
-        latest = connection.execute(select(ticks.c.tick).where(ours, ticks.c.call == "")).scalar()
+        latest = connection.execute(select(ticks.c.tick).where(in_schedule, ticks.c.call == "")).scalar()
         if latest != tick:
             raise StaleFence(name, tick, latest or 0)
-        connection.execute(delete(ticks).where(ours, ticks.c.tick < tick))
-        job = connection.execute(select(ticks.c.job).where(ours, ticks.c.call == digest)).scalar()
+        connection.execute(delete(ticks).where(in_schedule, ticks.c.tick < tick))
+        job = connection.execute(select(ticks.c.job).where(in_schedule, ticks.c.call == digest)).scalar()
         if job is None:
             job = put(connection)
             connection.execute(insert(ticks).values(schedule=name, call=digest, tick=tick, job=job))

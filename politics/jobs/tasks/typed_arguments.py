@@ -30,8 +30,8 @@ def classes_of(*works: Callable[..., Any]) -> Mapping[str, type]:
                 return
             found[hint.__name__] = hint
             visit_annotations(hint)
-        for each in get_args(hint):  # Order | None, list[Order]
-            visit(each)
+        for member in get_args(hint):  # Order | None, list[Order]
+            visit(member)
 
     def visit_annotations(work: Any) -> None:
         with contextlib.suppress(Exception):  # e.g. a name imported only under TYPE_CHECKING
@@ -52,7 +52,7 @@ def pack_objects(value: Any, classes: Mapping[str, type]) -> Any:
     if isinstance(value, enum.Enum) and not isinstance(value, str | int | float):  # those are plain JSON values
         parts = {"value": value.value}
     elif dataclasses.is_dataclass(value) and not isinstance(value, type):
-        parts = {each.name: getattr(value, each.name) for each in dataclasses.fields(value) if each.init}
+        parts = {member.name: getattr(value, member.name) for member in dataclasses.fields(value) if member.init}
     else:
         return value
     name = type(value).__name__
@@ -94,9 +94,9 @@ def restored(cls: type, fields: dict[str, Any], state: dict[str, Any], classes: 
 def unpack_objects(value: Any, classes: Mapping[str, type]) -> Any:
     """Reverse `pack_objects`. Raise `BadJob` for a class not in `classes`."""
     if isinstance(value, Fields):
-        if not (made := classes.get(value.name)):
+        if not (cls := classes.get(value.name)):
             raise BadJob(f"No parameter of this task has the type {value.name}. Upgrade the worker")
-        return restored(made, unpack_objects(value.values, classes), unpack_objects(value.state, classes), classes)
+        return restored(cls, unpack_objects(value.values, classes), unpack_objects(value.state, classes), classes)
     if isinstance(value, dict):
         return {key: unpack_objects(item, classes) for key, item in value.items()}
     return [unpack_objects(item, classes) for item in value] if isinstance(value, list) else value

@@ -154,8 +154,8 @@ class JobRun(Run):
         return bool(late)
 
     def _main(self) -> None:
-        about = self.group, self._worker.concurrency, ", ".join(sorted(self._jobs.tasks))
-        log.info("%s: waiting for jobs, %d at a time; tasks: %s", *about)
+        details = self.group, self._worker.concurrency, ", ".join(sorted(self._jobs.tasks))
+        log.info("%s: waiting for jobs, %d at a time; tasks: %s", *details)
         task_queues = {task.options.queue for task in self._jobs.tasks.values()}
         for queue in self._worker.queues:
             if queue not in task_queues:  # not an error, because a job can be enqueued in any queue
