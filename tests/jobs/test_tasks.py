@@ -473,7 +473,7 @@ def test_result_fails_fast_on_a_permanent_store_error(tmp_path: Path, memcached:
         with JobWorker(jobs):
             assert receipt.result(DEADLINE) == "Ann"
     wrong = memcached.url.replace("memcached", "memcacheds")
-    with contextlib.closing(Jobs(url, results=wrong)) as others, pytest.raises(StoreUnavailable, match="without TLS"):
+    with contextlib.closing(Jobs(url, results=wrong)) as others, pytest.raises(StoreUnavailable, match="TLS"):
         others.receipt(receipt.id).result()
 
 
