@@ -32,7 +32,7 @@ from tests.support.waiting import SOON, until
 def kinds(wanted: Callable[[Kind], object]) -> list[Any]:
     """Return a parameter for each kind of store that matches `wanted`, grouped so that its server starts only once."""
     return [
-        pytest.param(name, marks=pytest.mark.one_process(name) if kind.server else ())
+        pytest.param(name, marks=pytest.mark.xdist_group(name) if kind.server else ())
         for name, kind in KINDS.items()
         if wanted(kind)
     ]

@@ -14,7 +14,7 @@ from tests.support.waiting import until
 SCHEMES = ("etcd", "zookeeper")
 
 
-@pytest.fixture(params=[pytest.param(scheme, marks=pytest.mark.one_process(scheme)) for scheme in SCHEMES])
+@pytest.fixture(params=[pytest.param(scheme, marks=pytest.mark.xdist_group(scheme)) for scheme in SCHEMES])
 def scheme(request):
     return request.param
 

@@ -21,7 +21,7 @@ from tests.support.servers.etcd import Etcd, cluster
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.one_process("etcd")
+pytestmark = pytest.mark.xdist_group("etcd")
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ from tests.support.processes import ROOT
 from tests.support.servers.mysql import MYSQLD, MySQLServer
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.one_process("mysql")
+pytestmark = pytest.mark.xdist_group("mysql")
 
 Opened = Callable[[str], Register]
 

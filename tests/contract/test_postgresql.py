@@ -24,7 +24,7 @@ from tests.support.servers.postgresql import PostgreSQLServer, as_postgres, new_
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("postgresql")
+pytestmark = pytest.mark.xdist_group("postgresql")
 
 
 @pytest.fixture

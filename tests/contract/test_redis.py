@@ -24,7 +24,7 @@ from tests.support.servers.proxy import Proxy
 from tests.support.servers.redis import RedisServer
 from tests.support.waiting import SOON, until
 
-pytestmark = pytest.mark.one_process("redis")
+pytestmark = pytest.mark.xdist_group("redis")
 
 
 @pytest.fixture

@@ -61,7 +61,7 @@ with psycopg.connect(sys.argv[1]) as connection:
 """
 
 
-@pytest.mark.one_process("postgresql")
+@pytest.mark.xdist_group("postgresql")
 @pytest.mark.parametrize("commit", RELEASED)
 def test_fence_table_of_an_earlier_release_rejects_stale_tokens(
     server_of: Callable[[str], PostgreSQLServer], tmp_path: Path, commit: str

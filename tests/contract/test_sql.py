@@ -13,7 +13,7 @@ from tests.contract.conftest import read_error, wait_for_cell
 from tests.support.waiting import until
 
 
-@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.one_process(name)) for name in ("postgresql", "mysql")])
+@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.xdist_group(name)) for name in ("postgresql", "mysql")])
 def scheme(request):
     return request.param
 

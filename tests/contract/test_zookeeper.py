@@ -16,7 +16,7 @@ from tests.support.processes import free_port
 from tests.support.servers.zookeeper import ZooKeeper
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.one_process("zookeeper")
+pytestmark = pytest.mark.xdist_group("zookeeper")
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 from tests.hosts.chaos import world
 from tests.hosts.faults import FAULTS
 
-pytestmark = pytest.mark.one_process("the hosts of test_faults")  # one world, which they share
+pytestmark = pytest.mark.xdist_group("the hosts of test_faults")  # one world, which they share
 
 Inject = Callable[[str], dict[str, Any]]
 

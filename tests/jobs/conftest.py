@@ -16,10 +16,10 @@ from tests.support.servers.postgresql import PostgreSQLServer
 
 __all__ = ["old_sqlite"]
 
-ON_POSTGRESQL = pytest.param("postgresql", marks=pytest.mark.one_process("jobs"))
+ON_POSTGRESQL = pytest.param("postgresql", marks=pytest.mark.xdist_group("jobs"))
 """These tests run in one process, so that they share one server."""
-THROUGH_PGBOUNCER = pytest.param("pgbouncer", marks=pytest.mark.one_process("jobs"))
-ON_MYSQL = pytest.param("mysql", marks=pytest.mark.one_process("jobs in mysql"))
+THROUGH_PGBOUNCER = pytest.param("pgbouncer", marks=pytest.mark.xdist_group("jobs"))
+ON_MYSQL = pytest.param("mysql", marks=pytest.mark.xdist_group("jobs in mysql"))
 Make = Callable[..., Queue]
 
 

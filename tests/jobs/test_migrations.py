@@ -108,7 +108,7 @@ def test_table_creation_is_atomic(url: str) -> None:
         assert drained(queue) == ["first"]
 
 
-@pytest.mark.one_process("jobs")
+@pytest.mark.xdist_group("jobs")
 def test_user_without_create_permission_can_use_existing_tables(postgresql: PostgreSQLServer) -> None:
     name = f"user_{uuid.uuid4().hex}"
     postgresql.sql(f"CREATE ROLE {name} LOGIN")

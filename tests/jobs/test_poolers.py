@@ -19,7 +19,7 @@ from tests.support.servers.pgbouncer import PgBouncer
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("jobs")
+pytestmark = pytest.mark.xdist_group("jobs")
 
 SETTINGS = ("lock_timeout", "statement_timeout", "transaction_isolation", "default_transaction_isolation")
 

@@ -12,7 +12,7 @@ from tests.jobs.test_queue import drained
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.one_process("jobs")
+pytestmark = pytest.mark.xdist_group("jobs")
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from tests.support.packets import GROUP, announcement, packet, sender
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")  # these tests flood mDNS, which would disturb others
+pytestmark = pytest.mark.xdist_group("network")  # these tests flood mDNS, which would disturb others
 
 PACKETS_PER_SECOND = 800
 """Send rate of forged packets."""

@@ -20,7 +20,7 @@ from tests.support.commands import politics
 from tests.support.terminal import terminal
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")  # these tests use mDNS, where others would interfere
+pytestmark = pytest.mark.xdist_group("network")  # these tests use mDNS, where others would interfere
 
 POLITICS = Path(sys.executable).with_name("politics")
 HOSTS = ["[/x]", "[link=https://example.org]here[/link]", "\\[/x]", ":skull:", "[bold", "a[red]b"]

@@ -16,7 +16,7 @@ from election.stores.memory import MemoryRegister
 from politics import TokenWorker
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")
+pytestmark = pytest.mark.xdist_group("network")
 
 LOOPBACK = "127.0.0.1"
 A, B = "http://192.0.2.1:8080", "http://192.0.2.2:8080"

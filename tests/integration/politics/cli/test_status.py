@@ -19,7 +19,7 @@ from tests.support.processes import python, running
 from tests.support.terminal import terminal
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")
+pytestmark = pytest.mark.xdist_group("network")
 
 POLITICS = (sys.executable, "-m", "politics")
 WORKER = """

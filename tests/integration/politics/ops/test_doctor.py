@@ -26,7 +26,7 @@ from tests.support.overview import leave_locks
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")  # some tests flood mDNS while others query it
+pytestmark = pytest.mark.xdist_group("network")  # some tests flood mDNS while others query it
 
 Finding = dict[str, str]
 

@@ -9,7 +9,7 @@ import pytest
 from tests.hosts.network import INSIDE, require
 from tests.support.processes import running
 
-pytestmark = pytest.mark.one_process("network")  # these tests flood the network, or query it
+pytestmark = pytest.mark.xdist_group("network")  # these tests flood the network, or query it
 
 WORKER = """
 import logging, sys

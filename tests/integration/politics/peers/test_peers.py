@@ -27,7 +27,7 @@ from tests.support.processes import python, running
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("network")  # these tests flood the network, or query it
+pytestmark = pytest.mark.xdist_group("network")  # these tests flood the network, or query it
 
 TENTH = HEARTBEAT / 10
 LONG = "60"
