@@ -1,0 +1,13 @@
+"""Exclusive use of services. A *device* is one lendable registration, and its *owner* is the registry that made it.
+
+| Module | Side | Job |
+|---|---|---|
+| `rules` | both | the decisions (pure) |
+| `queue` | owner | grants, renews and ends loans |
+| `journal` | owner | remembers loans across a restart |
+| `lender` | owner | the methods that borrowers call |
+| `waiter` | borrower | queues at every owner and takes the first device |
+| `borrowing` | borrower | starts waiters, returns lost loans and queries owners |
+
+Users hold a `Loan`, which is in `discovery.registry.loan`. docs/proof.md explains why there are never two borrowers.
+"""

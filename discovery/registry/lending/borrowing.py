@@ -1,0 +1,119 @@
+"""The borrower's side of a registry: acquires and returns loans, and asks owners who holds their devices."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+
+from discovery.errors import ConnectionLost
+from discovery.registry.lending.lender import printable_holder
+from discovery.registry.lending.waiter import RETRY_SECONDS, Reservation, Terms, Waiter, Wakeup
+from discovery.registry.loan import Grant
+from discovery.registry.offer import Offer, Provider, remote_address
+from discovery.registry.transport import Transport
+from discovery.registry.view import ServiceView
+from discovery.remote.address import Address
+from discovery.remote.client import RESPONSE_GRACE_SECONDS, Client
+from election.clock import uptime
+
+TIMEOUT_SECONDS = 1.0
+"""The timeout of calls that are optional: status queries, and returning a lost loan."""
+MAX_STATUS_THREADS = 16
+log = logging.getLogger("discovery")
+
+
+class Borrowing:
+    """Borrows services for one registry. Thread-safe.
+
+    Args:
+        view: the known offers.
+        transport: names the network in errors.
+        client: calls owners.
+        status_client: a client whose failures do not evict offers, because listing services must not change the list.
+    """
+
+    def __init__(self, view: ServiceView, transport: Transport, client: Client, status_client: Client) -> None:
+        self._view, self._transport, self._client, self._status_client = view, transport, client, status_client
+        self._listening_since = 0.0
+
+    def start(self) -> None:
+        """Record that the registry has started to discover services."""
+        self._listening_since = uptime()
+
+    def acquire(self, terms: Terms, wakeup: Wakeup) -> Grant:
+        """Wait for a loan. See `Registry.borrow`."""
+        waiter = Waiter(self._view, self._client, terms, wakeup, self._listening_since)
+        reservation, requested_at = waiter.wait(lambda: self._transport.where)
+        offer = reservation.offer
+        self._record(offer.name, on_loan=True, revision=reservation.revision)
+        target: object = offer.service.url
+        if remote_address(offer.service.url) is not None:  # the owner cannot know which of its addresses we reach
+            target = self._client.proxy(Address.parse(reservation.address)._replace(host=reservation.lender.host))
+        give_back = partial(self._give_back, reservation, terms.ttl)
+        return Grant(target, offer.provider, reservation.stream, requested_at, give_back)
+
+    def describe(self, offers: Sequence[Offer]) -> list[Provider]:
+        """Return the offers as providers, with the loan details of each owner that responds in time."""
+        owners = {offer.owner for offer in offers if offer.on_loan}
+        with ThreadPoolExecutor(MAX_STATUS_THREADS, "loan status") as threads:
+            statuses = dict(zip(owners, threads.map(self._status, owners), strict=True))
+        self._status_client.close()
+        return [_with_status(offer.provider, statuses.get(offer.owner, {}).get(offer.name)) for offer in offers]
+
+    def _status(self, owner: str) -> dict[str, object]:
+        try:
+            return dict(self._status_client.call(Address.parse(owner), "status", within=TIMEOUT_SECONDS))
+        except Exception as exc:  # noqa: BLE001 - an older, unreachable or untrusted owner
+            log.debug("cannot query the loans of %s: %s", owner, exc)
+            return {}
+
+    def _record(self, name: str, *, on_loan: bool, revision: int) -> None:
+        """Update the view before the owner's announcement arrives."""
+        if (known := self._view.get(name)) is not None:
+            self._view.update_from_owner(replace(known, on_loan=on_loan, revision=revision))
+
+    def _give_back(self, reservation: Reservation, ttl: float, lost: bool) -> None:
+        """Return a loan to its owner, or else in the background to that owner's successor."""
+        offer = reservation.offer
+        if not lost:
+            with contextlib.suppress(ConnectionLost):
+                arguments = [offer.key, reservation.address]
+                revision = self._client.call(reservation.lender, "give_back", arguments, within=RESPONSE_GRACE_SECONDS)
+                if revision > reservation.revision:  # otherwise it has been lent again or withdrawn
+                    self._record(offer.name, on_loan=False, revision=revision)
+                return
+        if remote_address(offer.service.url) is None:
+            notify = partial(self._give_back_to_successor, reservation, uptime() + ttl)
+            threading.Thread(target=notify, name="loan return", daemon=True).start()
+
+    def _give_back_to_successor(self, reservation: Reservation, until: float) -> None:
+        """Tell each owner that announces the device as on loan that our loan is over, so it need not wait for expiry."""
+        lent, notified, changed = reservation.offer, set[str](), threading.Event()
+        with self._view.notifying(changed):
+            while not self._view.closed and uptime() < until:
+                changed.clear()
+                for offer in self._view.providers((None, lent.service.service)):
+                    is_same_device = (offer.key, offer.service.url) == (lent.key, lent.service.url)
+                    if is_same_device and offer.on_loan and offer.name not in notified:
+                        try:
+                            arguments = [offer.key, reservation.address]
+                            self._client.call(Address.parse(offer.owner), "give_back", arguments, within=TIMEOUT_SECONDS)
+                            notified.add(offer.name)
+                        except Exception as exc:  # noqa: BLE001 - the loan expires anyway
+                            log.debug("cannot return %s: %s", offer.key, exc)
+                changed.wait(RETRY_SECONDS)
+
+
+def _with_status(provider: Provider, status: object) -> Provider:
+    match status:
+        case [str(holder), float(since), int(waiting)]:
+            with contextlib.suppress(ValueError, OverflowError, OSError):  # an invalid time
+                started = datetime.fromtimestamp(since, UTC) if since else None
+                return replace(provider, holder=printable_holder(holder), since=started, waiting=waiting)
+    return provider

@@ -1,0 +1,59 @@
+"""The remote interface of an owner. Its arguments come from the network, so they are validated here."""
+
+from math import inf
+
+from discovery.errors import BadTime, ServiceNotFound
+from discovery.registry.lending.queue import Borrower, LoanQueue
+from discovery.registry.lending.rules import MAX_TTL_SECONDS
+from discovery.tuples.entry import seconds_or_forever
+from election.validation import check_number
+
+MAX_HOLDER_LENGTH = 100
+
+
+class Lender:
+    """The object at an offer's `lender` address.
+
+    Borrowers of older releases identify a service by name only. Each device of a pool therefore has a separate lender,
+    which knows the device's `key`.
+    """
+
+    def __init__(self, queue: LoanQueue, key: str = "") -> None:
+        self._queue, self._key = queue, key
+
+    def request(self, devices: list[str], ttl: float, wait: bool, waited: float, holder: str) -> Borrower:
+        """Request any one of `devices`, given by offer name. See `Borrower` for the stream that this returns.
+
+        Raises:
+            BadTime: `ttl` is not from 0.1 to 3600 seconds.
+        """
+        check_ttl(ttl)
+        check_number(waited, "waited", error=BadTime)
+        label = printable_holder(holder)
+        return Borrower(self._queue, devices, ttl, inf if wait else 0.0, waited=waited, label=label)
+
+    def borrow(self, name: str, ttl: float, timeout: float | None) -> Borrower:
+        """Request one service on behalf of an older release."""
+        check_ttl(ttl)
+        seconds = seconds_or_forever(timeout)
+        if (device := self._queue.devices.get(self._key or name)) is None:
+            raise ServiceNotFound(f"{name!r} is not registered with this provider")
+        return Borrower(self._queue, [device.name], ttl, seconds, confirms=False)
+
+    def give_back(self, key: str, address: str) -> int:
+        """See `LoanQueue.give_back`."""
+        return self._queue.give_back(self._key or key, address)
+
+    def status(self) -> dict[str, tuple[str, float, int]]:
+        """See `LoanQueue.status`."""
+        return self._queue.status()
+
+
+def check_ttl(ttl: float) -> None:
+    """Raise `BadTime` unless `ttl` is from 0.1 to 3600 seconds."""
+    check_number(ttl, "ttl", minimum=0.1, maximum=MAX_TTL_SECONDS, error=BadTime)
+
+
+def printable_holder(holder: object) -> str:
+    """Return a borrower's name, shortened and safe to print."""
+    return "".join(char if char.isprintable() else "?" for char in str(holder)[:MAX_HOLDER_LENGTH])

@@ -1,0 +1,293 @@
+"""The owner's side of a loan: one queue for all devices of a registry.
+
+A borrower queues at every owner, so several may pick it at the same time. A device is therefore first *reserved*, and
+the loan starts when the borrower confirms it. Any disconnect ends a reservation. A confirmed loan ends early only if
+the borrower returns it or closes its connection, which the OS also does when a process dies. After a network failure
+the borrower may still be using the device, so the loan runs until it expires.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from typing import Any
+
+from discovery.errors import DiscoveryError, LoanLost, ServiceNotFound, ServiceOnLoan
+from discovery.registry.lending import rules
+from discovery.registry.lending.journal import Journal, boot_id
+from discovery.remote.address import Address
+from discovery.remote.deferred import Stream
+from discovery.remote.server import Server
+from election.clock import uptime
+
+RESERVATION_SECONDS = 2.0
+"""How long a borrower has to confirm. A paused waiter blocks a device for no longer than this."""
+
+
+@dataclass(eq=False)
+class Device:
+    """One lendable registration.
+
+    Attributes:
+        key: see `Offer.key`.
+        name: the name of its offer, which is unique to this registration.
+        target: the served object, or the URL of a `url=` service.
+        address: the object's address, or None for a `url=` service.
+        announce: publishes whether the device is on loan, and returns the new revision.
+        journal: its loan records. An object needs none, because it does not outlive its owner.
+    """
+
+    key: str
+    name: str
+    target: Any
+    address: Address | None
+    announce: Callable[[bool], int]
+    journal: Journal | None = None
+    registered_at: float = field(default_factory=uptime)
+    revision: int = 0
+    paused: bool = False
+    holder: Borrower | None = None
+
+
+class Borrower(Stream):
+    """The owner's record of one request, and then of its loan.
+
+    The first batch, `[address, revision, device name]`, arrives when a device is reserved. Fetching the second confirms
+    the loan, and fetching each further one renews it.
+
+    Args:
+        queue: the owner's queue.
+        accepts: the names of the devices that the borrower would take.
+        ttl: seconds that the loan lasts without a renewal.
+        timeout: seconds to wait in the queue.
+        waited: seconds that the borrower has already waited.
+        label: the borrower's name, for display.
+        confirms: False for a borrower of an older release. Its loan starts with the first batch, which has no name.
+    """
+
+    delays_shutdown = False  # withdrawing the service ends the loan
+
+    def __init__(
+        self,
+        queue: LoanQueue,
+        accepts: Collection[str],
+        ttl: float,
+        timeout: float = 0.0,
+        *,
+        waited: float = 0.0,
+        label: str = "",
+        confirms: bool = True,
+    ) -> None:
+        self.accepts, self.ttl, self.label = set(accepts), ttl, label
+        self.arrived_at, self.deadline = uptime() - waited, uptime() + timeout
+        self.answered, self.ended = threading.Event(), threading.Event()
+        self.error: DiscoveryError | None = None
+        self.device: Device | None = None
+        self.address: Address | None = None  # the loan's dedicated address
+        self.expires = 0.0
+        self.since = 0.0  # wall-clock time of the reservation, for display
+        self.confirmed = False
+        self.records: set[str] = set()  # IDs in the device's journal
+        self._queue, self._confirms = queue, confirms
+
+    def next_batch(self) -> list[Any] | None:
+        """Wait for a device on the first call, and renew the loan on later calls."""
+        if self.device is not None:
+            self._queue.renew(self)
+            return [self.device.revision]
+        device = self._queue.wait(self)
+        if self._confirms:
+            return [str(self.address), device.revision, device.name]
+        self._queue.renew(self)
+        return [str(self.address), device.revision]
+
+    def cancel(self) -> None:
+        """Handle the end of the borrower's connection."""
+        self._queue.end(self, unless_confirmed=not self.left)
+
+    def reject(self, error: DiscoveryError) -> None:
+        """Fail the request with `error`."""
+        self.error = error
+        self.ended.set()
+        self.answered.set()
+
+
+class LoanQueue:
+    """Lends the devices of one registry. Thread-safe. The journal is never accessed under the lock."""
+
+    def __init__(self, server: Server) -> None:
+        self.devices: dict[str, Device] = {}  # by key
+        self.waiting: list[Borrower] = []
+        self._server = server
+        self._lock = threading.RLock()
+
+    def add(self, device: Device, records: dict[str, rules.LoanRecord]) -> None:
+        """Add a device. If a previous owner left `records`, it is on loan until they expire."""
+        boot, now = boot_id(), uptime()
+        with self._lock:
+            if records:
+                latest = max(records.values(), key=lambda record: rules.held_until(record, boot, now))
+                holder = Borrower(self, (), latest.ttl, label=latest.holder)
+                holder.device, holder.records, holder.confirmed = device, set(records), True
+                holder.since, holder.expires = latest.since, rules.held_until(latest, boot, now)
+                device.holder = holder
+            self.devices[device.key] = device
+
+    def announced(self, device: Device) -> None:
+        """Start expiring the loan that a device inherited, if any, now that its end can be announced."""
+        if (holder := device.holder) is not None and holder.address is None:
+            self._start_expiry(holder, device)
+
+    def remove(self, key: str) -> None:
+        """Remove a device and disconnect its borrower. The loan stays in the journal, for the device's next owner."""
+        with self._lock:
+            if (device := self.devices.pop(key, None)) is None:
+                return  # an earlier removal was interrupted by Ctrl-C
+            error = ServiceNotFound(f"{key} is no longer registered")
+            for borrower in list(self.waiting):
+                borrower.accepts.discard(device.name)
+                if not borrower.accepts:
+                    self.waiting.remove(borrower)
+                    borrower.reject(error)
+            if (holder := device.holder) is not None:
+                device.holder = None
+                holder.reject(error)
+                holder.disconnect()
+                if holder.address is not None:
+                    self._server.take_back(holder.address, device.address)
+
+    def set_paused(self, key: str, paused: bool) -> None:
+        """Stop or resume lending a device. A running loan continues, and waiters keep waiting."""
+        with self._lock:
+            if (device := self.devices.get(key)) is not None:
+                device.paused = paused
+                self._reserve(device)
+
+    def status(self) -> dict[str, tuple[str, float, int]]:
+        """Return (holder, wall-clock start, number of waiters) for each device that is on loan, by name."""
+        with self._lock:
+            return {
+                device.name: (holder.label, holder.since, sum(device.name in each.accepts for each in self.waiting))
+                for device in self.devices.values()
+                if (holder := device.holder) is not None
+            }
+
+    def wait(self, borrower: Borrower) -> Device:
+        """Queue a request, and block until a device is reserved for it.
+
+        Raises:
+            ServiceOnLoan: no device became free in time.
+            ServiceNotFound: none of the devices is registered.
+        """
+        with self._lock:
+            devices = [device for device in self.devices.values() if device.name in borrower.accepts]
+            if not devices or borrower.ended.is_set():
+                raise ServiceNotFound("The service is no longer registered with this provider")
+            borrower.accepts = {device.name for device in devices}
+            self.waiting.append(borrower)
+        while True:
+            with self._lock:
+                now = uptime()
+                for device in devices:
+                    self._reserve(device)
+                if borrower.ended.is_set():
+                    raise borrower.error or LoanLost("The request has ended")
+                if borrower.device is not None:
+                    return borrower.device
+                if now >= borrower.deadline:
+                    self.waiting.remove(borrower)
+                    raise ServiceOnLoan(f"{devices[0].key} is on loan")
+            gathered = [at for device in devices if (at := device.registered_at + rules.GATHER_SECONDS) > now]
+            borrower.answered.wait(min(min([borrower.deadline, *gathered]) - now, threading.TIMEOUT_MAX))
+
+    def renew(self, borrower: Borrower) -> None:
+        """Confirm or renew a loan, and record it before the borrower is told. Raises `LoanLost` if it has ended."""
+        device = borrower.device
+        assert device is not None
+        journal = device.journal
+        loan_id = journal.loan_id(str(borrower.address)) if journal else ""
+        with self._lock:
+            self._check_running(borrower)
+            is_new, borrower.confirmed = not borrower.confirmed, True
+            borrower.expires = uptime() + borrower.ttl
+            borrower.records = {loan_id}
+        if journal is not None:
+            record = rules.LoanRecord(borrower.ttl, borrower.expires, boot_id(), borrower.label, borrower.since)
+            (journal.create if is_new else journal.update)(loan_id, record)
+            if borrower.ended.is_set() and borrower.error is None:  # it ended during the write
+                journal.delete(loan_id)
+            self._check_running(borrower)  # a successor may have read the journal before the write
+
+    def give_back(self, key: str, address: str) -> int:
+        """End the loan at `address`, which a previous owner may have granted.
+
+        Returns the device's revision if it is now free, otherwise 0.
+        """
+        if (device := self.devices.get(key)) is None:
+            return 0
+        loan_id = device.journal.loan_id(address) if device.journal else None
+        if (holder := device.holder) is not None and (str(holder.address) == address or holder.records == {loan_id}):
+            self.end(holder)
+        with self._lock:
+            return device.revision if device.holder is None else 0
+
+    def end(self, borrower: Borrower, *, unless_confirmed: bool = False) -> None:
+        """End a request, reservation or loan, and pass its device on. Idempotent."""
+        with self._lock:
+            if unless_confirmed and borrower.confirmed:
+                return
+            borrower.ended.set()
+            borrower.answered.set()
+            if borrower in self.waiting:
+                self.waiting.remove(borrower)
+            device = borrower.device
+            if device is None or device.holder is not borrower:
+                return
+            if borrower.address is not None:
+                self._server.take_back(borrower.address, device.address)
+            device.holder = None
+            self._reserve(device)
+            if device.holder is None:
+                device.revision = device.announce(False)
+        if device.journal is not None:
+            for loan_id in borrower.records:
+                device.journal.delete(loan_id)
+
+    def _reserve(self, device: Device) -> None:
+        """Reserve a free device for the next borrower. The caller holds the lock.
+
+        The loan gets a dedicated address, and calls to the regular address are rejected until it ends.
+        """
+        while device.holder is None and not device.paused and self.devices.get(device.key) is device:
+            borrower = rules.next_borrower(self.waiting, device.name, device.registered_at, uptime())
+            if borrower is None:
+                return
+            self.waiting.remove(borrower)
+            borrower.expires = uptime() + RESERVATION_SECONDS
+            try:  # first, so that no device is ever reserved without an expiry thread
+                self._start_expiry(borrower, device)
+            except RuntimeError as exc:
+                borrower.reject(DiscoveryError(f"{device.key} cannot be lent now: {exc}"))
+                continue
+            on_loan = ServiceOnLoan(f"{device.key} is on loan")
+            borrower.address = self._server.lend_alone(device.target, device.address, on_loan)
+            device.holder, borrower.device, borrower.since = borrower, device, time.time()
+            device.revision = device.announce(True)
+            borrower.answered.set()
+
+    def _check_running(self, borrower: Borrower) -> None:
+        if borrower.ended.is_set() or borrower.expires <= uptime():
+            raise LoanLost(str(borrower.error or "The loan was not renewed in time"))
+
+    def _start_expiry(self, borrower: Borrower, device: Device) -> None:
+        threading.Thread(target=self._expire, args=(borrower,), name=f"loan of {device.key}", daemon=True).start()
+
+    def _expire(self, borrower: Borrower) -> None:
+        """End a reservation or loan that is not renewed in time. Confirming a short loan moves `expires` earlier."""
+        while not borrower.ended.wait(min(borrower.expires - uptime(), borrower.ttl)):
+            with self._lock:  # a renewal either precedes this check or fails
+                is_expired = borrower.expires <= uptime()
+            if is_expired:
+                self.end(borrower)

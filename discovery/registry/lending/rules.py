@@ -1,0 +1,75 @@
+"""The decisions of lending. Pure: all times are seconds on the caller's monotonic clock."""
+
+from collections.abc import Collection, Iterable
+from math import inf
+from typing import NamedTuple, Protocol, TypeVar
+
+DEFAULT_TTL_SECONDS = 10.0
+MAX_TTL_SECONDS = 3600.0
+CLOCK_DRIFT = 0.01
+"""How much faster an owner's clock may run than a borrower's."""
+DISCOVERY_SECONDS = 1.0
+"""How long a new registry takes to discover all devices, and the least time that a borrower gives one to appear."""
+GATHER_SECONDS = 0.3
+"""How long a new device waits for existing waiters to discover it, so that the oldest gets it, not the fastest."""
+
+
+class Waiting(Protocol):
+    """A request in an owner's queue."""
+
+    @property
+    def arrived_at(self) -> float:
+        """When the borrower started to wait, at any owner."""
+
+    @property
+    def accepts(self) -> Collection[str]:
+        """The names of the devices that it would take."""
+
+
+W = TypeVar("W", bound=Waiting)
+
+
+class LoanRecord(NamedTuple):
+    """A loan as its owner's journal stores it. `expires` is on the clock of the boot that `boot_id` identifies."""
+
+    ttl: float
+    expires: float
+    boot_id: str
+    holder: str = ""
+    since: float = 0.0
+
+
+def next_borrower(waiting: Iterable[W], device: str, registered_at: float, now: float) -> W | None:
+    """Return the request that gets a free device, or None if the device stays free for now."""
+    oldest = min((each for each in waiting if device in each.accepts), key=lambda each: each.arrived_at, default=None)
+    if oldest is not None and oldest.arrived_at < registered_at and now < registered_at + GATHER_SECONDS:
+        return None
+    return oldest
+
+
+def guaranteed_until(requested_at: float, ttl: float) -> float:
+    """Return until when a borrower may rely on a renewal that it sent at `requested_at`.
+
+    The owner counts the full `ttl` from receiving the renewal, so the loan always expires for the borrower first.
+    """
+    return requested_at + ttl * (1 - CLOCK_DRIFT)
+
+
+def held_until(record: LoanRecord, boot_id: str, now: float) -> float:
+    """Return until when a restarted owner must not lend a device that its predecessor had lent.
+
+    Clocks of different boots cannot be compared, so unless the boot is known to be the same, it waits a full `ttl`.
+    """
+    if boot_id and record.boot_id == boot_id:
+        return min(record.expires, now + record.ttl)
+    return now + record.ttl
+
+
+def give_up_at(started_at: float, timeout: float, listening_since: float, *, owner_responded: bool) -> float:
+    """Return when a borrower stops waiting.
+
+    An unlimited wait starts only once an owner has responded, so that a misspelled name fails instead of hanging.
+    """
+    if owner_responded:
+        return max(started_at + timeout, listening_since + DISCOVERY_SECONDS)
+    return started_at + max(DISCOVERY_SECONDS, timeout if timeout < inf else 0.0)

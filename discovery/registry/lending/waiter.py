@@ -1,0 +1,242 @@
+"""The borrower's side of waiting: requests a device from every owner, and takes the first one.
+
+A borrower first *tries* the owners one after another without queueing. It thus takes at most one device, and N
+borrowers that start together get N free devices. If all are on loan, it queues at every owner. Requests block at the
+owner, so nothing is polled over the network.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from discovery.errors import (
+    BadMessage,
+    ConnectionLost,
+    DiscoveryError,
+    LoanLost,
+    NoSuchMethod,
+    NoSuchObject,
+    RequestCanceled,
+    ServiceNotFound,
+    ServiceOnLoan,
+)
+from discovery.registry.lending import rules
+from discovery.registry.offer import Offer, remote_address
+from discovery.registry.view import ServiceView, Wanted
+from discovery.remote.address import Address
+from discovery.remote.client import RESPONSE_GRACE_SECONDS, Client, RemoteStream
+from election.clock import uptime
+
+STAGGER_SECONDS = 0.25
+"""How long an unresponsive owner delays trying the next one."""
+RETRY_SECONDS = 0.5
+"""The delay before a failed request is repeated."""
+CONFIRM_TIMEOUT_SECONDS = 5.0
+_TRANSIENT_ERRORS = (ConnectionLost, ServiceNotFound, NoSuchObject, LoanLost)
+
+
+class Wakeup(threading.Event):
+    """Wakes a waiter when anything has changed."""
+
+    canceled = False
+
+
+@dataclass(frozen=True)
+class Terms:
+    """What a borrower asks for. `url` is the text that `wanted` was parsed from, and `timeout` may be infinite."""
+
+    wanted: Wanted
+    url: str
+    ttl: float
+    timeout: float
+    holder: str
+
+
+class Reservation(NamedTuple):
+    """A device that an owner has set aside. Fetching from `stream` confirms the loan, and later renews it."""
+
+    offer: Offer
+    lender: Address
+    address: str
+    revision: int
+    stream: RemoteStream
+
+
+class Request:
+    """One request to one owner, sent from a separate thread. It sets `wakeup` once it has an `outcome`."""
+
+    def __init__(self, client: Client, offers: Sequence[Offer], terms: Terms, wakeup: Wakeup, *, queues: bool) -> None:
+        self.offers, self.queues, self.sent_at = {offer.name: offer for offer in offers}, queues, uptime()
+        self.outcome: Reservation | Exception | None = None
+        self.accepted = False  # whether the owner has responded
+        self._client, self._terms, self._wakeup = client, terms, wakeup
+        self._stream: RemoteStream | None = None
+        self._closed = False
+
+    def send(self, waited: float) -> None:
+        """Send the request. `waited` seconds determine its place in the queue."""
+        try:
+            threading.Thread(target=self._run, args=(waited,), name="loan request", daemon=True).start()
+        except RuntimeError as exc:
+            raise DiscoveryError(f"{self._terms.url} cannot be lent now: {exc}") from exc
+
+    def close(self) -> None:
+        """Leave the queue, and give up any reservation."""
+        self._closed = True
+        if self._stream is not None:
+            self._stream.close()
+
+    def _run(self, waited: float) -> None:
+        try:
+            self.outcome = self._reserve(waited)
+        except Exception as exc:  # noqa: BLE001 - the waiter raises it
+            if self._stream is not None:
+                self._stream.drop()
+            self.outcome = exc
+        self._wakeup.set()
+
+    def _reserve(self, waited: float) -> Reservation:
+        first, ttl = next(iter(self.offers.values())), self._terms.ttl
+        lender = remote_address(first.owner)
+        assert lender is not None
+        try:
+            arguments = [list(self.offers), ttl, self.queues, waited, self._terms.holder]
+            stream, name = self._client.stream(lender, "request", arguments, RESPONSE_GRACE_SECONDS), []
+        except NoSuchMethod:  # an older release, which has one device per name
+            arguments = [first.key, ttl, None if self.queues else 0.0]
+            stream, name = self._client.stream(lender, "borrow", arguments, RESPONSE_GRACE_SECONDS), [first.name]
+        self._stream, self.accepted = stream, True
+        if self._closed:
+            raise RequestCanceled("The request was closed")
+        match [*(batch := _next_batch(stream, None if self.queues else RESPONSE_GRACE_SECONDS)), *name]:
+            case [str(address), int(revision), str(device)] if device in self.offers:
+                return Reservation(self.offers[device], lender, address, revision, stream)
+        raise BadMessage(f"Invalid loan response: {batch!r:.100}")
+
+
+class Waiter:
+    """One attempt to borrow. `listening_since` is when the registry started to discover services."""
+
+    def __init__(self, view: ServiceView, client: Client, terms: Terms, wakeup: Wakeup, listening_since: float) -> None:
+        self._view, self._client, self._terms, self._wakeup = view, client, terms, wakeup
+        self._started_at, self._listening_since = uptime(), listening_since
+        self._requests: dict[str, Request] = {}  # the latest one, by owner ID
+        self._owner_responded = False
+
+    def wait(self, where: Callable[[], str]) -> tuple[Reservation, float]:
+        """Return a confirmed reservation and when its confirmation was sent. `where` names the network in errors.
+
+        Raises:
+            ServiceNotFound: the time is up. It is a `ServiceOnLoan` if the service exists.
+            ConnectionLost: the time is up, and no owner could be reached.
+            RequestCanceled: the wait was canceled, or the registry was closed.
+        """
+        try:
+            with self._view.notifying(self._wakeup):
+                while True:
+                    self._wakeup.clear()
+                    if self._wakeup.canceled or self._view.closed:
+                        why = "was canceled" if self._wakeup.canceled else "ended because the registry was closed"
+                        raise RequestCanceled(f"The wait for {self._terms.url} {why}")
+                    if loan := self._collect():
+                        return loan
+                    owners, now, deadline = self._owners(), uptime(), self._deadline()
+                    self._send(owners, now, deadline)
+                    if now >= deadline and not self._is_trying(owners):
+                        raise self._timeout_error(owners, where())
+                    self._wakeup.wait(min(deadline - now, STAGGER_SECONDS) if now < deadline else STAGGER_SECONDS)
+        finally:
+            for request in self._requests.values():
+                request.close()
+
+    def _timeout_error(self, owners: dict[str, list[Offer]], where: str) -> Exception:
+        if not self._owner_responded:
+            for request in self._requests.values():
+                if isinstance(request.outcome, ConnectionLost):
+                    return request.outcome
+        for owner, offers in owners.items():  # the view may lag behind the owner
+            if self._requests[owner].accepted and not all(offer.unhealthy for offer in offers):
+                return ServiceOnLoan(f"{self._terms.url} is on loan")
+        return self._view.not_found_error(self._terms.wanted, self._terms.url, where)
+
+    def _deadline(self) -> float:
+        self._owner_responded |= any(request.accepted for request in self._requests.values())
+        return rules.give_up_at(
+            self._started_at, self._terms.timeout, self._listening_since, owner_responded=self._owner_responded
+        )
+
+    def _owners(self) -> dict[str, list[Offer]]:
+        """Return the matching offers by owner ID. Owners with a free device come first, in random order."""
+        offers = [offer for offer in self._view.providers(self._terms.wanted) if remote_address(offer.lender)]
+        random.shuffle(offers)
+        owners: dict[str, list[Offer]] = {}
+        for offer in sorted(offers, key=lambda offer: offer.on_loan):
+            owners.setdefault(offer.owner_id, []).append(offer)
+        return owners
+
+    def _collect(self) -> tuple[Reservation, float] | None:
+        """Confirm the first reservation that has arrived. Raise any error that a retry cannot fix."""
+        for owner, request in list(self._requests.items()):
+            outcome = request.outcome
+            if isinstance(outcome, Reservation):
+                requested_at = uptime()
+                try:
+                    _next_batch(outcome.stream, CONFIRM_TIMEOUT_SECONDS)
+                except _TRANSIENT_ERRORS as exc:
+                    outcome.stream.drop()
+                    outcome = request.outcome = exc
+                else:
+                    del self._requests[owner]
+                    return outcome, requested_at
+            if outcome is not None and not isinstance(outcome, _TRANSIENT_ERRORS):
+                raise outcome
+        return None
+
+    def _send(self, owners: dict[str, list[Offer]], now: float, deadline: float) -> None:
+        """Try the next owner with devices that were not requested yet. Once there is none, queue at all owners."""
+        if any(_is_try(request) and now < request.sent_at + STAGGER_SECONDS for request in self._requests.values()):
+            return
+        for owner, offers in owners.items():
+            if self._is_new(owner, offers):
+                queues = self._started_at + rules.DISCOVERY_SECONDS <= now < deadline
+                self._request(owner, offers, queues=queues)
+                if not queues:
+                    return
+        for owner, offers in owners.items():
+            request = self._requests[owner]
+            may_retry = isinstance(request.outcome, Exception) and now >= request.sent_at + RETRY_SECONDS
+            if now < deadline and (may_retry or (isinstance(request.outcome, ServiceOnLoan) and not request.queues)):
+                self._request(owner, offers, queues=True)
+
+    def _request(self, owner: str, offers: list[Offer], *, queues: bool) -> None:
+        if previous := self._requests.get(owner):
+            previous.close()
+        request = self._requests[owner] = Request(self._client, offers, self._terms, self._wakeup, queues=queues)
+        request.send(uptime() - self._started_at if queues else 0.0)
+
+    def _is_new(self, owner: str, offers: list[Offer]) -> bool:
+        request = self._requests.get(owner)
+        return request is None or any(offer.name not in request.offers for offer in offers)
+
+    def _is_trying(self, owners: dict[str, list[Offer]]) -> bool:
+        """Return whether a known owner has yet to say whether it has a free device."""
+        return any(self._is_new(owner, offers) or _is_try(self._requests[owner]) for owner, offers in owners.items())
+
+
+def _is_try(request: Request) -> bool:
+    """Return whether a request does not queue, and has not failed."""
+    return not request.queues and not isinstance(request.outcome, Exception)
+
+
+def _next_batch(stream: RemoteStream, timeout: float | None) -> list[object]:
+    try:
+        batch: list[object] | None = stream.next_batch(timeout)
+    except TimeoutError as exc:
+        raise ConnectionLost(f"The owner did not respond within {timeout} s", maybe_executed=True) from exc
+    if batch is None:
+        raise ConnectionLost("The owner ended the request", maybe_executed=True)
+    return batch
