@@ -330,6 +330,15 @@ class RemoteStream:
             raise _as_exception(batch)
         return batch
 
+    def idle(self, seconds: float) -> None:
+        """Wait between two batches. Raise `ConnectionLost` as soon as either side closes the stream."""
+        try:
+            self._connection.receive(seconds)  # the protocol allows no message here
+        except TimeoutError:
+            return
+        except OSError as exc:
+            raise ConnectionLost(f"Connection to {self._address.place} lost: {exc}") from exc
+
     def close(self) -> None:
         """End the stream on both sides. A waiting `next_batch` returns None."""
         self._closed = True

@@ -1,6 +1,7 @@
 """Deferred results of served methods: `Pending` for a single result, `Stream` for many."""
 
 import abc
+from collections.abc import Callable
 from typing import Any
 
 __all__ = ["Deferred", "Pending", "Stream"]
@@ -48,6 +49,9 @@ class Stream(Deferred, abc.ABC):
     left = False
     """Whether the client closed the connection, which the OS also does when a process dies. The server sets this before
     its final `cancel`. If it is still false then, the network may have failed and the client may be alive."""
+
+    _disconnect: Callable[[], None] | None = None
+    """Closes the client's connection from any thread. The server sets this before the first batch."""
 
     @abc.abstractmethod
     def next_batch(self) -> list[Any] | None:

@@ -123,6 +123,7 @@ class ConnectionHandler:
 
     def _send_stream(self, stream: Stream) -> None:
         self._connection.in_call = stream.delays_shutdown
+        stream._disconnect = self._connection.abort
         try:
             self._connection.send(Kind.STREAM)
             kind = Kind.BATCH
