@@ -107,6 +107,11 @@ class Borrower(Stream):
         """Handle the end of the borrower's connection."""
         self._queue.end(self, unless_confirmed=not self.left)
 
+    def disconnect(self) -> None:
+        """Close the borrower's connection, which tells it immediately that the loan is lost."""
+        if self._disconnect is not None:
+            self._disconnect()
+
     def reject(self, error: DiscoveryError) -> None:
         """Fail the request with `error`."""
         self.error = error

@@ -1,0 +1,74 @@
+"""The rules of lending, and the journal that carries loans across a restart."""
+
+from math import inf
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from discovery.registry.lending.journal import Journal, boot_id
+from discovery.registry.lending.rules import LoanRecord, give_up_at, guaranteed_until, held_until, next_borrower
+from election.clock import uptime
+
+seconds = st.floats(0, 10_000)
+
+
+def waiter(arrived_at, *accepts):
+    return SimpleNamespace(arrived_at=arrived_at, accepts=accepts)
+
+
+def test_device_goes_to_the_oldest_waiter_that_accepts_it():
+    waiting = [waiter(3, "a", "b"), waiter(1, "b"), waiter(2, "a")]
+    assert [next_borrower(waiting, device, 0, 9) for device in "abc"] == [waiting[2], waiting[1], None]
+
+
+def test_new_device_gives_earlier_waiters_time_to_arrive():
+    earlier, later = waiter(1, "a"), waiter(5.05, "a")
+    assert next_borrower([later], "a", 5, 5.1) is later
+    assert next_borrower([later, earlier], "a", 5, 5.1) is None
+    assert next_borrower([later, earlier], "a", 5, 6) is earlier
+
+
+@given(st.floats(0.1, 3600), seconds, seconds, seconds, st.floats(0.5, 1.01), st.booleans())
+def test_successor_holds_a_device_until_the_borrowers_claim_ends(ttl, sent, delay, downtime, rate, rebooted):
+    """Times are on the borrower's clock. The owner's runs at `rate`, and restarts from zero after a reboot."""
+    restarted = sent + delay + downtime
+    record = LoanRecord(ttl, (sent + delay) * rate + ttl, "first")
+    now = 0.0 if rebooted else restarted * rate
+    wait = held_until(record, "second" if rebooted else "first", now) - now
+    assert restarted + max(0, wait) / rate >= guaranteed_until(sent, ttl)
+    assert wait <= ttl + 1e-6
+
+
+def test_unknown_boot_waits_the_full_ttl():
+    assert held_until(LoanRecord(10, 5, ""), "", 100) == 110
+
+
+@pytest.mark.parametrize(
+    ("timeout", "listening_since", "responded", "expected"),
+    [(0, 0, True, 100), (0, 99.5, True, 100.5), (0, 0, False, 101), (30, 0, False, 130), (inf, 0, False, 101),
+     (inf, 0, True, inf)],
+)  # fmt: skip
+def test_wait_covers_discovery_and_is_unlimited_only_for_a_known_service(timeout, listening_since, responded, expected):
+    assert give_up_at(100, timeout, listening_since, owner_responded=responded) == expected
+
+
+def test_journal_keeps_running_and_unreadable_records_of_its_device(tmp_path, monkeypatch):
+    monkeypatch.setattr("discovery.registry.lending.journal._directory", lambda: tmp_path)
+    journal = Journal("Phone", loopback=False)
+    running, expired, torn = map(journal.loan_id, "abc")
+    journal.create(running, LoanRecord(600, uptime() - 1, boot_id(), "job"))
+    journal.update(running, LoanRecord(600, uptime() + 600, boot_id(), "job"))
+    journal.create(expired, LoanRecord(0, uptime() - 1, boot_id()))
+    (tmp_path / torn).write_text("{")
+    assert Journal("Phone", loopback=False).read().keys() == {running, torn}
+    assert not (tmp_path / expired).exists()
+    assert Journal("Tablet", loopback=False).read() == {}
+
+
+def test_unwritable_journal_logs_the_fix(tmp_path, monkeypatch, caplog):
+    (tmp_path / "file").touch()
+    monkeypatch.setattr("discovery.registry.lending.journal._directory", lambda: tmp_path / "file" / "loans")
+    Journal("Phone", loopback=False).create("loan", LoanRecord(1, 1, ""))
+    assert "XDG_STATE_HOME" in caplog.text
