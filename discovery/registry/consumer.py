@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import os
+import socket
 from collections.abc import Callable
 from typing import Any, Self, TypeVar, overload
 
 from discovery._compat.arguments import positional_duration
 from discovery.registry.finder import Finder
-from discovery.registry.loan import DEFAULT_TTL_SECONDS, Loan
+from discovery.registry.lending.borrowing import Borrowing
+from discovery.registry.lending.rules import DEFAULT_TTL_SECONDS
+from discovery.registry.lending.waiter import Terms, Wakeup
+from discovery.registry.loan import Grant, Loan
 from discovery.registry.offer import Provider, Service
 from discovery.registry.url import ServiceQuery
 from discovery.registry.view import ServiceView
 from discovery.registry.watch import ProviderWatch, Watch
+from discovery.tuples.entry import seconds_or_forever
 from discovery.tuples.template import Fields
 from election.durations import Duration, total_seconds
 
@@ -23,6 +29,7 @@ class ServiceConsumer:
 
     _view: ServiceView
     _finder: Finder
+    _borrowing: Borrowing
 
     def start(self) -> Self:
         """Start discovering services. Idempotent."""
@@ -79,14 +86,24 @@ class ServiceConsumer:
         self.start()
         return sorted(known.service for known in self._view.offers(template) if not known.unhealthy)
 
-    def providers(self, url: str | None = None) -> list[Provider]:
+    def providers(self, url: str | None = None, *, loans: bool = False) -> list[Provider]:
         """Return the known providers with their metadata and state, including those that are on loan or unhealthy.
 
-        `url` is a service URL or name, with an optional metadata filter. None selects all services.
+        `url` is a service URL or name, with an optional metadata filter. None selects all services. With `loans`, it
+        also queries the owners of borrowed services for `holder`, `since` and `waiting`, with a timeout of one second.
         """
         self.start()
         offers = self._view.offers() if url is None else self._view.providers(ServiceQuery.parse(url))
-        return sorted((offer.provider for offer in offers), key=lambda provider: provider.service)
+        providers = self._borrowing.describe(offers) if loans else [offer.provider for offer in offers]
+        return sorted(providers, key=lambda provider: (provider.service[:2], provider.device, provider.service))
+
+    def proxy(self, address: str) -> Any:
+        """Return a proxy for a `remote://` address, such as `Loan.address`, with this registry's credentials.
+
+        Raises:
+            BadAddress: `address` is malformed.
+        """
+        return self._finder.client.proxy(address)
 
     def on_loan(self, service: Service) -> bool:
         """Return whether a service is currently borrowed."""
@@ -103,7 +120,9 @@ class ServiceConsumer:
         return self._view.follow(ProviderWatch, template)
 
     @overload
-    def borrow(self, url: str, *, ttl: Duration = DEFAULT_TTL_SECONDS, timeout: Duration | None = 0.0) -> Loan[Any]: ...
+    def borrow(
+        self, url: str, *, ttl: Duration = DEFAULT_TTL_SECONDS, timeout: Duration | None = 0.0, holder: str = ""
+    ) -> Loan[Any]: ...
 
     @overload
     def borrow(
@@ -113,6 +132,7 @@ class ServiceConsumer:
         *,
         ttl: Duration = DEFAULT_TTL_SECONDS,
         timeout: Duration | None = 0.0,
+        holder: str = "",
     ) -> Loan[T]: ...
 
     @overload  # deprecated: a positional duration
@@ -127,6 +147,7 @@ class ServiceConsumer:
         *old: Duration | None,
         ttl: Duration = DEFAULT_TTL_SECONDS,
         timeout: Duration | None = 0.0,
+        holder: str = "",
     ) -> Loan[Any]:
         """Return a context manager that gives you exclusive use of a service.
 
@@ -134,18 +155,21 @@ class ServiceConsumer:
                 phone.reboot()
 
         The loan is renewed while the block runs. It ends with the block, when this process dies, or `ttl` seconds after
-        the last renewal. Waiting borrowers are served in arrival order.
+        the last renewal. If the service is a pool, you get any matching device that is free, or else the first that
+        becomes free at any owner. Waiters are served in arrival order, and keep waiting when an owner restarts.
 
         Args:
-            url: a `distributed://` URL, or the name of a service in any app.
+            url: a `distributed://` URL, or the name of a service in any app. `?key=value` filters by metadata.
             interface: as for `lookup`.
             ttl: seconds that the loan lasts without a renewal, 0.1 to 3600.
-            timeout: seconds to wait for a service that is on loan. None waits forever. An unknown service is always
-                given one second to appear.
+            timeout: seconds to wait for a free device. An unknown service is given at least one second to appear. None
+                waits forever, but only one second for an unknown service.
+            holder: the name that `politics services` shows. Defaults to the host name and process ID.
 
         Raises:
             ServiceOnLoan: on entry, if the service did not become free within `timeout`.
             ServiceNotFound: on entry, if the service has no provider.
+            RequestCanceled: on entry, if `Loan.cancel` was called or the registry was closed.
             LoanLost: on exit, if the loan ended early.
         """
         if interface is not None and not callable(interface):
@@ -153,5 +177,11 @@ class ServiceConsumer:
         if old:
             timeout = positional_duration("timeout", *old)
         wanted = ServiceQuery.parse(url)
-        length, wait = total_seconds(ttl), total_seconds(timeout)
-        return Loan(url, length, lambda: self.start()._finder.borrow(wanted, url, length, wait))
+        length = total_seconds(ttl)
+
+        def acquire(wakeup: Wakeup) -> Grant:
+            name = holder or f"{socket.gethostname()}:{os.getpid()}"
+            terms = Terms(wanted, url, length, seconds_or_forever(timeout), name)
+            return self.start()._borrowing.acquire(terms, wakeup)
+
+        return Loan(url, length, acquire)

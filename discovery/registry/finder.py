@@ -1,35 +1,28 @@
-"""The client side of a registry: looks up, calls and borrows services, and fails over between providers."""
+"""The client side of a registry: looks up and calls services, and fails over between providers."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
-import random
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import replace
-from math import inf
 from typing import Any
 
 from discovery.addresses import local_interfaces, with_specific_route
 from discovery.errors import (
-    BadMessage,
     CallTimeout,
     ConnectionLost,
     DiscoveryError,
     NoSuchObject,
     RequestCanceled,
     RequestExpired,
-    ServiceNotFound,
 )
-from discovery.registry.loan import Borrowed
 from discovery.registry.offer import Offer, remote_address
 from discovery.registry.transport import Transport
 from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
-from discovery.remote.client import RESPONSE_GRACE_SECONDS, Call, Client
+from discovery.remote.client import Call, Client
 from discovery.remote.proxy import Proxy
-from election.clock import uptime
 from election.durations import Duration
 
 Server = tuple[str, int]
@@ -39,7 +32,7 @@ RESTART_WAIT_SECONDS = 1.0
 
 
 class Finder:
-    """Looks up, calls and borrows services. Thread-safe.
+    """Looks up and calls services. Thread-safe.
 
     Args:
         probe_timeout: seconds in which a provider that is no longer announced must respond to a probe. Otherwise
@@ -60,7 +53,7 @@ class Finder:
         self.view, self.transport, self.client, self.probe_timeout = view, transport, client, probe_timeout
         self._start = start
         self._interfaces = interfaces
-        # Pending calls and borrows -> (server, abort function). Each dict operation is atomic, so there is no lock.
+        # Pending calls -> (server, abort function). Each dict operation is atomic, so there is no lock.
         self._pending: dict[object, tuple[Server, Callable[[], object]]] = {}
         self._probed: set[Server] = set()
         self._losses = 0  # counts lost servers, so that a thread can detect a loss that raced with it
@@ -237,74 +230,6 @@ class Finder:
             except Exception as exc:  # noqa: BLE001 - any other response proves liveness
                 log.debug("%s is alive: %s", lender, exc)
         return True
-
-    def borrow(self, wanted: Wanted, asked: str, ttl: float, timeout: float | None) -> Borrowed:
-        """Borrow a service from the first provider that can lend it. See `Registry.borrow`."""
-        end = inf if timeout is None else uptime() + timeout
-        offers = self._lenders(wanted)
-        if not offers:
-            with contextlib.suppress(RequestExpired):
-                self.view.pick(wanted, 1.0)
-            offers = self._lenders(wanted)
-        error: DiscoveryError | None = None
-        while offers:
-            known = offers.pop(0)
-            wait = 0.0 if offers else max(0.0, end - uptime())
-            try:
-                return self._request_loan(known, ttl, None if wait == inf else wait)
-            except (ConnectionLost, ServiceNotFound) as exc:  # a granted loan ends with its connection
-                error = exc
-                if isinstance(exc, ConnectionLost):
-                    self._suspect(lambda other, name=known.name: other.name == name)  # type: ignore[misc]
-        raise error or self.view.not_found_error(wanted, asked, self.transport.where)
-
-    def _lenders(self, wanted: Wanted) -> list[Offer]:
-        """Return the offers that can be borrowed, free ones first."""
-        offers = [known for known in self.view.providers(wanted) if remote_address(known.lender)]
-        random.shuffle(offers)
-        return sorted(offers, key=lambda known: known.on_loan)
-
-    def _request_loan(self, known: Offer, ttl: float, timeout: float | None) -> Borrowed:
-        lender, asked = remote_address(known.lender), uptime()
-        assert lender is not None
-        wait = None if timeout is None else timeout + RESPONSE_GRACE_SECONDS
-        stream = self.client.stream(
-            lender, "borrow", [known.service.service, ttl, timeout], within=RESPONSE_GRACE_SECONDS
-        )
-        self._pending[stream] = lender[1:], stream.close
-        try:
-            batch = stream.next_batch(wait)
-            if self._pending.pop(stream, None) is None:
-                raise _unresponsive_error(lender)
-            if not isinstance(batch, list) or [type(part) for part in batch] != [str, int]:
-                raise BadMessage(f"Invalid loan response: {batch!r:.100}")
-            address, revision = batch
-            if uptime() - asked > ttl / 3:  # we do not know when the loan started, so renew it now
-                asked = uptime()
-                stream.next_batch(ttl)
-        except TimeoutError as exc:
-            stream.drop()
-            if isinstance(exc, DiscoveryError):
-                raise
-            raise ConnectionLost(f"No response from {known.service.url}", maybe_executed=True) from exc
-        except BaseException:
-            stream.drop()
-            raise
-        finally:
-            self._pending.pop(stream, None)
-        self.view.update_from_owner(replace(known, on_loan=True, revision=revision))
-
-        def give_back() -> None:
-            new_revision = self.client.call(
-                lender, "give_back", [known.service.service, address], within=RESPONSE_GRACE_SECONDS
-            )
-            if new_revision > revision:  # otherwise it has been lent again or withdrawn
-                self.view.update_from_owner(replace(known, on_loan=False, revision=new_revision))
-
-        if remote_address(known.service.url) is None:
-            return known.service.url, stream, asked, give_back
-        reachable = Address.parse(address)._replace(host=lender.host)  # the owner can't know which address we reach
-        return self.client.proxy(reachable), stream, asked, give_back
 
 
 class ServiceProxy(Proxy):

@@ -9,6 +9,7 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from ipaddress import ip_address
 from typing import NamedTuple
 
@@ -50,6 +51,10 @@ class Provider:
         metadata: the `metadata=` of its registration.
         unhealthy: why its health check fails, or an empty string.
         fence: the fencing token of the leader that registered it, or 0.
+        device: the `device=` of its registration, or an empty string.
+        holder: the borrower's name. Like `since` and `waiting`, it is None unless the owner was queried and has lent it.
+        since: when the loan started, on the owner's clock.
+        waiting: how many borrowers wait for this device, possibly among others.
     """
 
     service: Service
@@ -57,6 +62,10 @@ class Provider:
     metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
     unhealthy: str = ""
     fence: int = 0
+    device: str = ""
+    holder: str | None = None
+    since: datetime | None = None
+    waiting: int | None = None
 
 
 @dataclass(frozen=True)
@@ -66,7 +75,7 @@ class Offer:
     Attributes:
         name: the announcement's unique name.
         service: the service.
-        lender: the address of the provider's `LoanQueue`.
+        lender: the address of the provider's `Lender`. For a device, its ID is the owner's followed by a dot and a suffix.
         on_loan: whether the service is borrowed.
         revision: incremented by the provider on every change.
         hosts: the provider's addresses, best first.
@@ -74,6 +83,7 @@ class Offer:
         metadata: pairs that lookups can filter by.
         unhealthy: why the provider's health check fails, or an empty string.
         fence: a leader's fencing token, or 0. Lookups only use a service's offers with the highest one.
+        device: the name of this member of a pool, or an empty string.
     """
 
     name: str
@@ -86,11 +96,27 @@ class Offer:
     metadata: Metadata = ()
     unhealthy: str = ""
     fence: int = 0
+    device: str = ""
+
+    @property
+    def key(self) -> str:
+        """Identifies this offer within its registry."""
+        return offer_key(self.service.service, self.device)
+
+    @property
+    def owner_id(self) -> str:
+        """Identifies the registry that made this offer."""
+        return self.lender.rpartition("/")[2].partition(".")[0]
+
+    @property
+    def owner(self) -> str:
+        """The address of the `Lender` for all offers of that registry."""
+        return f"{self.lender.rpartition('/')[0]}/{self.owner_id}"
 
     @property
     def provider(self) -> Provider:
         """The public part of this offer."""
-        return Provider(self.service, self.on_loan, dict(self.metadata), self.unhealthy, self.fence)
+        return Provider(self.service, self.on_loan, dict(self.metadata), self.unhealthy, self.fence, self.device)
 
     def matches(self, metadata: Metadata) -> bool:
         """Return whether this offer has all of these metadata pairs."""
@@ -121,7 +147,7 @@ class Offer:
 
     def has_same_owner(self, other: Offer) -> bool:
         """Return whether both offers come from the same registry, even if its address has changed."""
-        return self.lender.rpartition("/")[2] == other.lender.rpartition("/")[2]
+        return self.owner_id == other.owner_id
 
     @property
     def endpoints(self) -> list[tuple[str, int]]:
@@ -154,6 +180,7 @@ class Offer:
             properties |= {"down": self.unhealthy, "loan": str(int(self.on_loan))}
         properties |= {"fence": str(self.fence)} if self.fence else {}
         properties |= {METADATA_PREFIX + key: value for key, value in self.metadata}
+        properties |= {"device": self.device} if self.device else {}
         properties |= {"unique": "1"} if self.unique else {}
         properties |= {"text": description} if description else {}
         extra_hosts = ",".join(self.hosts[1 : 1 + MAX_EXTRA_ADDRESSES])
@@ -164,6 +191,11 @@ class Offer:
             properties["mac"] = _signature(secret, self.name, properties)
         _check_printable(properties)
         return properties
+
+
+def offer_key(service: str, device: str) -> str:
+    """Return a service name, followed by the device name if there is one. Names cannot contain the separator."""
+    return f"{service}#{device}" if device else service
 
 
 class InvalidOffer(Exception):
@@ -209,6 +241,7 @@ def parse(name: str, properties: Mapping[str, str], secret: bytes, now: float) -
         metadata=tuple(sorted(metadata)),
         unhealthy=properties.get("down", ""),
         fence=fence,
+        device=properties.get("device", ""),
     )
 
 

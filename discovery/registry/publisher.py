@@ -12,13 +12,21 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from math import inf
 from typing import Any
 
 from discovery import beacon
 from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
-from discovery.registry.loan import Lendable, LoanQueue
-from discovery.registry.offer import ANNOUNCEMENT_KIND, MAX_REASON_BYTES, SIGNATURE_REFRESH_SECONDS, Offer, Service
+from discovery.registry.lending.owner import Owner
+from discovery.registry.offer import (
+    ANNOUNCEMENT_KIND,
+    MAX_REASON_BYTES,
+    SIGNATURE_REFRESH_SECONDS,
+    Offer,
+    Service,
+    offer_key,
+)
 from discovery.registry.transport import Transport
 from discovery.registry.url import Metadata, ServiceURL
 from discovery.registry.view import ServiceView
@@ -64,10 +72,11 @@ class Publisher:
         heartbeat: float = inf,
         listen: float = LISTEN_SECONDS,
     ) -> None:
-        self.offers: dict[str, Offer] = {}  # by service name
+        self.offers: dict[str, Offer] = {}  # by `Offer.key`, like the other dicts and sets
         self.announced: set[str] = set()  # the names of their announcements
         self._latest: Offer | None = None  # the most recently added offer
-        self.loans = LoanQueue(server)
+        self._owner = Owner(server)
+        self.loans = self._owner.queue
         self.listen, self.rival_wait = listen, RIVAL_WAIT_SECONDS
         self._view, self._server, self._transport, self._secret = view, server, transport, secret
         self._closed, self._since, self._heartbeat = closed, 0.0, heartbeat
@@ -103,14 +112,16 @@ class Publisher:
         *,
         unhealthy: str | None = None,
         fence: int = 0,
+        device: str = "",
     ) -> Offer:
         """Claim a name, publish a service and return its offer. See `Registry.register`.
 
         `unhealthy` is the result of the first health check, or None if the service has no check.
         """
-        if (previous := self.offers.get(service_url.service)) and 0 < previous.fence < fence:
+        key = offer_key(service_url.service, device)
+        if (previous := self.offers.get(key)) and 0 < previous.fence < fence:
             self.withdraw(previous)  # re-elected before the end of the previous term was noticed
-        with self._claim(service_url):
+        with self._claim(service_url.app, key):
             self._discover_providers(service_url, shared)
             if not shared or any(other.unique for other in self._view.providers(service_url)):
                 self._check_name_free(service_url, "")
@@ -120,7 +131,7 @@ class Publisher:
                 and self._view.count(service_url.app) <= len(self.offers)
             )
             draft = Offer("", Service(*service_url, endpoint or "", description), "", unique=not shared)
-            draft = replace(draft, metadata=metadata, unhealthy=unhealthy or "", fence=fence)
+            draft = replace(draft, metadata=metadata, unhealthy=unhealthy or "", fence=fence, device=device)
             mine = self._publish(draft, target, skip_wait=skip_wait, has_check=unhealthy is not None)
             try:
                 if skip_wait:
@@ -145,18 +156,18 @@ class Publisher:
                 raise
             return mine
 
-    def remove(self, name: str) -> bool:
-        """Withdraw a service. Return whether it was offered."""
-        mine = self.offers.get(name)
-        return mine is not None and self.withdraw(mine)
+    def remove(self, name: str, device: str | None = None) -> bool:
+        """Withdraw a service with all its devices, or one device. Return whether anything was offered."""
+        offers = [mine for mine in list(self.offers.values()) if mine.service.service == name]
+        return sum(self.withdraw(mine) for mine in offers if device in (None, mine.device)) > 0
 
     def withdraw(self, mine: Offer) -> bool:
         """Withdraw an offer, but not a later one with the same service name. Return whether it was offered."""
-        name = mine.service.service
+        name = mine.key
         with self._lock:
             if not self._is_offered(mine):
                 return False
-            self.loans._remove(name)
+            self._owner.remove(name)
             with self._announcing:
                 del self.offers[name]
                 self.announced.discard(mine.name)
@@ -174,14 +185,16 @@ class Publisher:
     def set_health(self, mine: Offer, reason: str) -> None:
         """Announce why an offer is unhealthy, or that it is healthy if `reason` is empty."""
         with self._announcing:
-            if self._is_offered(mine) and (offer := self.offers[mine.service.service]).unhealthy != reason:
+            if self._is_offered(mine) and (offer := self.offers[mine.key]).unhealthy != reason:
                 self._announce(replace(offer.changed(offer.on_loan), unhealthy=reason))
+        if self._is_offered(mine):
+            self.loans.set_paused(mine.key, bool(reason))
 
     def when_removed(self, mine: Offer, cleanup: Callable[[], object]) -> None:
         """Call `cleanup` when an offer is withdrawn for any reason, or immediately if it is already gone."""
         with self._lock:
             if self._is_offered(mine):
-                self._cleanups[mine.service.service] = cleanup
+                self._cleanups[mine.key] = cleanup
                 return
         cleanup()
 
@@ -209,17 +222,18 @@ class Publisher:
             self.withdraw(mine)
 
     @contextlib.contextmanager
-    def _claim(self, service_url: ServiceURL) -> Iterator[None]:
+    def _claim(self, app: str, key: str) -> Iterator[None]:
         """Keep other threads from registering the same name during the block."""
         with self._lock:
-            if service_url.service in self.offers or service_url.service in self._claimed:
-                raise ServiceTaken(f"{service_url} is already registered by this registry")
-            self._claimed.add(service_url.service)
+            if key in self.offers or key in self._claimed:
+                hint = "To offer several under one name, give each a different device="
+                raise ServiceTaken(f"{ServiceURL(app, key)} is already registered by this registry. {hint}")
+            self._claimed.add(key)
         try:
             yield
         finally:
             with self._lock:
-                self._claimed.discard(service_url.service)
+                self._claimed.discard(key)
 
     def _wait(self, seconds: float, service_url: ServiceURL) -> None:
         if self._closed.wait(max(0.0, seconds)):
@@ -250,21 +264,20 @@ class Publisher:
     def _publish(self, draft: Offer, target: Any, *, skip_wait: bool, has_check: bool) -> Offer:
         """Serve `target`, complete `draft` with a name and addresses, and announce it."""
         service_url, endpoint = ServiceURL(*draft.service[:2]), draft.service.url
+        key, history = draft.key, self._owner.read_history(draft)
         with self._lock:
             if self._closed.is_set():
                 raise _closed_error(service_url)
             self._server.start()
             address = None if target is None else Address.parse(self._server.serve(target))
-            lender = str(self._server.lend(self.loans, keep=inf))
             service = draft.service._replace(url=endpoint or str(address))
             name = beacon.new_name(ANNOUNCEMENT_KIND)
             if skip_wait:
                 name = f"{ANNOUNCEMENT_KIND}-0000{name[-12:]}"
-            mine = self._latest = replace(draft, name=name, service=service, lender=lender)
-            self._served[service_url.service] = address
+            self._served[key] = address
             lent = endpoint if target is None else target
-            self.loans._add(  # before announcing, since a borrower may call immediately
-                Lendable(service_url.service, lent, address, lambda on_loan: self._change(service_url.service, on_loan))
+            mine = self._latest = self._owner.add(  # before announcing, since a borrower may call immediately
+                replace(draft, name=name, service=service), lent, address, partial(self._change, key), history
             )
             try:
                 if has_check:  # a failure must always fit in the announcement
@@ -272,10 +285,11 @@ class Publisher:
                 with self._announcing:
                     self._announce(mine)
             except DiscoveryError:
-                self.loans._remove(service_url.service)
-                if (served := self._served.pop(service_url.service)) is not None:
+                self._owner.remove(key)
+                if (served := self._served.pop(key)) is not None:
                     self._server.unserve_address(served)
                 raise
+            self.loans.announced(key)
             return mine
 
     def _announce(self, mine: Offer) -> None:
@@ -283,7 +297,7 @@ class Publisher:
         hosts = self._server.hosts
         mine = replace(mine.with_host(hosts[0]), hosts=tuple(hosts))
         self._transport.publish(mine.name, mine.properties(self._secret, time.time()))
-        self.offers[mine.service.service] = mine
+        self.offers[mine.key] = mine
         self.announced.add(mine.name)
         self._view.put(mine)
 
@@ -300,7 +314,7 @@ class Publisher:
             return offer.revision
 
     def _is_offered(self, mine: Offer) -> bool:
-        offer = self.offers.get(mine.service.service)
+        offer = self.offers.get(mine.key)
         return offer is not None and offer.name == mine.name
 
     def _expire(self, mine: Offer, expires: Expiry) -> None:
@@ -312,7 +326,7 @@ class Publisher:
                 events, name = expiring.notify("delete", (str, str)), "registry expiry"
                 threading.Thread(target=self._withdraw_expired, args=(events,), name=name, daemon=True).start()
                 self._expiring = expiring
-        self._expiring.write((mine.service.service, mine.name), expires)  # unlocked: may call a user's renewer
+        self._expiring.write((mine.key, mine.name), expires)  # unlocked: may call a user's renewer
 
     def _withdraw_expired(self, events: EventStream) -> None:
         for event in events:

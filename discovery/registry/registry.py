@@ -5,7 +5,8 @@
 | `ServiceConsumer` | base class with the lookup, watch and borrow API |
 | `Publisher` | announces and withdraws this process's services |
 | `ServiceView` | caches the services of all processes |
-| `Finder` | calls and borrows services, with failover |
+| `Finder` | calls services, with failover |
+| `Borrowing` | borrows services |
 | `Transport` | carries announcements over mDNS, a store or a ring |
 """
 
@@ -31,6 +32,7 @@ from discovery.registry.dnssd import StandardPublisher
 from discovery.registry.finder import Finder
 from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS, Check, HealthMonitor
 from discovery.registry.leadership import LeaderTerm, check_leadership
+from discovery.registry.lending.borrowing import Borrowing
 from discovery.registry.offer import InvalidOffer
 from discovery.registry.publisher import Publisher
 from discovery.registry.ring_transport import RingTransport
@@ -154,6 +156,7 @@ class Registry(ServiceConsumer):
             self._transport = MulticastTransport(interfaces, self._on_announcement, heartbeat)
         self._server.toward = self._transport.hosts
         self._finder = Finder(self._view, self._transport, self._client, max(1.0, heartbeat), interfaces, self.start)
+        self._borrowing = Borrowing(self._view, self._transport, self._client, Client(tls=tls_context))
         self._publisher = Publisher(self._view, self._server, self._transport, self._secret, self._closed, heartbeat)
         if store is not None:
             self._publisher.listen = 0.0  # a store lists all offers immediately
@@ -176,6 +179,7 @@ class Registry(ServiceConsumer):
                     with self._lock:  # `close` has either run already or will see `_started`
                         self._check_open()
                         self._publisher.start()
+                        self._borrowing.start()
                         self._started = True
                 except BaseException:
                     self._transport.close()
@@ -194,6 +198,7 @@ class Registry(ServiceConsumer):
         shared: bool = False,
         service_type: str | None = None,
         metadata: Mapping[str, str] | None = None,
+        device: str | None = None,
         check: Check | None = None,
         check_interval: Duration = CHECK_INTERVAL_SECONDS,
         check_timeout: Duration = CHECK_TIMEOUT_SECONDS,
@@ -217,6 +222,8 @@ class Registry(ServiceConsumer):
             service_type: also publish `url` over mDNS under this DNS-SD type, such as `_http._tcp`, for standard
                 clients. The record has the URL's host, port and path, and is not signed.
             metadata: up to 400 bytes of strings that lookups can filter by, as in `distributed://shop/Api?version=2`.
+            device: register one device of a pool under this name, e.g. a serial number. A registry can offer any number
+                of devices as one service. Implies `shared`.
             check: a health check. Lookups skip the service while it fails. A function fails by raising or by returning
                 a false value other than None. An HTTP URL, or a path on `url`, needs a 2xx or 3xx status.
                 `tcp://host:port` needs a connection. `register` waits for the first result.
@@ -240,6 +247,8 @@ class Registry(ServiceConsumer):
         service_url = ServiceURL(self.app, check_name(name, "service"))
         reject_unexpanded(name, "The service name")
         pairs = check_metadata(metadata)
+        device = "" if device is None else check_name(device, "device")
+        reject_unexpanded(device, "device")
         if url is not None:
             check_endpoint(url, name)
         elif service_type is not None:
@@ -248,7 +257,8 @@ class Registry(ServiceConsumer):
         monitor = None if check is None else HealthMonitor(name, url, check, check_interval, check_timeout)
         self.start()
         records = self._standard.prepare(name, url or "", service_type, hostname)
-        add = partial(self._publisher.add, service_url, target, url, description, expires, shared or bool(term), pairs)
+        shared = shared or bool(term or device)
+        add = partial(self._publisher.add, service_url, target, url, description, expires, shared, pairs, device=device)
         try:
             add = partial(add, unhealthy=monitor.start() if monitor else None, fence=term.fence if term else 0)
             try:
@@ -264,14 +274,14 @@ class Registry(ServiceConsumer):
             raise
         return str(service_url)
 
-    def unregister(self, name: str) -> None:
-        """Withdraw a service. Further calls to it are rejected, and any loan of it ends.
+    def unregister(self, name: str, *, device: str | None = None) -> None:
+        """Withdraw a service, or only one `device` of it. Further calls to it are rejected, and any loan of it ends.
 
         Raises:
             ServiceNotFound: this registry has not registered it.
         """
-        if not self._publisher.remove(name):
-            raise ServiceNotFound(f"{name!r} is not registered in {self!r}")
+        if not self._publisher.remove(name, device):
+            raise ServiceNotFound(f"{name!r}{f' (device {device!r})' if device else ''} is not registered in {self!r}")
 
     def browse(self, service_type: str, *, timeout: Duration = dnssd.BROWSE_SECONDS) -> list[dnssd.DnsSdService]:
         """Return every DNS-SD service of a type such as `_http._tcp` that responds over mDNS within `timeout` seconds.

@@ -32,13 +32,14 @@ def is_reachable_by_peers(properties: Properties, hosts: Sequence[str]) -> bool:
     re-announces it when this host gets a network address.
     """
     lender = remote_address(properties["lender"])
-    if lender is None or not _is_loopback(lender.host) or all(map(_is_loopback, hosts)):
+    if lender is None or not is_loopback(lender.host) or all(map(is_loopback, hosts)):
         return True
     _warn("loopback", "%s is not announced until this host has a non-loopback address", properties["name"])
     return False
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
+    """Return whether a host is a loopback address or `localhost`."""
     return ip_address(host).is_loopback if is_ip_address(host) else host == "localhost"
 
 

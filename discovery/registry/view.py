@@ -9,6 +9,7 @@ An offer stays in the view until:
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 import heapq
 import logging
@@ -108,6 +109,7 @@ class ServiceView:
         self._counts: Counter[tuple[str, int] | str | None] = Counter()  # offers per server and per app
         self._watches: list[OfferWatch[Any]] = []
         self._undelivered: deque[tuple[list[OfferWatch[Any]], Offer | None, Offer | None]] = deque()  # (to, old, new)
+        self._wakeups: set[threading.Event] = set()
         self._delivering = False  # whether a thread is delivering them
         self._closed = False
         self._lock = threading.Lock()
@@ -228,12 +230,28 @@ class ServiceView:
         self._deliver()
         return watch
 
+    @contextlib.contextmanager
+    def notifying(self, wakeup: threading.Event) -> Iterator[None]:
+        """Set `wakeup` whenever an offer changes or the view closes during the block."""
+        with self._lock:
+            self._wakeups.add(wakeup)
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._wakeups.discard(wakeup)
+
+    @property
+    def closed(self) -> bool:
+        """Whether the registry has closed."""
+        return self._closed
+
     def close(self) -> None:
         """End all watches and wake all waiting lookups."""
         with self._lock:
             self._closed = True
             watches, self._watches = self._watches, []
-            self._freed.notify_all()
+            self._wake_all()
         for watch in watches:
             watch.end()
 
@@ -267,7 +285,12 @@ class ServiceView:
                 self._counts[owner] += change
                 if not self._counts[owner]:
                     del self._counts[owner]
-        self._freed.notify_all()  # even a removal can make an offer available, if it had the highest fencing token
+        self._wake_all()  # even a removal can make an offer available, if it had the highest fencing token
+
+    def _wake_all(self) -> None:
+        self._freed.notify_all()
+        for wakeup in self._wakeups:
+            wakeup.set()
 
     def _unwatch(self, watch: OfferWatch[Any]) -> None:
         with self._lock:

@@ -44,7 +44,7 @@ COMMANDS = {
     "register": ("register", "Register any server."),
     "lookup": ("services", "Print a service's address."),
     "call": ("services", "Call a service's method."),
-    "borrow": ("services", "Use a service exclusively."),
+    "borrow": ("borrow", "Use a service exclusively."),
     "ring": ("ring", "Serve a tuple space."),
 }
 """Command -> its module and the first line of its docstring. A summary has room for about 26 characters."""

@@ -31,6 +31,9 @@ def register(
         list[str] | None, typer.Argument(metavar="-- COMMAND", help="The server to run.", show_default=False)
     ] = None,
     shared: Annotated[bool, typer.Option("--shared", help="Allow several providers of this service.")] = False,
+    device: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Register one device of a pool. Implies --shared.")
+    ] = None,
     meta: Annotated[
         list[str] | None, typer.Option(metavar="KEY=VALUE", help="Metadata that lookups can filter by. Repeatable.")
     ] = None,
@@ -89,6 +92,7 @@ def register(
             url=url,
             description=description,
             shared=shared,
+            device=device,
             metadata=metadata,
             check=check,
             check_interval=check_interval,

@@ -1,11 +1,11 @@
-"""`politics services`, `lookup`, `call` and `borrow`: the registry on the command line."""
+"""`politics services`, `lookup` and `call`: the registry on the command line."""
 
 import contextlib
 import json
 import signal
 import threading
 from collections.abc import Iterator
-from datetime import date, time
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Annotated, Any
 from uuid import UUID
@@ -13,22 +13,16 @@ from uuid import UUID
 import typer
 
 from discovery import Registry
-from discovery.errors import LoanLost, ServiceOnLoan
 from discovery.registry import ProviderWatch
 from discovery.remote import Client, Proxy, RemoteStream, Unknown, address_of
+from discovery.remote.address import SCHEME
 from discovery.rings import RingFinger
 from discovery.signals import SignalQueue
+from election.durations import format_duration
+from politics.cli.borrowed import borrowed_address
 from politics.cli.common import ServersOption, out, print_error, print_wrapped
 from politics.cli.dnssd import list_type
 from politics.cli.durations import DURATION, duration
-from politics.cli.leased_command import (
-    EXIT_LEASE_LOST,
-    notifying_systemd,
-    require_watchdog,
-    run_while,
-    signals_to_handle,
-)
-from politics.cli.lock import EXIT_NOT_ACQUIRED
 from politics.cli.readonly import existing_register
 from politics.ops.overview.services import describe_service
 from politics.settings import interfaces
@@ -93,7 +87,7 @@ def services(
 ) -> None:
     """List services.
 
-    Shows each service's URL, address, metadata and description, whether it is on loan, and why it is unhealthy.
+    Shows each service's URL, address, metadata and description, who has borrowed it, and why it is unhealthy.
 
     With --type it lists any mDNS service of that type, with its addresses, port and TXT record. These are not signed.
     """
@@ -103,6 +97,7 @@ def services(
         list_type(service_type, interface or interfaces(), as_json=as_json)
         return
     with open_registry(store, servers, ring, secret, interface) as registry:
+        registry.start()
         if watch:
             with SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
                 reporting = (registry.watch_providers(), as_json, signals)
@@ -110,7 +105,7 @@ def services(
                 number = signals.get()
             raise typer.Exit(128 + number if number else 1)
         threading.Event().wait(BROWSE_SECONDS)
-        rows = [describe_service(provider) for provider in registry.providers()]
+        rows = [describe_service(provider) for provider in registry.providers(loans=True)]
     if as_json:
         out.print(json.dumps(rows))
     else:
@@ -191,57 +186,6 @@ def call(
             raise typer.Exit(1) from exc
 
 
-def borrow(
-    url: UrlArgument,
-    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND", help="The command to run.")],
-    ttl: Annotated[
-        float, typer.Option(help="How long the loan lasts without a renewal.", metavar=DURATION, parser=duration(0.1))
-    ] = 10.0,
-    wait: Annotated[
-        float | None,
-        typer.Option(
-            help="How long to wait for the loan. 0 tries once.",
-            metavar=DURATION,
-            parser=duration(),
-            show_default="forever",
-        ),
-    ] = None,
-    store: StoreOption = None,
-    servers: ServersOption = None,
-    ring: RingOption = None,
-    secret: SecretOption = "",
-    interface: InterfaceOption = None,
-) -> None:
-    """Use a service exclusively.
-
-    Borrows the service and runs COMMAND with its address in $POLITICS_SERVICE. No other client can call the service
-    until COMMAND exits.
-
-    COMMAND never outlives the loan. If the loan is lost, its process group gets SIGTERM, then SIGKILL.
-
-    Exit status:
-      COMMAND's own, or 128 + n if signal n killed it
-      1    the service was not found
-      2    usage error
-      75   not run: the service is on loan
-      124  stopped: the loan was lost
-      126  COMMAND is not executable
-      127  COMMAND was not found
-
-    Example: politics borrow distributed://lab/Printer --wait 60 -- ./print_all
-    """
-    require_watchdog(f"use `with registry.borrow({url!r}):` in a Python program")
-    with open_registry(store, servers, ring, secret, interface) as registry, notifying_systemd():
-        loan, status = registry.borrow(url, ttl=ttl, timeout=wait), EXIT_LEASE_LOST
-        try:
-            with contextlib.suppress(LoanLost), loan, SignalQueue(*signals_to_handle()) as signals:
-                status = run_while(loan, ttl, command, {"POLITICS_SERVICE": loan.address}, signals)
-        except ServiceOnLoan as exc:
-            print_error(exc)
-            status = EXIT_NOT_ACQUIRED
-    raise typer.Exit(status)
-
-
 @contextlib.contextmanager
 def open_registry(
     store: str | None,
@@ -269,7 +213,8 @@ def open_registry(
         registry = Registry(
             store=register, ring=ring, secret=secret, interfaces=interface or interfaces(), timeout=timeout
         )
-        yield stack.enter_context(registry)
+        stack.callback(registry.close)
+        yield registry  # it starts on first use, so calling a borrowed address needs no discovery
 
 
 def print_changes(watch: ProviderWatch, as_json: bool, signals: SignalQueue) -> None:
@@ -287,7 +232,9 @@ def print_changes(watch: ProviderWatch, as_json: bool, signals: SignalQueue) -> 
 
 
 def find(registry: Registry, url: str, timeout: float) -> Any:
-    """Find a service by its URL or by its name."""
+    """Find a service by its URL, name or `remote://` address. An enclosing `politics borrow` takes precedence."""
+    if address := (url if url.startswith(SCHEME) else borrowed_address(url)):
+        return registry.proxy(address) if address.startswith(SCHEME) else address
     return registry.lookup(url, timeout=timeout) if "://" in url else registry.find(url, timeout=timeout)
 
 
@@ -339,9 +286,18 @@ def cells(row: dict[str, Any]) -> list[str]:
     """Return a service's cells. The description comes last because it may be long."""
     details = [
         row["unhealthy"] and f"unhealthy ({row['unhealthy']})",
-        row["on_loan"] and "on loan",
+        row["device"] and f"device {row['device']}",
+        row["on_loan"] and describe_loan(row),
         row["fence"] and f"leader (fence {row['fence']})",
         *(f"{key}={value}" for key, value in row["metadata"].items()),
         row["description"],
     ]
     return [row["url"], row["address"], *filter(None, details)]
+
+
+def describe_loan(row: dict[str, Any]) -> str:
+    """Return who has a service on loan, for how long, and how many wait, as far as its owner has reported it."""
+    holder = f" to {row['holder']}" if row["holder"] else ""
+    age = f" for {format_duration(max(0, datetime.now(UTC).timestamp() - row['since']))}" if row["since"] else ""
+    waiting = f", {row['waiting']} waiting" if row["waiting"] else ""
+    return f"on loan{holder}{age}{waiting}"

@@ -9,7 +9,7 @@ import pytest
 
 from discovery import Registry, RingServer, TupleSpace
 from discovery.errors import DiscoveryError, LoanLost, RequestExpired
-from discovery.registry.loan import Loan
+from discovery.registry.loan import Grant, Loan
 from discovery.remote import Server
 from discovery.remote.client import Client
 from discovery.rings import Registration, RingFinger
@@ -101,12 +101,15 @@ class HostileOwner:
     def close(self) -> None:
         pass
 
+    def idle(self, seconds: float) -> None:
+        pass
+
     drop = close
 
 
 def test_loan_is_lost_when_renewal_raises() -> None:
     asked = threading.Event()
-    loan = Loan("thing", 0.2, lambda: ("http://x", HostileOwner(asked), 1e12, lambda: None))  # type: ignore[arg-type,return-value]
+    loan = Loan("thing", 0.2, lambda _: Grant("http://x", None, HostileOwner(asked), 1e12, lambda lost: None))
     with pytest.raises(LoanLost, match="unexpected failure"), loan:
         assert loan.lost.wait(DEADLINE)
     assert asked.is_set()
@@ -118,10 +121,10 @@ def test_error_while_returning_a_loan_does_not_propagate() -> None:
         def next_batch(self, timeout: float) -> None:
             self.asked.set()
 
-    def give_back() -> None:
+    def give_back(lost) -> None:
         raise ValueError("unexpected failure")
 
-    with Loan("thing", 60.0, lambda: ("http://x", Quiet(threading.Event()), 1e12, give_back)):  # type: ignore[arg-type,return-value]
+    with Loan("thing", 60.0, lambda _: Grant("http://x", None, Quiet(threading.Event()), 1e12, give_back)):
         pass
 
 

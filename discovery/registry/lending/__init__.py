@@ -3,6 +3,7 @@
 | Module | Side | Job |
 |---|---|---|
 | `rules` | both | the decisions (pure) |
+| `owner` | owner | makes an offer lendable |
 | `queue` | owner | grants, renews and ends loans |
 | `journal` | owner | remembers loans across a restart |
 | `lender` | owner | the methods that borrowers call |

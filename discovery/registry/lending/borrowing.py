@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from functools import partial
 
 from discovery.errors import ConnectionLost
-from discovery.registry.lending.lender import printable_holder
+from discovery.registry.lending.lender import check_ttl, printable_holder
 from discovery.registry.lending.waiter import RETRY_SECONDS, Reservation, Terms, Waiter, Wakeup
 from discovery.registry.loan import Grant
 from discovery.registry.offer import Offer, Provider, remote_address
@@ -48,6 +48,7 @@ class Borrowing:
 
     def acquire(self, terms: Terms, wakeup: Wakeup) -> Grant:
         """Wait for a loan. See `Registry.borrow`."""
+        check_ttl(terms.ttl)
         waiter = Waiter(self._view, self._client, terms, wakeup, self._listening_since)
         reservation, requested_at = waiter.wait(lambda: self._transport.where)
         offer = reservation.offer
@@ -93,7 +94,7 @@ class Borrowing:
             threading.Thread(target=notify, name="loan return", daemon=True).start()
 
     def _give_back_to_successor(self, reservation: Reservation, until: float) -> None:
-        """Tell each owner that announces the device as on loan that our loan is over, so it need not wait for expiry."""
+        """Tell each owner that has the device on loan that our loan is over, so that it need not wait for expiry."""
         lent, notified, changed = reservation.offer, set[str](), threading.Event()
         with self._view.notifying(changed):
             while not self._view.closed and uptime() < until:
@@ -103,7 +104,9 @@ class Borrowing:
                     if is_same_device and offer.on_loan and offer.name not in notified:
                         try:
                             arguments = [offer.key, reservation.address]
-                            self._client.call(Address.parse(offer.owner), "give_back", arguments, within=TIMEOUT_SECONDS)
+                            self._client.call(
+                                Address.parse(offer.owner), "give_back", arguments, within=TIMEOUT_SECONDS
+                            )
                             notified.add(offer.name)
                         except Exception as exc:  # noqa: BLE001 - the loan expires anyway
                             log.debug("cannot return %s: %s", offer.key, exc)

@@ -140,8 +140,9 @@ class LoanQueue:
                 device.holder = holder
             self.devices[device.key] = device
 
-    def announced(self, device: Device) -> None:
+    def announced(self, key: str) -> None:
         """Start expiring the loan that a device inherited, if any, now that its end can be announced."""
+        device = self.devices[key]
         if (holder := device.holder) is not None and holder.address is None:
             self._start_expiry(holder, device)
 

@@ -132,7 +132,7 @@ def service_poller(parts: PageParts, stack: contextlib.ExitStack, register: Regi
         found, hints = list[dict[str, Any]](), list[str]()
         for registry in registries:
             try:
-                found += map(describe_service, registry.providers())
+                found += map(describe_service, registry.providers(loans=True))
             except MulticastUnavailable as exc:
                 hints.append(f"Services cannot be discovered: {exc}")
         parts.publish("network", {"services": found, "hints": [] if found else hints}, time.time())

@@ -16,4 +16,8 @@ def describe_service(provider: Provider) -> dict[str, Any]:
         "metadata": dict(provider.metadata),
         "unhealthy": provider.unhealthy or None,
         "fence": provider.fence or None,
+        "device": provider.device or None,
+        "holder": provider.holder or None,
+        "since": provider.since.timestamp() if provider.since else None,
+        "waiting": provider.waiting,
     }

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from math import inf
 from pathlib import Path
 
 import pytest
@@ -97,7 +98,7 @@ def test_exception_in_the_block_returns_the_service(other: Registry, url: str) -
 
 def test_borrowers_are_served_in_arrival_order(owner: Registry, other: Registry, url: str) -> None:
     order: list[int] = []
-    service = owner._publisher.loans._services["Counter"]
+    queue = owner._publisher.loans
 
     def borrow(number: int) -> None:
         with other.borrow(url, timeout=DEADLINE):
@@ -107,7 +108,7 @@ def test_borrowers_are_served_in_arrival_order(owner: Registry, other: Registry,
     with owner.borrow(url):
         for number, thread in enumerate(threads, 1):
             thread.start()
-            until(lambda number=number: len(service.waiting) == number)  # type: ignore[misc]
+            until(lambda number=number: sum(each.deadline == inf for each in queue.waiting) == number)  # type: ignore[misc]
     for thread in threads:
         thread.join()
     assert order == [0, 1, 2, 3, 4]
@@ -123,7 +124,7 @@ def test_service_handed_to_the_next_borrower_is_not_reported_free(owner: Registr
     following = threading.Thread(target=borrow)
     with (loan := other.borrow(url)):
         following.start()
-        until(lambda: loans._services["Counter"].waiting)
+        until(lambda: loans.waiting)
         assert loans.give_back("Counter", loan.address) == 0
     done.set()
     following.join()

@@ -175,7 +175,9 @@ def test_lost_loan_is_noticed_immediately_and_returned_to_the_next_owner(lab, le
     assert loan.remaining() == 0
     if not leaves_first:
         lab.owner("a")
-        until(lambda: [(each.holder, each.waiting) for each in client.providers(lab.url, loans=True)] == [("build 7", 1)])
+        until(
+            lambda: [(each.holder, each.waiting) for each in client.providers(lab.url, loans=True)] == [("build 7", 1)]
+        )
     with pytest.raises(LoanLost):
         loan.__exit__(None)
     if leaves_first:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from discovery import Registry, RingServer
-from discovery.errors import BadTime, CallTimeout, ConnectionLost, ServiceNotFound
+from discovery.errors import BadTime, CallTimeout, ConnectionLost
 from discovery.remote import within
 from tests.support.processes import Process, python, suspend
 from tests.support.servers.memcached import Memcached
@@ -64,17 +64,19 @@ def is_evicted(registry: Registry, url: str) -> bool:
     return not registry.services((url.split("/")[2], None, None, None))
 
 
-def test_pending_borrow_and_call_are_aborted_when_the_provider_is_paused(registry: Registry, provider: Process) -> None:
+def test_paused_provider_aborts_a_call_but_not_a_wait_for_a_loan(registry: Registry, provider: Process) -> None:
     url = provider.line("distributed://")
     registry.lookup(url, timeout=DEADLINE)
-    with registry.borrow(url, ttl=600), ThreadPoolExecutor() as threads:
-        waiting = threads.submit(registry.borrow(url, timeout=None).__enter__)
-        until(lambda: len(registry._finder._pending) == 1)
-        suspend(provider.popen)
-        with pytest.raises((ConnectionLost, ServiceNotFound)):
-            waiting.result(DEADLINE)
-        until(lambda: is_evicted(registry, url))  # a late eviction would abort the next call
-        provider.popen.send_signal(signal.SIGCONT)
+    following = registry.borrow(url, timeout=DEADLINE)
+    with ThreadPoolExecutor() as threads:
+        with registry.borrow(url, ttl=600):
+            waiting = threads.submit(following.__enter__)
+            until(lambda: registry.providers(url, loans=True)[0].waiting == 1)
+            suspend(provider.popen)
+            until(lambda: is_evicted(registry, url))
+            provider.popen.send_signal(signal.SIGCONT)
+        waiting.result(DEADLINE)
+        following.__exit__(None)
     user = registry.lookup(url, timeout=DEADLINE)
     with ThreadPoolExecutor() as threads:
         napping = threads.submit(user.nap)

@@ -124,11 +124,16 @@ function incidentItem({ about, also = [], text, since, until, minor, queue }) {
   return item;
 }
 
-function serviceItem({ url, address, description, on_loan, metadata = {}, unhealthy, fence }) {
-  const loan = on_loan ? [make("span", "loan", "on loan"), " "] : [];
+function loanText({ holder, since, waiting }) {
+  const start = since ? ` since ${new Date(since * 1000).toLocaleString()}` : "";
+  return `on loan${holder ? ` to ${holder}` : ""}${start}${waiting ? `, ${waiting} waiting` : ""}`;
+}
+
+function serviceItem({ url, address, description, on_loan, metadata = {}, unhealthy, fence, device, ...status }) {
+  const loan = on_loan ? [make("span", "loan", loanText(status)), " "] : [];
   const health = unhealthy ? [make("span", "loan unhealthy", `unhealthy: ${unhealthy}`), " "] : [];
   const pairs = Object.entries(metadata).map(([key, value]) => `${key}=${value}`);
-  const details = [address, ...(fence ? [`leader, fence ${fence}`] : []), ...pairs].join(" · ");
+  const details = [...(device ? [`device ${device}`] : []), address, ...(fence ? [`leader, fence ${fence}`] : []), ...pairs].join(" · ");
   return make("li", "", make("b", "", url), " ", ...health, ...loan, description, " ", make("small", "", details));
 }
 

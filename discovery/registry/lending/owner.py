@@ -1,0 +1,58 @@
+"""Makes a registry's offers lendable: connects each to the queue, its journal and a lender."""
+
+import os
+from collections.abc import Callable
+from dataclasses import replace
+from math import inf
+from typing import Any, NamedTuple
+
+from discovery.registry.lending.journal import Journal
+from discovery.registry.lending.lender import Lender
+from discovery.registry.lending.queue import Device, LoanQueue
+from discovery.registry.lending.rules import LoanRecord
+from discovery.registry.offer import Offer
+from discovery.registry.transport import is_loopback
+from discovery.remote.address import Address
+from discovery.remote.server import Server
+
+
+class History(NamedTuple):
+    """A device's journal, if it needs one, and the running loans that a previous owner recorded in it."""
+
+    journal: Journal | None
+    records: dict[str, LoanRecord]
+
+
+class Owner:
+    """The lending side of one registry. The publisher serializes `add` and `remove`."""
+
+    def __init__(self, server: Server) -> None:
+        self.queue = LoanQueue(server)
+        self._server, self._lender = server, Lender(self.queue)
+        self._device_lenders: dict[str, Lender] = {}  # by key
+
+    def read_history(self, draft: Offer) -> History:
+        """Read the journal of a service that is about to be offered. Its URL is empty unless it is a `url=` service."""
+        if not draft.service.url:
+            return History(None, {})
+        app = draft.service.app.removesuffix(f"_{os.getpid()}")  # the default app name changes with each restart
+        journal = Journal(app, draft.key, draft.service.url, loopback=all(map(is_loopback, self._server.hosts)))
+        return History(journal, journal.read())
+
+    def add(
+        self, offer: Offer, target: Any, address: Address | None, announce: Callable[[bool], int], history: History
+    ) -> Offer:
+        """Start lending an offer, and return it with its lender and loan state. See `Device` for the arguments."""
+        lender = self._server.lend(self._lender, keep=inf)
+        if offer.device:
+            device_lender = self._device_lenders[offer.key] = Lender(self.queue, offer.key)
+            lender = Address.parse(self._server.serve(device_lender, f"{lender.object_id}.{offer.name[-12:]}"))
+        device = Device(offer.key, offer.name, target, address, announce, history.journal, paused=bool(offer.unhealthy))
+        self.queue.add(device, history.records)
+        return replace(offer, lender=str(lender), on_loan=bool(history.records))
+
+    def remove(self, key: str) -> None:
+        """Stop lending an offer. Idempotent."""
+        self.queue.remove(key)
+        if (device_lender := self._device_lenders.pop(key, None)) is not None:
+            self._server.unserve(device_lender)

@@ -1,0 +1,75 @@
+"""`politics borrow`: run a command with exclusive use of a service."""
+
+import contextlib
+from typing import Annotated
+
+import typer
+
+from discovery.errors import LoanLost, ServiceOnLoan
+from discovery.signals import SignalQueue
+from politics.cli.borrowed import loan_variables
+from politics.cli.common import ServersOption, print_error
+from politics.cli.durations import DURATION, duration
+from politics.cli.leased_command import (
+    EXIT_LEASE_LOST,
+    notifying_systemd,
+    require_watchdog,
+    run_while,
+    signals_to_handle,
+)
+from politics.cli.lock import EXIT_NOT_ACQUIRED
+from politics.cli.services import InterfaceOption, RingOption, SecretOption, StoreOption, UrlArgument, open_registry
+
+
+def borrow(
+    url: UrlArgument,
+    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND", help="The command to run.")],
+    ttl: Annotated[
+        float, typer.Option(help="How long the loan lasts without a renewal.", metavar=DURATION, parser=duration(0.1))
+    ] = 10.0,
+    wait: Annotated[
+        float | None,
+        typer.Option(
+            help="How long to wait for the loan. 0 tries once.",
+            metavar=DURATION,
+            parser=duration(),
+            show_default="forever",
+        ),
+    ] = None,
+    holder: Annotated[
+        str, typer.Option(metavar="NAME", help="The name that `politics services` shows.", show_default="HOST:PID")
+    ] = "",
+    store: StoreOption = None,
+    servers: ServersOption = None,
+    ring: RingOption = None,
+    secret: SecretOption = "",
+    interface: InterfaceOption = None,
+) -> None:
+    """Use a service exclusively.
+
+    Borrows the service and runs COMMAND with its address in $POLITICS_SERVICE. No other client can call the service
+    until COMMAND exits, but COMMAND can `politics call` it. From a pool, it borrows the first free device.
+
+    COMMAND never outlives the loan. If the loan is lost, its process group gets SIGTERM, then SIGKILL.
+
+    Exit status:
+      COMMAND's own, or 128 + n if signal n killed it
+      1    the service was not found
+      2    usage error
+      75   not run: the service is on loan
+      124  stopped: the loan was lost
+      126  COMMAND is not executable
+      127  COMMAND was not found
+
+    Example: politics borrow distributed://lab/Printer --wait 60 -- ./print_all
+    """
+    require_watchdog(f"use `with registry.borrow({url!r}):` in a Python program")
+    with open_registry(store, servers, ring, secret, interface) as registry, notifying_systemd():
+        loan, status = registry.borrow(url, ttl=ttl, timeout=wait, holder=holder), EXIT_LEASE_LOST
+        try:
+            with contextlib.suppress(LoanLost), loan, SignalQueue(*signals_to_handle()) as signals:
+                status = run_while(loan, ttl, command, loan_variables(loan), signals)
+        except ServiceOnLoan as exc:
+            print_error(exc)
+            status = EXIT_NOT_ACQUIRED
+    raise typer.Exit(status)

@@ -1,0 +1,40 @@
+"""Passes the loans of enclosing `politics borrow` commands to `politics call` and `lookup`, through the environment."""
+
+import contextlib
+import json
+import os
+from typing import Any
+
+from discovery.registry import Loan
+from discovery.registry.url import ServiceQuery
+
+LOANS_VARIABLE = "POLITICS_LOANS"
+
+
+def loan_variables(loan: Loan) -> dict[str, str]:
+    """Return the environment variables for a command that runs under `loan`."""
+    assert loan.provider is not None
+    app, name = loan.provider.service[:2]
+    loans = [[app, name, dict(loan.provider.metadata), loan.address], *_enclosing_loans()]
+    return {
+        "POLITICS_SERVICE": loan.address,
+        "POLITICS_DEVICE": loan.provider.device,
+        LOANS_VARIABLE: json.dumps(loans),
+    }
+
+
+def borrowed_address(url: str) -> str | None:
+    """Return the address of the innermost enclosing loan that matches a service URL or name."""
+    query = ServiceQuery.parse(url)
+    for loan in _enclosing_loans():
+        match loan:
+            case [app, query.service, dict(metadata), str(address)] if query.app in (None, app):
+                if all(metadata.get(key) == value for key, value in query.metadata):
+                    return address
+    return None
+
+
+def _enclosing_loans() -> list[Any]:
+    with contextlib.suppress(ValueError, TypeError):
+        return list(json.loads(os.environ.get(LOANS_VARIABLE, "[]")))
+    return []
