@@ -52,7 +52,7 @@ class Provider:
         unhealthy: why its health check fails, or an empty string.
         fence: the fencing token of the leader that registered it, or 0.
         device: the `device=` of its registration, or an empty string.
-        holder: the borrower's name. Like `since` and `waiting`, it is None unless the owner was queried and has lent it.
+        holder: the borrower's name. It is None, like `since` and `waiting`, unless the owner reported a loan.
         since: when the loan started, on the owner's clock.
         waiting: how many borrowers wait for this device, possibly among others.
     """
@@ -75,7 +75,7 @@ class Offer:
     Attributes:
         name: the announcement's unique name.
         service: the service.
-        lender: the address of the provider's `Lender`. For a device, its ID is the owner's followed by a dot and a suffix.
+        lender: the address of the provider's `Lender`. For a device, its ID is `OWNER_ID.SUFFIX`.
         on_loan: whether the service is borrowed.
         revision: incremented by the provider on every change.
         hosts: the provider's addresses, best first.

@@ -118,7 +118,10 @@ def test_loan_is_lost_when_renewal_raises() -> None:
 def test_error_while_returning_a_loan_does_not_propagate() -> None:
 
     class Quiet(HostileOwner):
-        def next_batch(self, timeout: float) -> None:
+        def idle(self, seconds: float) -> None:
+            self.asked.wait(seconds)
+
+        def close(self) -> None:
             self.asked.set()
 
     def give_back(lost) -> None:

@@ -97,6 +97,7 @@ PURE = {
         "discovery/beacon/format.py",
         "discovery/beacon/timing.py",
         "discovery/board/cells.py",
+        "discovery/registry/lending/rules.py",
         "discovery/registry/url.py",
         "discovery/remote/address.py",
         "discovery/remote/protocol.py",
