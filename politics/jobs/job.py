@@ -191,7 +191,7 @@ class Job:
         return self
 
     def __exit__(
-        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
         handled = isinstance(error, Exception)
         if self._forked() or (self._settled and error is None):  # a forked child must not settle its parent's job

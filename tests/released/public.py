@@ -271,7 +271,7 @@ def options(words: str, command: Any) -> Iterator[tuple[str, str]]:
             yield f"{words} {each.opts[-1]}, default", repr(parameter.default)
         if each.envvar:
             yield f"{words} {each.opts[-1]}, or ${each.envvar}", ""
-    yield words, str(Signature(arguments))
+    yield words, str(Signature(sorted(arguments, key=lambda argument: argument.kind)))
     if words != "politics":  # top-level commands are loaded lazily, by the caller
         for name, inner in getattr(command, "commands", {}).items():
             yield from options(f"{words} {name}", inner)
