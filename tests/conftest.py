@@ -45,9 +45,6 @@ def pytest_collection_modifyitems(config, items):
     """In a parallel run, interleave the files, so that CPU-bound tests run while I/O-bound tests wait."""
     if not hasattr(config, "workerinput"):
         return
-    for item in items:
-        if mark := item.get_closest_marker("one_process"):
-            item.add_marker(pytest.mark.xdist_group(mark.args[0]))
     sizes, seen, position = Counter(item.path for item in items), Counter(), {}
     for item in items:
         pace = 0.8 if item.nodeid.startswith(IO_BOUND) else 1.0  # the run ends with short, CPU-bound tests

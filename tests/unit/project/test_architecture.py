@@ -160,7 +160,7 @@ ADAPTER_OF = {
     "uvicorn": "politics/ops/dashboard/server.py",
 }
 
-pytestmark = pytest.mark.one_process("architecture")  # parse the modules only once
+pytestmark = pytest.mark.xdist_group("architecture")  # parse the modules only once
 
 
 @cache
