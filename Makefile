@@ -2,8 +2,10 @@
 PYTHON ?= python3
 PROCESSES ?= 5
 MYSQL ?= 8.4
+KUBERNETES ?= 1.34
 STEPS ?= 1000000
 BIN := .venv/bin
+KUBERNETES_BIN = .venv/kubernetes-$(KUBERNETES)/bin
 INSTALL := -m pip install --quiet --disable-pip-version-check
 PIP := $(BIN)/python $(INSTALL)
 # More processes than cores, because most tests spend their time waiting.
@@ -22,9 +24,9 @@ MINIMUM_TESTS := tests/unit tests/contract tests/jobs/test_queue.py \
 	politics/cli/test_cli.py politics/cli/test_terminal.py politics/cli/test_services.py politics/cli/test_metrics.py \
 	politics/integrations/test_apscheduler.py discovery/test_beacon.py discovery/test_dnssd.py)
 
-.PHONY: help demo test test-all check docs mysql minimum pythons release repeat bench simulate chaos clean memcached tools
+.PHONY: help demo test test-all check docs mysql kubernetes minimum pythons release repeat bench simulate chaos clean memcached tools
 help:  ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-10s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 demo: .venv/run  ## discovery, an election, a failover, a lookup and a borrow, in 30 seconds
 	@$(BIN)/python -m politics demo
@@ -54,6 +56,10 @@ mysql: tools .venv/dev  ## the MySQL tests on MySQL from conda-forge instead of 
 		--prefix .venv/mysql-$(MYSQL) mysql-server=$(MYSQL) >/dev/null
 	@MYSQLD=$(CURDIR)/.venv/mysql-$(MYSQL)/bin/mysqld $(BIN)/python $(PYTEST) -k mysql tests/contract tests/jobs
 
+kubernetes: tools .venv/kubernetes $(KUBERNETES_BIN)  ## the Kubernetes store on a real API server from conda-forge: KUBERNETES=1.34
+	@KUBERNETES_BIN=$(KUBERNETES_BIN) $(BIN)/python -m pytest -n 3 --dist loadgroup -k kubernetes tests/kubernetes tests/contract $(ARGS)
+	@$(MAKE) --no-print-directory chaos STORE=kubernetes MINUTES=0.5
+
 minimum: tools .venv/minimum  ## a subset of the tests with the lowest supported version of each dependency
 	@.venv/minimum/bin/python $(PYTEST) $(MINIMUM_TESTS)
 
@@ -68,16 +74,16 @@ release: .venv/dev  ## build the wheel and sdist in dist/, and try them on every
 repeat: tools .venv/dev  ## run the suite repeatedly and count flaky tests: RUNS=10 BUSY=1
 	@$(BIN)/python -m tests.tools.repeat --runs $(or $(RUNS),10) $(if $(BUSY),--busy)
 
-bench: tools .venv/bench  ## benchmarks, as ratios against a baseline from the same run: ARGS=registry
-	@$(BIN)/python -m tests.bench $(ARGS)
+bench: tools .venv/bench $(if $(shell command -v micromamba),$(KUBERNETES_BIN))  ## benchmarks, as ratios against a baseline from the same run: ARGS=registry
+	@KUBERNETES_BIN=$$(ls -d $(KUBERNETES_BIN) 2>/dev/null) $(BIN)/python -m tests.bench $(ARGS)
 
 simulate: .venv/dev  ## deterministic simulation of the protocol under faults: STEPS=1000000 SEED=0
 	@$(BIN)/python -m tests.simulation $(STEPS) $(or $(SEED),0)
 	@$(BIN)/python -m tests.quorum $(STEPS) $(STEPS) $(or $(SEED),0)
 	@$(BIN)/python $(PYTEST) --timeout 600 --hypothesis-profile thorough -m hypothesis tests/unit tests/security
 
-chaos: tools .venv/dev  ## random faults across network namespaces: MINUTES=5 SEED=7 STORE=memcached (or any other store)
-	@$(BIN)/python -m tests.hosts.chaos --minutes $(or $(MINUTES),5) --store $(or $(STORE),memcached) $(if $(SEED),--seed $(SEED))
+chaos: tools .venv/dev $(if $(filter kubernetes,$(STORE)),.venv/kubernetes $(KUBERNETES_BIN))  ## random faults across network namespaces: MINUTES=5 SEED=7 STORE=memcached (or any other store)
+	@KUBERNETES_BIN=$(KUBERNETES_BIN) $(BIN)/python -m tests.hosts.chaos --minutes $(or $(MINUTES),5) --store $(or $(STORE),memcached) $(if $(SEED),--seed $(SEED))
 
 clean:  ## remove the virtual environment, dist/, site/ and caches
 	rm -rf .venv dist site .mypy_cache .ruff_cache .pytest_cache .hypothesis
@@ -107,7 +113,12 @@ tools:
 	@$(PIP) --editable '.[dev]'
 	@touch .venv/run .venv/test $@
 
-.venv/types .venv/bench: .venv/dev
+.venv/kubernetes-$(KUBERNETES)/bin: | .venv/bin/python
+	@command -v micromamba >/dev/null || { echo "Install micromamba, or set KUBERNETES_BIN to a directory with kube-apiserver, kube-controller-manager and kubectl"; exit 1; }
+	@micromamba create --yes --quiet --channel conda-forge --prefix ./$(@D) \
+		kubernetes-server=$(KUBERNETES) kubernetes-client=$(KUBERNETES) >/dev/null
+
+.venv/types .venv/bench .venv/kubernetes: .venv/dev
 	@echo "installing the $(@F) extra into .venv ..."
 	@$(PIP) --editable '.[$(@F)]'
 	@touch $@

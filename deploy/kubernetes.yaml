@@ -1,12 +1,26 @@
-# Three pods, one of which is the leader. If its node dies, another takes over within one lease, long before Kubernetes
-# replaces the pod. Build the image from deploy/Containerfile.
+# Three pods that elect a leader through a Kubernetes Lease. If its node dies, another takes over within one lease, long
+# before Kubernetes replaces the pod. Build the image from deploy/Containerfile.
 apiVersion: v1
-kind: Secret
+kind: ServiceAccount
 metadata:
   name: mailer
-stringData:
-  # A Secret, because a store URL may contain a password.
-  POLITICS_STORE: quorum+memcached://leases-0.leases,leases-1.leases,leases-2.leases
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: politics
+rules:
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [get, list, watch, create, patch, delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: politics-mailer
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: politics}
+subjects:
+  - {kind: ServiceAccount, name: mailer}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -32,7 +46,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app: mailer}
-      automountServiceAccountToken: false
+      serviceAccountName: mailer
       securityContext:
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
@@ -40,85 +54,27 @@ spec:
         - name: mailer
           image: registry.example.com/mailer:1
           args: [politics, run, "mailer.py:Mailer", --metrics-host, 0.0.0.0, --metrics-port, "9469"]
-          envFrom:
-            - secretRef: {name: mailer}
+          env:
+            - {name: POLITICS_STORE, value: "kubernetes://"}
+            # Only deploy/leader_label.py needs these two.
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
           ports:
             - {name: metrics, containerPort: 9469}
           # /healthz passes on leaders and standbys. Probing /leader instead would restart every standby.
-          livenessProbe: &running
+          livenessProbe:
             httpGet: {path: /healthz, port: metrics}
+            initialDelaySeconds: 5
             periodSeconds: 10
             failureThreshold: 3
-          # A rolling update continues once the new pod is running.
-          readinessProbe: *running
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
----
-# The store: a quorum of three memcached servers, which tolerates one failure. This must be a StatefulSet: a Deployment
-# can start a replacement while an unreachable pod is still running, which could allow two leaders.
-apiVersion: apps/v1
-kind: StatefulSet
-metadata:
-  name: leases
-spec:
-  replicas: 3
-  serviceName: leases
-  podManagementPolicy: Parallel
-  # During a rolling update, give leaders time to write their leases to the new server.
-  minReadySeconds: 30
-  selector:
-    matchLabels: {app: leases}
-  template:
-    metadata:
-      labels: {app: leases}
-    spec:
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {app: leases}
-      automountServiceAccountToken: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 11211
-        seccompProfile: {type: RuntimeDefault}
-      containers:
-        - name: memcached
-          image: memcached:1.6
-          args: [memcached, -M, -m, "64"]
-          ports:
-            - {name: memcached, containerPort: 11211}
+          # /readyz also requires a reachable store. Probing /leader instead would stall rolling updates.
           readinessProbe:
-            tcpSocket: {port: memcached}
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            failureThreshold: 3
           resources:
-            requests: {cpu: 10m, memory: 80Mi}
+            requests: {cpu: 10m, memory: 128Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
----
-# Node drains evict one server at a time.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: leases
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app: leases}
----
-# A headless service gives each server a stable DNS name.
-apiVersion: v1
-kind: Service
-metadata:
-  name: leases
-spec:
-  clusterIP: None
-  selector: {app: leases}
-  ports:
-    - {name: memcached, port: 11211}

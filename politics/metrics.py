@@ -30,6 +30,15 @@ from election.events import EventKind
 log = logging.getLogger("politics")
 
 SLOT_RESULTS = {EventKind.SLOT_DONE: "done", EventKind.SLOT_FAILED: "failed", EventKind.SLOT_INTERRUPTED: "interrupted"}
+STORE_RESPONDED = {
+    EventKind.ELECTED: True,
+    EventKind.RENEWED: True,
+    EventKind.LED: True,
+    EventKind.LEADERLESS: True,
+    EventKind.STORE_ANSWERS: True,
+    EventKind.RENEWAL_FAILED: False,
+}
+"""The events that show whether the last request to the store succeeded."""
 BUCKET_RESULTS = {
     EventKind.BUCKET_DONE: "done",
     EventKind.BUCKET_FAILED: "failed",
@@ -99,6 +108,7 @@ class Metrics:
         self._lease_until = 0.0
         self._leaderless_since: float | None = self._now()
         self._slot_started_at: float | None = None
+        self._store_responded = self._store_down = False
         all_groups = families or MetricFamilies()
         self.registry = all_groups.registry
         all_groups.is_leader.labels(group).set_function(lambda: float(self.leads))
@@ -119,6 +129,11 @@ class Metrics:
         """Whether this process holds a valid lease, according to the latest event."""
         return self._now() < self._lease_until
 
+    @property
+    def store_reachable(self) -> bool:
+        """Whether the store has responded, and has not failed since, according to the events."""
+        return self._store_responded and not self._store_down
+
     def _remaining(self) -> float:
         return max(0.0, self._lease_until - self._now())
 
@@ -134,6 +149,9 @@ class Metrics:
 
     def see(self, event: Event) -> None:
         """Update the metrics from one event."""
+        if event.kind in (EventKind.STORE_SILENT, EventKind.STORE_ANSWERS):
+            self._store_down = event.kind is EventKind.STORE_SILENT
+        self._store_responded = STORE_RESPONDED.get(event.kind, self._store_responded)
         match event.kind:
             case EventKind.ELECTED | EventKind.RENEWED:
                 self._lease_until, self._leaderless_since = event.until or 0.0, None
@@ -171,8 +189,8 @@ class Metrics:
 class JobMetrics:
     """The metrics of a `JobWorker`. Thread-safe."""
 
-    group, leads = "jobs", False
-    """Required by `serve`. A job worker is never a leader."""
+    group, leads, store_reachable = "jobs", False, True
+    """Required by `serve`. A job worker is never a leader, and has no lease store."""
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
@@ -259,7 +277,7 @@ def serve(metrics: Metrics, port: int, healthy: Callable[[], bool]) -> AbstractC
 
 
 def serve(metrics: Any, *args: Any, **options: Any) -> AbstractContextManager[int]:
-    """Serve `/metrics`, `/healthz`, `/leader` and `/leader/GROUP` inside a `with` block, which receives the port.
+    """Serve `/metrics`, `/healthz`, `/readyz`, `/leader` and `/leader/GROUP` in a `with` block, which gets the port.
 
     `/metrics` includes prometheus_client's default registry: the application's own metrics, CPU and memory. `/` is an
     alias of `/healthz`. GET, HEAD and OPTIONS return the same status, and query strings are ignored.
@@ -268,7 +286,7 @@ def serve(metrics: Any, *args: Any, **options: Any) -> AbstractContextManager[in
         metrics: one item per group. They must share one `MetricFamilies`.
         host: the IPv4 or IPv6 address to listen on. 0.0.0.0 means all interfaces.
         port: the port to listen on. 0 picks a free one.
-        healthy: returns whether the workers are running, for `/healthz`.
+        healthy: returns whether the workers are running, for `/healthz`. `/readyz` also requires a reachable store.
 
     Raises:
         OSError: the address cannot be bound.
@@ -294,11 +312,14 @@ def _serve(metrics: Sequence[Metrics | JobMetrics], host: str, port: int, health
             elif path in ("/", "/healthz"):  # load balancers request / by default
                 alive = healthy()
                 self._respond(200 if alive else 503, b"the worker runs\n" if alive else b"the worker has ended\n")
+            elif path == "/readyz":
+                ready = healthy() and all(m.store_reachable for m in metrics)
+                self._respond(200 if ready else 503, b"ready\n" if ready else b"the worker cannot reach its store\n")
             elif groups := [m for m in metrics if path == "/leader" or f"/leader/{m.group}" in names]:
                 leads = any(m.leads for m in groups)
                 self._respond(200 if leads else 503, b"leading\n" if leads else b"standing by\n")
             else:
-                self._respond(404, b"Not found. Try /metrics, /healthz, /leader or /leader/GROUP\n")
+                self._respond(404, b"Not found. Try /metrics, /healthz, /readyz, /leader or /leader/GROUP\n")
 
         def do_HEAD(self) -> None:
             self.do_GET()

@@ -50,7 +50,7 @@ LogLevelOption = Annotated[
 MetricsPortOption = Annotated[
     int | None,
     typer.Option(
-        help="Serve /metrics (Prometheus), /healthz and /leader on this port. 0 picks a free one.",
+        help="Serve /metrics (Prometheus), /healthz, /readyz and /leader on this port. 0 picks a free one.",
         metavar="PORT",
         min=0,
         max=65535,

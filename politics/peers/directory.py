@@ -21,7 +21,7 @@ from election.clock import SystemClock
 from election.runtime.forks import fork_detector
 from election.runtime.greenlets import join_thread
 from election.stores import address_of
-from election.stores.prefix import prefix_of
+from election.stores.prefix import adapter_of, prefix_of
 from politics.peers.peer import (
     ANNOUNCEMENT_KIND,
     DISCOVERY_SECONDS,
@@ -250,7 +250,7 @@ def is_shared(register: Register) -> bool:
     """
     address = address_of(register)
     networked = bool(address) and not address.startswith(("sqlite:", "memory:"))
-    return networked and getattr(register, "announces_peers", True)
+    return networked and getattr(adapter_of(register), "announces_peers", True)
 
 
 @contextlib.contextmanager

@@ -13,6 +13,7 @@ from election.clock import Clock
 from election.errors import BadRecord
 from election.events import OnEvent
 from election.retries import LogThrottle, OutageTracker
+from election.stores.prefix import adapter_of
 from politics.runtime.run import Run
 
 log = logging.getLogger("politics")
@@ -126,7 +127,8 @@ class MultiLeaseRun(Run, Generic[W]):
         rng: Callable[[], float],
     ) -> None:
         super().__init__(group, grace, clock)
-        self._policy, self._poll_interval = policy, max(poll_interval, getattr(register, "min_poll_seconds", 0.0))
+        self._policy = policy
+        self._poll_interval = max(poll_interval, getattr(adapter_of(register), "min_poll_seconds", 0.0))
         self._on_event, self._rng = on_event, rng
         by_server: dict[int, tuple[Register, list[W]]] = {}  # by `id`: a custom register may be unhashable
         for watch in watches:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from tests.support.processes import free_port
+from tests.support.servers.kubernetes import ApiServer
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, SOON, until
 
@@ -215,6 +216,24 @@ def zookeeper(within: Sequence[str], address: str, outside: str, folder: Path) -
     return Program(within, outside, port, [*environment, start, "start-foreground", str(settings)])
 
 
+class Kubernetes(ApiServer):
+    """An API server. Its etcd runs on the same host, and is killed with it."""
+
+    def __init__(self, within: Sequence[str], address: str, outside: str, folder: Path) -> None:
+        self._etcd = etcd(within, address, outside, folder)
+        super().__init__(folder, f"http://{address}:{self._etcd.port}", within, address, outside)
+
+    def start(self) -> "Kubernetes":
+        self._etcd.start()
+        super().start()
+        self.add_namespace("default")
+        return self
+
+    def stop(self, how: signal.Signals = signal.SIGKILL) -> None:
+        super().stop(how)
+        self._etcd.stop()
+
+
 def no_server(within: Sequence[str], address: str, outside: str, folder: Path) -> Server:
     """None is started."""
     raise AssertionError("this store has no server")
@@ -230,5 +249,6 @@ KINDS = {
     "mysql": Kind("mysql", "mysql://politics@{}/politics", mysql),
     "etcd": Kind("etcd", "etcd://{}", etcd),
     "zookeeper": Kind("zookeeper", "zookeeper://{}", zookeeper),
+    "kubernetes": Kind("apiserver", "kubernetes://?kubeconfig={folder}/store/worker.kubeconfig&timeout=1", Kubernetes),
 }
 """What `make chaos STORE=…` may name."""

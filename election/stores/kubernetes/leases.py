@@ -17,12 +17,12 @@ from typing import Any
 
 from election.errors import BadPolicy, BadRecord
 from election.record import MAX_HOST_LENGTH, Record, State, decode
-from election.register import Cell
+from election.register import Cell, is_lease_key
 
 Json = dict[str, Any]
 
 KIND_LABEL = "politics/kind"
-"""`lease`, `data` (the name contains a tab, so it is not listed) or `silent` (it starts with one: not watched)."""
+"""`lease`, or for internal cells `data`, or `silent` if the name starts with a tab, which suppresses notifications."""
 NAME_ANNOTATION = "politics/name"
 DATA_ANNOTATION = "politics/data"
 WRITE_ANNOTATION = "politics/write-id"
@@ -110,7 +110,7 @@ def _metadata(name: str, data: bytes, spec: Json, write_id: str) -> dict[str, Js
     if not (data.isascii() and text.isprintable()) or text.startswith(BINARY_PREFIX):
         text = BINARY_PREFIX + base64.b64encode(data).decode()
     return {
-        "labels": {KIND_LABEL: "silent" if name.startswith("\t") else "data" if "\t" in name else "lease"},
+        "labels": {KIND_LABEL: "lease" if is_lease_key(name) else "silent" if name.startswith("\t") else "data"},
         "annotations": {
             NAME_ANNOTATION: name,
             DATA_ANNOTATION: text,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from http import HTTPStatus
 
 from election.errors import StoreUnavailable
-from election.register import Cell, FullRegister, Hints, lease_names, store_identity
+from election.register import Cell, FullRegister, Hints, is_lease_key, lease_names, store_identity
 from election.runtime.forks import ProcessLocal
 from election.stores.kubernetes.connection import ClusterSettings, KubernetesConnection
 from election.stores.kubernetes.leases import (
@@ -81,13 +81,13 @@ class KubernetesRegister(FullRegister):
         if len(names) <= MAX_SINGLE_READS:
             return [self.read(name) for name in names]
         # `notin` also selects the Leases that client-go has created, which lack the label.
-        selector = "" if any("\t" in name for name in names) else f"{KIND_LABEL} notin (data,silent)"
+        selector = f"{KIND_LABEL} notin (data,silent)" if all(map(is_lease_key, names)) else ""
         cells = self._list(selector)
         return [cells.get(name) for name in names]
 
     def versions(self, names: Sequence[str]) -> list[Version | None]:
         """Poll the cells, and warn if there are too many for an API server."""
-        if sum("\t" not in name for name in names) > MAX_LEASES:
+        if sum(map(is_lease_key, names)) > MAX_LEASES:
             warn_once(
                 f"polling more than {MAX_LEASES} Kubernetes Leases, which can overload the API server. "
                 "Use fewer shards or jobs, or another store"
@@ -134,9 +134,13 @@ class KubernetesRegister(FullRegister):
         """Return False: `kubectl delete lease` leaves no trace, and operators use it to force an election."""
         return False
 
-    def names(self) -> Iterable[str]:
+    def loss_reason(self) -> str:
+        """Return why a new Lease is not free immediately."""
+        return "Kubernetes cannot tell a new Lease from one that was deleted under its leader"
+
+    def names(self, prefix: str = "") -> Iterable[str]:
         """Return the names of the leases that politics has written, sorted."""
-        return lease_names(name.encode() for name in self._list(f"{KIND_LABEL}=lease"))
+        return lease_names((name.encode() for name in self._list(f"{KIND_LABEL}=lease")), prefix)
 
     def watch(self, name: str, news: Callable[[], object]) -> Hints:
         """Call `news` when the Lease changes. All names share one watch on the namespace."""

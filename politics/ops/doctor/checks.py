@@ -14,6 +14,7 @@ from election.stores.quorum import QuorumRegister
 from election.stores.sqlite.register import SQLiteRegister
 from politics.ops.doctor import findings, probe, quorums
 from politics.ops.doctor.findings import Finding, MemcachedServer
+from politics.ops.doctor.kubernetes import check_lease_lengths
 from politics.ops.doctor.servers import check_generic_store
 from politics.peers.peer import Peer
 
@@ -37,6 +38,12 @@ def check_store(register: Register, named: bool, ttl: float, peers: Sequence[Pee
 
 def _check_any_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
     yield from check_generic_store(probe.measure_store(register), ttl)
+
+
+def _check_kubernetes(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from _check_any_store(register, named, ttl, peers)
+    held = {read.group: read.record.ttl for read in probe.read_held_leases(register, peers)}
+    yield from check_lease_lengths(ttl, held)
 
 
 def _check_memory(register: MemoryRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
@@ -76,5 +83,6 @@ CHECKS: dict[str, Check] = {
     "sqlite": _check_sqlite,
     "memcached": _check_memcached,
     "quorum": _check_quorum,
+    "kubernetes": _check_kubernetes,
 }
 """Store-specific checks, by kind of store."""

@@ -41,9 +41,9 @@ def container() -> dict[str, list[list[str]]]:
     return found
 
 
-def manifests() -> dict[tuple[str, str], dict[str, Any]]:
+def manifests(file: str = "kubernetes.yaml") -> dict[tuple[str, str], dict[str, Any]]:
     """Parse the Kubernetes objects, keyed by kind and name."""
-    documents = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    documents = yaml.safe_load_all((DEPLOY / file).read_text())
     return {(document["kind"], document["metadata"]["name"]): document for document in documents}
 
 
@@ -106,17 +106,17 @@ def test_compose_file_is_valid_and_points_at_its_store() -> None:
     assert (DEPLOY / mailer["build"]["context"] / mailer["build"]["dockerfile"]).samefile(DEPLOY / "Containerfile")
 
 
-@pytest.mark.parametrize("kind", manifests(), ids="/".join)
-def test_kubernetes_object_is_valid_and_selects_its_pods(kind: tuple[str, str]) -> None:
-    document = manifests()[kind]
-    kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
-    if "template" in document.get("spec", {}):
-        labels = document["spec"]["template"]["metadata"]["labels"]
-        assert document["spec"]["selector"]["matchLabels"] == labels
+@pytest.mark.parametrize("file", sorted(path.name for path in DEPLOY.glob("kubernetes*.yaml")))
+def test_kubernetes_objects_are_valid_and_select_their_pods(file: str) -> None:
+    for document in manifests(file).values():
+        kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
+        if "template" in document.get("spec", {}):
+            labels = document["spec"]["template"]["metadata"]["labels"]
+            assert document["spec"]["selector"]["matchLabels"] == labels
 
 
 def test_kubernetes_secret_lists_every_store_pod() -> None:
-    made = manifests()
+    made = manifests("kubernetes-memcached.yaml")
     stores = made["StatefulSet", "leases"]["spec"]
     url = made["Secret", "mailer"]["stringData"]["POLITICS_STORE"]
     hosts = [f"leases-{number}.{stores['serviceName']}" for number in range(stores["replicas"])]

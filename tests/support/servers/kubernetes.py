@@ -65,8 +65,8 @@ class ApiServer(ServerProcess):
         self.endpoint = f"https://{address}:{port}"
         self.kubeconfig, self.admin_kubeconfig = self.write_kubeconfig("worker"), self.write_kubeconfig("admin")
 
-    def write_kubeconfig(self, user: str = "worker", *, endpoint: str = "", token: str = "") -> Path:
-        """Write a kubeconfig, optionally for another endpoint or with another token."""
+    def write_kubeconfig(self, user: str = "worker", *, endpoint: str = "") -> Path:
+        """Write a kubeconfig, optionally for another endpoint."""
         cluster = {"server": endpoint or self.endpoint, "certificate-authority": str(self.ca)}
         config = {
             "current-context": "test",
@@ -75,9 +75,9 @@ class ApiServer(ServerProcess):
                 {"name": "other", "context": {"cluster": "test", "user": user, "namespace": "other"}},
             ],
             "clusters": [{"name": "test", "cluster": cluster}],
-            "users": [{"name": user, "user": {"token": token or self.tokens[user]}}],
+            "users": [{"name": user, "user": {"token": self.tokens[user]}}],
         }
-        path = self.directory / f"{user}{secrets.token_hex(4) if endpoint or token else ''}.kubeconfig"
+        path = self.directory / f"{user}{secrets.token_hex(4) if endpoint else ''}.kubeconfig"
         path.write_text(json.dumps({"apiVersion": "v1", "kind": "Config", **config}))
         return path
 
@@ -120,10 +120,16 @@ class ApiServer(ServerProcess):
         return done.stdout
 
 
+def controller_manager_command(api: ApiServer, *options: str) -> list[str]:
+    """Return the command for a kube-controller-manager that listens on no port."""
+    kubeconfig = f"--kubeconfig={api.admin_kubeconfig}"
+    return ["env", "-i", program("kube-controller-manager"), kubeconfig, "--secure-port=0", *options]
+
+
 class _KubectlProxy(ServerProcess):
-    def __init__(self, api: ApiServer) -> None:
+    def __init__(self, api: ApiServer, user: str) -> None:
         port = free_port()
-        super().__init__(port, [*api.kubectl_command(api.kubeconfig), "proxy", f"--port={port}"])
+        super().__init__(port, [*api.kubectl_command(api.write_kubeconfig(user)), "proxy", f"--port={port}"])
 
     def answers(self) -> bool:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=SOON)
@@ -136,8 +142,12 @@ class _KubectlProxy(ServerProcess):
 class Kubernetes:
     """A `StoreServer` with the namespaces `default` and `other`.
 
-    The API server speaks only TLS, but fault proxies inspect the traffic. So `port` belongs to a `kubectl proxy`.
+    The API server speaks only TLS, but fault proxies inspect the traffic. So `port` belongs to a `kubectl proxy`,
+    which authenticates as `proxy_user`.
     """
+
+    def __init__(self, proxy_user: str = "worker") -> None:
+        self._proxy_user = proxy_user
 
     def __enter__(self) -> Self:
         with contextlib.ExitStack() as stack:
@@ -146,7 +156,7 @@ class Kubernetes:
             self.api = api = stack.enter_context(ApiServer(directory, f"http://{self.etcd.address}"))
             for namespace in ("default", "other"):
                 api.add_namespace(namespace)
-            self.port = stack.enter_context(_KubectlProxy(api)).port
+            self.port = stack.enter_context(_KubectlProxy(api, self._proxy_user)).port
             self._stack = stack.pop_all()
         self.start, self.stop, self.restart = api.start, api.stop, api.restart
         self.freeze, self.thaw = api.freeze, api.thaw

@@ -143,6 +143,21 @@ def test_health_checks_accept_any_method_version_and_query(method: str, version:
         assert request("/")[0] == request("/healthz")[0] == 503
 
 
+def test_store_is_reachable_from_its_first_response_until_it_fails() -> None:
+    metrics = Metrics("mailer")
+    assert not metrics.store_reachable
+    for kind, reachable in [
+        (EventKind.LEADERLESS, True),
+        (EventKind.STORE_SILENT, False),
+        (EventKind.LED, False),  # reads succeed, but writes may still fail
+        (EventKind.STORE_ANSWERS, True),
+        (EventKind.RENEWAL_FAILED, False),
+        (EventKind.RENEWED, True),
+    ]:
+        metrics.see(Event(kind, "mailer"))
+        assert metrics.store_reachable is reachable, kind
+
+
 @pytest.mark.parametrize("file", ["deploy/alerts.yaml", "docs/monitoring.md"])
 def test_alerts_refer_to_existing_metrics(file: str) -> None:
     known = {"politics_jobs_total", "politics_job_seconds"}  # from `JobMetrics`
