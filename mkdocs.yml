@@ -48,6 +48,7 @@ nav:
   - Operations:
       - Stores: docs/stores.md
       - Deployment: docs/deployment.md
+      - Kubernetes: docs/kubernetes.md
       - Monitoring: docs/monitoring.md
       - Dashboard: docs/dashboard.md
       - Troubleshooting: docs/troubleshooting.md
