@@ -18,7 +18,7 @@ from election.errors import StoreUnavailable
 from election.retries import backoff, retrying
 from election.runtime.forks import fork_detector
 from politics.jobs.errors import BadJob, JobLost
-from politics.jobs.lease_renewer import JobLease, LeaseRenewer
+from politics.jobs.lease_renewer import JobLease, JobLeaseRenewer
 from politics.jobs.status import OnDead, notify_dead
 from politics.jobs.tables import JobState
 from politics.jobs.transitions import JobTable
@@ -47,7 +47,7 @@ class Job:
     def __init__(
         self,
         table: JobTable,
-        renewer: LeaseRenewer,
+        renewer: JobLeaseRenewer,
         lease: JobLease,
         *,
         backoff: float,

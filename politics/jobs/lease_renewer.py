@@ -33,7 +33,7 @@ class JobLease:
         return self.job.id, self.job.attempt
 
 
-class LeaseRenewer:
+class JobLeaseRenewer:
     """Renews this process's leases in one queue. References are weak, so a dropped job's lease expires.
 
     Args:

@@ -21,7 +21,7 @@ from politics.jobs.admin import JobAdmin, QueueStats, sizes
 from politics.jobs.database import Database, Prepared
 from politics.jobs.errors import BadJob, JobLost
 from politics.jobs.job import Job
-from politics.jobs.lease_renewer import JobLease, LeaseRenewer
+from politics.jobs.lease_renewer import JobLease, JobLeaseRenewer
 from politics.jobs.notifier import ChangeNotifier
 from politics.jobs.scan_cursor import cooldown_seconds
 from politics.jobs.status import JobStatus, OnDead, newest_with_key, notify_dead, status
@@ -98,7 +98,7 @@ class Queue:
     def _init_process_state(self) -> None:
         self._forked = fork_detector()
         self._table = JobTable(self._database, self.name)
-        self._notifier, self._renewer = ChangeNotifier(self._database), LeaseRenewer(self._table, self.lease)
+        self._notifier, self._renewer = ChangeNotifier(self._database), JobLeaseRenewer(self._table, self.lease)
         self._settle_at = 0.0
 
     def __getstate__(self) -> dict[str, Any]:
