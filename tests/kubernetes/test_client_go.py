@@ -9,7 +9,7 @@ from tests.support.processes import running
 from tests.support.servers.kubernetes import controller_manager_command
 from tests.support.waiting import DEADLINE
 
-pytestmark = pytest.mark.one_process("kubernetes store")
+pytestmark = pytest.mark.xdist_group("kubernetes store")
 
 TTL = 3
 ELECTED = "successfully acquired lease"

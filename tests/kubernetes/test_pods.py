@@ -12,7 +12,7 @@ from tests.support.processes import free_port, running
 from tests.support.servers.kubernetes import controller_manager_command
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.one_process("kubernetes pods")
+pytestmark = pytest.mark.xdist_group("kubernetes pods")
 
 IN_POD = """
 import pathlib, sys

@@ -18,7 +18,7 @@ from tests.contract.test_faults import retry_until_available
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.one_process("kubernetes store")
+pytestmark = pytest.mark.xdist_group("kubernetes store")
 
 
 @pytest.mark.parametrize(
