@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from politics.sharing.feeds.lines import lines
     from politics.sharing.feeds.rows import rows
     from politics.sharing.static_queue import StaticQueueWorker
+    from politics.worker.attempts import Retry
     from politics.worker.term import Term
     from politics.worker.token_worker import TokenWorker
 
@@ -55,6 +56,7 @@ __all__ = [
     "Lock",
     "Peer",
     "Registry",
+    "Retry",
     "Scheduler",
     "Semaphore",
     "ShardWorker",
@@ -83,6 +85,7 @@ _HOMES = {
     "Lock": "election",
     "Peer": "politics.peers.peer",
     "Registry": "discovery",
+    "Retry": "politics.worker.attempts",
     "Scheduler": "politics.scheduling.scheduler",
     "Semaphore": "election",
     "ShardWorker": "politics.sharding.shard_worker",

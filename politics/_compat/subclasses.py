@@ -32,7 +32,8 @@ def shadowed_settings(worker: object, defaults: type, given: Container[str]) -> 
         value, default = getattr(worker, name), getattr(defaults, name)
         # The application's value may be an array, for which `==` does not return a bool.
         is_default = value is default or (isinstance(value, str | float | int) and value == default)
-        if not is_default and name not in given and is_application_attribute(worker, name):
+        is_given = name in given or (name in SCHEDULE_OPTIONS and "schedule" in given)
+        if not is_default and not is_given and is_application_attribute(worker, name):
             yield name, reason
 
 
@@ -45,7 +46,7 @@ def is_application_attribute(worker: object, name: str) -> bool:
     if not _predates_schedules(worker):
         return False
     if name in SCHEDULE_OPTIONS:
-        return not isinstance(getattr(worker, "schedule", None), str)
+        return not _has_schedule(worker)
     if name == "schedule" and (isinstance(value, timedelta) or _contains_cron(value)):
         return not isinstance(value, str) and _uses_attribute(type(worker), name)
     return not isinstance(value, str)
@@ -59,7 +60,7 @@ def may_be_application_name(worker: object, setting: str, value: object) -> bool
     """
     if setting == "time_limit":
         return True
-    if not _predates_schedules(worker) or isinstance(getattr(worker, "schedule", None), str):
+    if not _predates_schedules(worker) or _has_schedule(worker):
         return False
     if setting == "schedule":
         return not (isinstance(value, str) and _contains_cron(value))
@@ -70,6 +71,10 @@ def may_be_application_name(worker: object, setting: str, value: object) -> bool
         return "://" not in value
     hosts = value if isinstance(value, list | tuple) else []
     return not hosts or not all(isinstance(host, str) and re.search(r"[.:]\d", host) for host in hosts)
+
+
+def _has_schedule(worker: object) -> bool:
+    return getattr(worker, "schedule", None) is not None and not is_application_attribute(worker, "schedule")
 
 
 def _predates_schedules(worker: object) -> bool:

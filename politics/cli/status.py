@@ -15,7 +15,8 @@ from rich.text import Text
 
 from discovery.errors import MulticastUnavailable
 from discovery.signals import SignalQueue
-from election import BadStoreURL, Register, open_register
+from election import BadStoreURL, Register, StoreUnavailable, open_register
+from election.record import check_name
 from politics.cli.check import POLL_SECONDS, RECHECK_SECONDS, check, exit_with
 from politics.cli.common import (
     ServersOption,
@@ -30,6 +31,7 @@ from politics.cli.lock import parse_period
 from politics.cli.readonly import existing_register, without_creating
 from politics.cli.status_view import render_status, render_to_fit
 from politics.ops.overview.announced import STORE, from_announcements, is_announced, with_prefix_in_group
+from politics.ops.overview.control import scheduler_jobs
 from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.health_check import Status
 from politics.ops.overview.row import INTERNAL_KEYS
@@ -44,7 +46,7 @@ NOTHING_FOUND = "Nothing matching was found over mDNS. If your network has no mu
 def status(
     groups: Annotated[
         list[str] | None,
-        typer.Argument(metavar="GROUP", help="The groups to show. Default: all known groups."),
+        typer.Argument(metavar="GROUP", help="The groups or schedulers to show. Default: all known groups."),
     ] = None,
     store: StoreOption = None,
     servers: ServersOption = None,
@@ -99,7 +101,8 @@ def status(
             discover_peers(register if configured else None) as peers,
         ):
             # JSON includes every row, because a script cannot read the hint about hidden ones.
-            yield GroupPoller(register, where, groups, peers, math.inf if as_json else SHOW_ALL_LIMIT)
+            names = _with_scheduler_jobs(register, groups)
+            yield GroupPoller(register, where, names, peers, math.inf if as_json else SHOW_ALL_LIMIT)
 
     if checks:
         if watch or wide or as_json:
@@ -145,6 +148,14 @@ def status(
                 while True:
                     pause(signals, 1.0)
                     display.update(show(), refresh=True)
+
+
+def _with_scheduler_jobs(register: Register, groups: list[str]) -> list[str]:
+    """Replace the name of each scheduler with the names of its jobs."""
+    try:
+        return [name for group in groups for name in scheduler_jobs(register, check_name(group)) or [group]]
+    except StoreUnavailable:  # the first poll reports it
+        return groups
 
 
 @contextlib.contextmanager

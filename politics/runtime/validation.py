@@ -150,16 +150,6 @@ def check_plain_callables(owner: str, functions: Iterable[tuple[str, object]], w
             raise BadPolicy(f"{name} of {owner} is an async function, but is never awaited. Use `def`")
 
 
-def check_policies(on_failover: str, on_error: str, unit: str) -> None:
-    """Raise `BadPolicy` if these settings are invalid or conflict. `unit` is "slot" or "tick", for the message."""
-    if on_failover not in ("rerun", "skip"):
-        raise BadPolicy(f"on_failover must be 'rerun' or 'skip', not {on_failover!r}")
-    if on_error not in ("done", "retry"):
-        raise BadPolicy(f"on_error must be 'done' or 'retry', not {on_error!r}")
-    if (on_error, on_failover) == ("retry", "skip"):
-        raise BadPolicy(f"on_error='retry' reruns a {unit}, but on_failover='skip' forbids reruns. Change one of them")
-
-
 def as_seconds(value: T | timedelta, setting: str) -> T | float:
     """Convert a `timedelta` to seconds. Other values pass through to the caller's own range check."""
     return to_seconds(value, setting) if isinstance(value, timedelta) else value

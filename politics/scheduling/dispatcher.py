@@ -19,6 +19,7 @@ from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
 from politics.runtime.time_limits import WorkDeadline
 from politics.runtime.user_code import MainThreadEnded
 from politics.worker.agenda import Assignment, format_instant, tick_ms
+from politics.worker.attempts import Retry
 from politics.worker.cron.agenda import CLOCK_CHECK_SECONDS, TickAgenda
 from politics.worker.cron.ticks import TickPolicy
 from politics.worker.executor import AgendaExecutor, Work
@@ -39,14 +40,14 @@ class ScheduledJob:
         name: the name of the job and of its lease.
         work: called with the `Term` of each tick.
         rules: the schedule, and how missed ticks are handled.
-        retry: whether a tick whose job raises is run again.
+        retry: whether a tick whose job raises is run again, or the policy for that.
         limit: the time limit in seconds, or None.
     """
 
     name: str
     work: Work
     rules: TickPolicy
-    retry: bool
+    retry: bool | Retry
     limit: float | None = None
 
 

@@ -37,14 +37,15 @@ from politics.runtime.validation import (
     check_call,
     check_duration,
     check_plain_callables,
-    check_policies,
     check_time_limit,
     describe_unrun_result,
 )
 from politics.scheduling.dispatcher import Dispatcher, ScheduledJob
 from politics.settings import choose_store, open_store
-from politics.worker.cron.schedule import Cron, Every, Schedule
+from politics.worker.attempts import Retry, read_on_error
+from politics.worker.cron.schedule import Every, Schedule, cron_schedule
 from politics.worker.cron.ticks import make_rules
+from politics.worker.options import check_policies
 from politics.worker.term import Term
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -112,35 +113,37 @@ class Scheduler(Daemon):
         self._servers = servers
         if servers is not None or store is not None:
             open_store(choose_store(store, servers))  # validates the settings
-        self._jobs: dict[str, tuple[Schedule, Callable[..., object], dict[str, Any], bool, float | None]] = {}
+        self._jobs: dict[str, tuple[Schedule, Callable[..., object], dict[str, Any], bool | Retry, float | None]]
+        self._jobs = {}
         if on_event is not None:
             self.on_event = on_event  # type: ignore[assignment, method-assign]
         self._record_settings()
 
     def cron(
         self,
-        expression: str,
+        expression: str | Sequence[str],
         *,
         timezone: str = "UTC",
         catch_up: str = "latest",
         deadline: Duration | None = None,
         jitter: Duration = 0.0,
         on_failover: str = "rerun",
-        on_error: str = "done",
+        on_error: str | Retry = "done",
         name: str | None = None,
         time_limit: Duration | None = None,
     ) -> Callable[[F], F]:
         """Return a decorator that runs a function on a cron schedule. It receives the `Term`, and may be async.
 
         Args:
-            expression: five fields, six with seconds first, or an alias such as `@daily`.
+            expression: five fields, six with seconds first, or an alias such as `@daily`. Or a list of them, in which
+                `"@start"` also runs the job once when its group starts.
             timezone: the time zone of the expression.
             catch_up: which missed ticks run: `"latest"`, `"all"` (up to 100) or `"skip"` (none).
             deadline: skip a tick that is later than this (default: no deadline).
             jitter: delay each tick by up to this long. The delay is a hash of the job and the tick.
             on_failover: what happens to a tick that a process left unfinished: `"rerun"` or `"skip"`.
             on_error: what happens to a tick whose job raises. `"done"` moves on. `"retry"` reruns it, preferably in
-                another process, while this one backs off.
+                another process, while this one backs off. A `Retry` reruns it a limited number of times.
             name: the job's name (default: the function's name).
             time_limit: how long one tick may run (default: no limit). After that, `term.lost` is set and the tick
                 fails. If the job is still running after `grace`, other processes take it over, and `run` exits with
@@ -153,17 +156,18 @@ class Scheduler(Daemon):
         if callable(expression):
             raise BadPolicy(_missing_schedule_message("cron", expression, "'0 3 * * *'"))
         options = {"catch_up": catch_up, "deadline": deadline, "jitter": jitter}
-        return self._add(Cron(expression, timezone), options, on_failover, on_error, name, time_limit)
+        return self._add(cron_schedule(expression, timezone), options, on_failover, on_error, name, time_limit)
 
     def every(
         self,
         seconds: Duration,
         *,
+        at_start: bool = False,
         catch_up: str = "latest",
         deadline: Duration | None = None,
         jitter: Duration = 0.0,
         on_failover: str = "rerun",
-        on_error: str = "done",
+        on_error: str | Retry = "done",
         name: str | None = None,
         time_limit: Duration | None = None,
     ) -> Callable[[F], F]:
@@ -173,18 +177,20 @@ class Scheduler(Daemon):
 
         Args:
             seconds: the interval, from 0.1 seconds to a year.
+            at_start: also run the job once when its group starts, like `"@start"` in `cron`.
         """
         if callable(seconds):
             raise BadPolicy(_missing_schedule_message("every", seconds, "60"))
         options = {"catch_up": catch_up, "deadline": deadline, "jitter": jitter}
-        return self._add(Every(as_seconds(seconds, "the interval")), options, on_failover, on_error, name, time_limit)
+        schedule = Every(as_seconds(seconds, "the interval"), at_start=at_start)
+        return self._add(schedule, options, on_failover, on_error, name, time_limit)
 
     def _add(
         self,
         schedule: Schedule,
         options: dict[str, Any],
         on_failover: str,
-        on_error: str,
+        on_error: str | Retry,
         name: str | None,
         time_limit: Duration | None,
     ) -> Callable[[F], F]:
@@ -200,7 +206,7 @@ class Scheduler(Daemon):
             job = check_name(f"{self.group}/{_job_name(work, name)}")
             if job in self._jobs:
                 raise BadPolicy(f"Job {job!r} already exists. Pass a different name=")
-            self._jobs[job] = schedule, _checked_job(self.group, job, work), options, on_error == "retry", limit
+            self._jobs[job] = schedule, _checked_job(self.group, job, work), options, read_on_error(on_error), limit
             return work
 
         return decorate

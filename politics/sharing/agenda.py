@@ -136,9 +136,9 @@ class ItemAgenda:
         self._inner.begin(assignment.state)
         self.note = assignment.note if isinstance(assignment.note, ItemMetadata) else None
 
-    def end(self, assignment: Assignment, error: str = "") -> Assignment:
+    def end(self, assignment: Assignment, error: str = "", retry_in: float | None = None) -> Assignment:
         """Record that all items of the round are done."""
-        ended = self._inner.end(assignment.state, error)
+        ended = self._inner.end(assignment.state, error, retry_in)
         return replace(ended, state=ended)
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
@@ -148,6 +148,10 @@ class ItemAgenda:
     def seconds_until_next(self) -> float:
         """Return the seconds to wait before calling `next`."""
         return self._inner.seconds_until_next()
+
+    def is_triggered(self, orders: Mapping[str, Any]) -> bool:
+        """Return whether an operator has requested another round."""
+        return self._inner.is_triggered(orders)
 
     def until_due(self) -> float:
         """Return the seconds until the next round is due."""

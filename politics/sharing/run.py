@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from discovery.addresses import store_hosts
@@ -46,7 +46,7 @@ class BucketWorker(Worker, Protocol):
     buckets: int
     leader_works: bool
     on_failover: str
-    schedule: str | None
+    schedule: str | Sequence[str] | None
 
 
 class SharedRun(TokenRun):

@@ -1,6 +1,7 @@
 """`StaticQueueWorker`: the leader assigns numbered buckets to all workers. Modelled on the Ruby gem Politics."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Unpack
 
 from election import BadPolicy
@@ -8,6 +9,7 @@ from election.stores import address_of
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
 from politics.sharing.progress import WINDOW_ITEMS
 from politics.sharing.run import SharedRun
+from politics.worker.attempts import Retry
 from politics.worker.campaign import TokenRun
 from politics.worker.term import Term
 from politics.worker.token_worker import GroupWorker, WorkerOptions
@@ -56,6 +58,10 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
             )
         if not isinstance(self.leader_works, bool):
             raise BadPolicy(f"leader_works must be True or False, not {self.leader_works!r}")
+        if isinstance(self.on_error, Retry):
+            raise BadPolicy(f"{type(self).__name__} does not count attempts per bucket. Use on_error='retry' or 'done'")
+        if self._tick_rules:  # workers derive a bucket's tick from the round's number, which a backfill does not have
+            self._tick_rules = replace(self._tick_rules, backfills=False)
 
     def perform(self, bucket: int, term: Term) -> object:
         """Process one bucket. A worker processes one at a time. May be `async def`, but not a generator.

@@ -16,13 +16,16 @@ from election.clock import Clock, wall_ms
 from election.record import PAUSED as PAUSED
 from election.rules import View
 from election.term import Note
-from politics.worker.attempts import implies_crash
+from politics.worker.attempts import Attempts, implies_crash
 from politics.worker.cron.schedule import to_datetime
-from politics.worker.slots import Slot, Turn, learn, may_be_lost, next_turn
+from politics.worker.slots import Slot, Turn, learn, may_be_lost, next_turn, schedule_retry
+from politics.worker.triggers import triggers_after
 
 TRIGGER, VOID = "trigger", "void"
-"""Keys of operator commands in a lease record, which pass from leader to leader. `politics trigger` writes the id of a
-manual run, and `politics forget` writes a tick that came from a wrong clock."""
+"""Keys of operator commands in a lease record, which pass from leader to leader. `politics trigger` requests a run (see
+`triggers.py`), and `politics forget` writes a tick that came from a wrong clock."""
+COMMAND_CHECK_SECONDS = 1.0
+"""How often an idle leader checks for a trigger."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +59,7 @@ class Assignment:
         skipped: earlier iterations that will not run.
         state: the underlying `Slot` or `Tick`.
         attempt: the number of this attempt, starting at 1.
+        retry_pending: whether the iteration has failed and waits for a retry.
     """
 
     number: int
@@ -69,6 +73,7 @@ class Assignment:
     skipped: tuple[SkippedWork, ...]
     state: Any
     attempt: int = 1
+    retry_pending: bool = False
 
 
 class Agenda(Protocol):
@@ -95,8 +100,11 @@ class Agenda(Protocol):
         """Mark an assignment as started. It has been recorded, and its skips have been reported."""
         ...
 
-    def end(self, assignment: Assignment, error: str = "") -> Assignment:
-        """Mark an assignment as finished. Return what to record, including any iterations that it overran."""
+    def end(self, assignment: Assignment, error: str = "", retry_in: float | None = None) -> Assignment:
+        """Mark an assignment as finished. Return what to record, including any iterations that it overran.
+
+        `retry_in` schedules a retry in that many seconds, unless the next iteration comes first.
+        """
         ...
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
@@ -105,6 +113,10 @@ class Agenda(Protocol):
 
     def seconds_until_next(self) -> float:
         """Return how long to wait before calling `next`."""
+        ...
+
+    def is_triggered(self, orders: Mapping[str, Any]) -> bool:
+        """Return whether these operator commands end that wait early."""
         ...
 
     def until_due(self) -> float:
@@ -147,32 +159,43 @@ class SlotAgenda:
 
     def _assign(self, orders: Mapping[str, Any], *, lost: bool, crashed: bool = False) -> Assignment:
         paused, now = bool(orders.get(PAUSED)), self._clock.now()
-        turn = next_turn(self._slot, self._length, now, rerun=self._rerun, lost=lost, crashed=crashed, paused=paused)
-        paused &= turn.run
+        known, triggered = self._slot, self.is_triggered(orders)
+        turn = next_turn(
+            known, self._length, now, rerun=self._rerun, lost=lost, crashed=crashed, paused=paused, triggered=triggered
+        )
+        paused &= turn.run and not triggered
         if paused:
             turn = replace(turn, slot=replace(turn.slot, done=True), run=False)
-        return _slot_assignment(turn, paused=paused)
+        dropped = dropped_retry(f"slot {known.number}", known.attempts, turn.slot.attempts) if known else ()
+        return _slot_assignment(turn, dropped, paused=paused)
 
     def begin(self, assignment: Assignment) -> None:
         """Mark the slot as started."""
         self._slot, self._started_ms = assignment.state, wall_ms()
 
-    def end(self, assignment: Assignment, error: str = "") -> Assignment:
+    def end(self, assignment: Assignment, error: str = "", retry_in: float | None = None) -> Assignment:
         """Mark the slot as done."""
         slot = assignment.state
         succeeded = slot.succeeded if error else self._started_ms
         self._slot = replace(slot, done=True, failures=slot.failures.after(error), succeeded=succeeded)
+        if retry_in is not None:
+            self._slot = schedule_retry(self._slot, self._clock.now() + retry_in)
         return _slot_assignment(Turn(self._slot, run=False))
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
         """Count a failure, and leave the slot unfinished."""
-        self._slot = replace(assignment.state, failures=assignment.state.failures.after(error))
+        slot = assignment.state
+        self._slot = replace(slot, failures=slot.failures.after(error), attempts=slot.attempts.after_error())
         return _slot_assignment(Turn(self._slot, run=False))
 
     def seconds_until_next(self) -> float:
-        """Return the seconds until the slot ends."""
+        """Return the seconds until the slot ends or its retry is due."""
         assert self._slot is not None
-        return self._slot.ends - self._clock.now()
+        return min(self._slot.ends, self._slot.retry_at) - self._clock.now()
+
+    def is_triggered(self, orders: Mapping[str, Any]) -> bool:
+        """Return whether an operator has requested a run after the current slot."""
+        return self._slot is not None and triggers_after(orders.get(TRIGGER), self._slot.number)
 
     def until_due(self) -> float:
         """Return the seconds until the next slot starts. A rerun may already be past the end of its own slot."""
@@ -180,9 +203,16 @@ class SlotAgenda:
         return remaining if remaining > 0 else remaining % self._length
 
 
-def _slot_assignment(turn: Turn, *, paused: bool = False) -> Assignment:
-    number = turn.slot.number
-    skipped = [SkippedWork(f"not rerunning slot {given_up}, which may be unfinished") for given_up in turn.given_up]
+def dropped_retry(label: str, before: Attempts, after: Attempts) -> tuple[SkippedWork, ...]:
+    """Return a report if a decision has dropped the retry that was pending `before` it."""
+    if not before.retry_ms or after.retry_ms or after.retries > before.retries:
+        return ()
+    return (SkippedWork(f"not retrying {label}: the group is paused, or a later run is due"),)
+
+
+def _slot_assignment(turn: Turn, dropped: tuple[SkippedWork, ...] = (), *, paused: bool = False) -> Assignment:
+    number, skipped = turn.slot.number, list(dropped)
+    skipped += [SkippedWork(f"not rerunning slot {given_up}, which may be unfinished") for given_up in turn.given_up]
     if failed := turn.failed:
         skipped.append(SkippedWork.crashed(f"slot {failed.number}", {"slot": failed.number}, failed.attempts.error))
     if turn.skipped:
@@ -206,6 +236,7 @@ def _slot_assignment(turn: Turn, *, paused: bool = False) -> Assignment:
         skipped=tuple(skipped),
         state=turn.slot,
         attempt=turn.slot.attempts.number,
+        retry_pending=bool(turn.slot.attempts.retry_ms),
     )
 
 

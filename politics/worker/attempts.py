@@ -1,31 +1,92 @@
 """How the earlier attempts at one slot or tick ended, and when to stop retrying it. Pure.
 
-The count is stored in the lease record, so it survives failovers. A crashed process cannot write anything, so its
-successor adds the crash in the same compare-and-swap that takes the lease. Each slot or tick starts from zero.
+The counts are stored in the lease record, so they survive failovers. Each slot or tick starts from zero.
+
+- A crashed process cannot write anything, so its successor adds the crash in the compare-and-swap that takes the lease.
+- Under `Retry`, a failed run is recorded as finished, with the time of its retry. It therefore blocks nothing, and
+  older releases simply move on. The retry is counted in the write that starts it.
 """
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from election.record import Record, State
+from election.durations import YEAR_SECONDS, Duration, to_seconds
+from election.record import MAX_NUMBER, Record, State
+from election.retries import backoff
+from election.validation import check_number
 
 MAX_CRASHES = 5
 """A slot or tick is marked as failed after this many crashes."""
 CRASHES = "crashes"
 """The metadata key for the crash count."""
+MAX_RETRIES = 1000
+MAX_ERRORS = 999_999
+"""The error count stops here, which bounds its size in the record."""
+
+
+@dataclass(frozen=True, slots=True)
+class Retry:
+    """An `on_error` policy: retry a failed run a few times, with exponential backoff, and then give up.
+
+        on_error = Retry(retries=3, backoff=60)
+
+    Any worker may run a retry. `term.attempt` counts the runs, and `term.takeover` is set. A retry is dropped if the
+    next tick or iteration comes first.
+
+    Args:
+        retries: how many runs may follow the first, up to 1000.
+        backoff: the delay before the first retry. It doubles each time, and jitter shortens it by up to half.
+
+    Raises:
+        BadPolicy: an argument is invalid.
+    """
+
+    retries: int = 3
+    backoff: Duration = 60.0
+
+    def __post_init__(self) -> None:
+        check_number(self.retries, "retries", maximum=MAX_RETRIES, integer=True)
+        seconds = to_seconds(self.backoff, "backoff", maximum=YEAR_SECONDS)
+        check_number(seconds, "backoff")  # `to_seconds` accepts None
+
+    def delay(self, attempt: int, jitter: float) -> float | None:
+        """Return the seconds to wait after this attempt has failed, or None to give up. `jitter` is in [0, 1)."""
+        if attempt > self.retries:
+            return None
+        return backoff(attempt, jitter, first=to_seconds(self.backoff, "backoff"), longest=YEAR_SECONDS)
+
+
+Retry.__module__ = "politics"  # the path that pickles use
+
+
+def read_on_error(on_error: str | Retry) -> bool | Retry:
+    """Return the `Retry` policy of an `on_error` setting, or else whether it retries without limit."""
+    return on_error if isinstance(on_error, Retry) else on_error == "retry"
 
 
 @dataclass(frozen=True, slots=True)
 class Attempts:
-    """The unsuccessful attempts at one slot or tick, across all leaders."""
+    """The unsuccessful attempts at one slot or tick, across all leaders.
+
+    Args:
+        crashes: the runs whose process died.
+        errors: the runs that failed under `on_error="retry"`, which reruns them like interrupted ones.
+        retries: the retries that have started under `Retry`.
+        retry_ms: when the pending retry is due, or 0 if there is none. For a tick this is Unix time, and for a slot the
+            time before its end.
+    """
 
     crashes: int = 0
+    errors: int = 0
+    retries: int = 0
+    retry_ms: int = 0
 
     @property
     def number(self) -> int:
         """The number of the current attempt, starting at 1."""
-        return 1 + self.crashes
+        return 1 + self.crashes + self.errors + self.retries
 
     @property
     def exhausted(self) -> bool:
@@ -41,15 +102,35 @@ class Attempts:
         """Return these attempts plus one crash."""
         return replace(self, crashes=self.crashes + 1)
 
+    def after_error(self) -> "Attempts":
+        """Return these attempts plus one error."""
+        return replace(self, errors=min(self.errors + 1, MAX_ERRORS))
+
+    def with_retry(self, retry_ms: int) -> "Attempts":
+        """Return these attempts with a pending retry, or with none if `retry_ms` is 0."""
+        return replace(self, retry_ms=retry_ms)
+
+    def start_retry(self) -> "Attempts":
+        """Return these attempts once the pending retry has started."""
+        return replace(self, retries=self.retries + 1, retry_ms=0)
+
+    def progress(self, *, running: bool) -> tuple[float, bool]:
+        """Return a sort key for the states of one slot or tick. A finished one with no pending retry is final."""
+        return (self.retries if running or self.retry_ms else math.inf), not running
+
     def note(self) -> dict[str, Any]:
         """Return the metadata to store; empty on the first attempt."""
-        return {CRASHES: self.crashes} if self.crashes else {}
+        return {key: value for key in _LIMITS if (value := getattr(self, key))}
+
+
+_LIMITS = {CRASHES: MAX_CRASHES, "errors": MAX_ERRORS, "retries": MAX_RETRIES, "retry_ms": MAX_NUMBER}
+"""The metadata key of each field of `Attempts`, and its largest valid value."""
 
 
 def read_attempts(note: Mapping[str, Any]) -> Attempts:
     """Return the attempts in a record's metadata. An invalid count is read as zero."""
-    crashes = note.get(CRASHES)
-    return Attempts(crashes) if type(crashes) is int and 0 < crashes <= MAX_CRASHES else Attempts()
+    values = ((note.get(key), limit) for key, limit in _LIMITS.items())
+    return Attempts(*(value if type(value) is int and 0 < value <= limit else 0 for value, limit in values))
 
 
 def implies_crash(record: Record | None, me: str) -> bool:

@@ -22,6 +22,7 @@ from politics.runtime.run import Run
 from politics.runtime.time_limits import WorkDeadline
 from politics.runtime.user_code import user_code
 from politics.worker.agenda import Agenda, Assignment
+from politics.worker.attempts import Retry, read_on_error
 from politics.worker.executor import AgendaExecutor, Work
 from politics.worker.slots import FAILURES_BEFORE_YIELDING, Rivals, failure_backoff, should_yield
 from politics.worker.term import Term
@@ -41,7 +42,7 @@ class Worker(Protocol):
     iteration_length: Duration
     grace: Duration
     on_failover: str
-    on_error: str
+    on_error: str | Retry
     policy: LeasePolicy
 
     def eligible(self) -> bool: ...
@@ -185,7 +186,7 @@ class TokenRun(LeaseRun):
             work,
             agenda,
             clock,
-            retry=worker.on_error == "retry",
+            retry=read_on_error(worker.on_error),
             on_event=lambda event: worker.on_event(event),
             rng=rng,
         )
@@ -239,7 +240,7 @@ class TokenRun(LeaseRun):
             # Only a failure in this term counts: a worker that is re-elected immediately has not run anything yet.
             if executor.failures > earlier_failures and self._should_yield():
                 return True
-            if lease.lost.wait(agenda.seconds_until_next()) or not (agenda.keeps_lease and self._is_eligible()):
+            if not executor.wait_for_next(lease) or not (agenda.keeps_lease and self._is_eligible()):
                 break
             assignment = executor.next(lease)
         return False

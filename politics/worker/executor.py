@@ -19,7 +19,8 @@ from election.retries import LogThrottle, retrying
 from election.term import Note
 from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, TimeLimitExceeded, WorkAbandoned
 from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, failed_due_to_shutdown, is_success_exit, run_work
-from politics.worker.agenda import Agenda, Assignment, SkippedWork
+from politics.worker.agenda import COMMAND_CHECK_SECONDS, Agenda, Assignment, SkippedWork
+from politics.worker.attempts import Retry
 from politics.worker.slots import is_done
 from politics.worker.term import Term
 
@@ -66,6 +67,7 @@ class WorkExecutor:
     def perform(self, term: Term) -> tuple[bool, bool]:
         """Run the job. Return whether the iteration is done, and whether the job failed."""
         takeover = ", which a previous leader may have started" if term.takeover else ""
+        takeover += f", attempt {term.attempt}" if term.attempt > 1 else ""
         started_at, group, label = self._clock.now(), self._group, term.label
 
         def emit_end(kind: EventKind, **details: Any) -> dict[str, Any]:
@@ -154,7 +156,8 @@ class AgendaExecutor(WorkExecutor):
     Args:
         agenda: determines which iteration is due.
         rng: returns a random number in [0, 1), for retry jitter.
-        group, work, clock, retry, on_event: see `WorkExecutor`.
+        retry: as for `WorkExecutor`, or a policy for bounded retries.
+        group, work, clock, on_event: see `WorkExecutor`.
     """
 
     def __init__(
@@ -164,12 +167,13 @@ class AgendaExecutor(WorkExecutor):
         agenda: Agenda,
         clock: Clock,
         *,
-        retry: bool,
+        retry: bool | Retry,
         on_event: OnEvent,
         rng: Callable[[], float],
     ) -> None:
-        super().__init__(group, work, clock, retry=retry, on_event=on_event)
+        super().__init__(group, work, clock, retry=retry is True, on_event=on_event)
         self._agenda, self._rng = agenda, rng
+        self._retry_policy = retry if isinstance(retry, Retry) else None
         self.hook_error = ""
         """How `on_elected` failed in this term, if it did. Each run of the term is then recorded as failed."""
         self._serving: tuple[LeaseTerm, Assignment] | None = None
@@ -206,12 +210,29 @@ class AgendaExecutor(WorkExecutor):
         """
         assert self._serving
         lease, assignment = self._serving
-        ended = self._agenda.end(assignment, self.error or self.hook_error)
+        policy = self._retry_policy if self.error else None
+        retry_in = policy.delay(assignment.attempt, self._rng()) if policy else None
+        ended = self._agenda.end(assignment, self.error or self.hook_error, retry_in)
         if not self.record(lease, ended):
             return False
+        if ended.retry_pending:
+            log.warning("%s: retrying %s in %.1f s", self._group, assignment.label, retry_in)
+        elif policy:
+            why = "no retries are left" if retry_in is None else "the next run is due before the retry"
+            log.error(
+                "%s: giving up on %s after attempt %d: %s", self._group, assignment.label, assignment.attempt, why
+            )
         self._report_skipped(lease, ended.skipped)
         self._agenda.begin(ended)
         return True
+
+    def wait_for_next(self, lease: LeaseTerm) -> bool:
+        """Wait until the next assignment may be due, or is triggered. Return False if leadership ended first."""
+        while not self._agenda.is_triggered(lease.orders):
+            seconds = self._agenda.seconds_until_next()
+            if lease.lost.wait(min(seconds, COMMAND_CHECK_SECONDS)) or seconds <= COMMAND_CHECK_SECONDS:
+                break
+        return not lease.lost.is_set()
 
     def next(self, lease: LeaseTerm) -> Assignment | None:
         """Record and return the next assignment, or None if leadership ended first.

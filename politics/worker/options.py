@@ -1,6 +1,6 @@
 """Declares and validates the settings of a `TokenWorker`. Its docstring describes them."""
 
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Sequence
 from datetime import timedelta
 from typing import Any, TypedDict
 
@@ -10,8 +10,9 @@ from election.events import OnEvent
 from politics._compat.subclasses import SCHEDULE_OPTIONS as SCHEDULE_OPTIONS
 from politics._compat.subclasses import shadowed_settings
 from politics.runtime.ignored_settings import log_warning, snapshot, warn_ignored
-from politics.runtime.validation import as_seconds, check_duration, check_policies
-from politics.worker.cron.schedule import Cron
+from politics.runtime.validation import as_seconds, check_duration
+from politics.worker.attempts import Retry
+from politics.worker.cron.schedule import cron_schedule
 from politics.worker.cron.ticks import TickPolicy, make_rules
 
 
@@ -24,7 +25,7 @@ class WorkerOptions(TypedDict, total=False):
 
     group: str | None
     iteration_length: Duration | None
-    schedule: str | None
+    schedule: str | Sequence[str] | None
     timezone: str | None
     catch_up: str | None
     deadline: Duration | None
@@ -34,7 +35,7 @@ class WorkerOptions(TypedDict, total=False):
     lease_ttl: Duration | None
     sticky: bool | None
     on_failover: str | None
-    on_error: str | None
+    on_error: str | Retry | None
     time_limit: Duration | None
     grace: Duration | None
     on_event: OnEvent | None
@@ -55,7 +56,7 @@ CLI_OPTIONS = {
 """The options that `politics run` also accepts: name -> (metavar, help)."""
 
 
-def check_options(worker: Any, defaults: type, given: Container[str]) -> dict[str, Any]:
+def check_options(worker: Any, defaults: type, given: Collection[str]) -> dict[str, Any]:
     """Validate a new worker's settings, and return `schedule` and its options for `read_schedule`.
 
     Args:
@@ -71,11 +72,23 @@ def check_options(worker: Any, defaults: type, given: Container[str]) -> dict[st
     for name in ("sticky", "announce"):
         setattr(worker, name, _read_flag(worker, name))
     settings = {name: getattr(worker, name) for name in ("schedule", "on_error", *SCHEDULE_OPTIONS)}
+    if isinstance(settings["on_error"], Retry):  # never an attribute of the application
+        given = {*given, "on_error"}
     for name, reason in shadowed_settings(worker, defaults, given):
         warn_ignored(worker, name, reason)
         settings[name] = getattr(defaults, name)
     check_policies(worker.on_failover, settings.pop("on_error"), "slot")
     return settings
+
+
+def check_policies(on_failover: str, on_error: str | Retry, unit: str) -> None:
+    """Raise `BadPolicy` if these settings are invalid or conflict. `unit` is "slot" or "tick", for the message."""
+    if on_failover not in ("rerun", "skip"):
+        raise BadPolicy(f"on_failover must be 'rerun' or 'skip', not {on_failover!r}")
+    if not isinstance(on_error, Retry) and on_error not in ("done", "retry"):
+        raise BadPolicy(f"on_error must be 'done' or 'retry', not {on_error!r}. For a limit, use politics.Retry(...)")
+    if on_error != "done" and on_failover == "skip":
+        raise BadPolicy(f"on_error={on_error!r} reruns a {unit}, which on_failover='skip' forbids. Change one of them")
 
 
 def read_schedule(worker: Any, defaults: Any, schedule: object, **options: Any) -> TickPolicy | None:
@@ -91,8 +104,8 @@ def read_schedule(worker: Any, defaults: Any, schedule: object, **options: Any) 
             if value != getattr(defaults, name):
                 raise BadPolicy(f"{name}={value!r} requires a schedule, but {owner} has none")
         return None
-    if not isinstance(schedule, str):
-        fix = "Use one string such as '0 3 * * *', and check for a stray comma"
+    if not isinstance(schedule, str | list | tuple):
+        fix = "Use a string such as '0 3 * * *', or a list of them"
         if isinstance(schedule, timedelta | int | float):
             fix = "Use iteration_length for an interval"
         raise BadPolicy(f"schedule {schedule!r} is not a cron expression. {fix}")
@@ -100,7 +113,7 @@ def read_schedule(worker: Any, defaults: Any, schedule: object, **options: Any) 
         raise BadPolicy(
             f"{owner} has both schedule={schedule!r} and iteration_length={worker.iteration_length!r}. Choose one"
         )
-    cron, rerun = Cron(schedule, options.pop("timezone")), worker.on_failover == "rerun"
+    cron, rerun = cron_schedule(schedule, options.pop("timezone")), worker.on_failover == "rerun"
     return make_rules(worker.group, cron, **options, lease_ttl=worker.policy.ttl, rerun=rerun)
 
 

@@ -9,10 +9,11 @@ A slot starts every `iteration_length` seconds. The lease record's metadata desc
 - A leader writes `done` before it releases the lease. Otherwise the next leader would run the job again.
 - `failures` (consecutive, across leaders), `error` and `ok_ms` (the start of the last successful run) are only for
   monitoring. No decision depends on them.
-- `crashes` limits the reruns of an interrupted slot. See `attempts.py`.
+- `crashes`, `errors`, `retries` and `retry_ms` count and limit the reruns of a slot. See `attempts.py`.
 """
 
 import json
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -65,6 +66,16 @@ class Slot:
     failures: Failures = field(default=Failures(), compare=False)
     attempts: Attempts = field(default=Attempts(), compare=False)
     succeeded: int = field(default=0, compare=False)
+
+    @property
+    def retry_at(self) -> float:
+        """When the pending retry is due; infinite if there is none."""
+        return self.ends - self.attempts.retry_ms / 1000 if self.attempts.retry_ms else math.inf
+
+    @property
+    def progress(self) -> tuple[float, bool]:
+        """A sort key for the states of this slot."""
+        return self.attempts.progress(running=not self.done)
 
     def note(self, now: float) -> dict[str, Any]:
         """Return the metadata to store at `now`."""
@@ -148,10 +159,10 @@ def first_line(error: str, max_bytes: int) -> str:
 
 
 def merge(known: Slot | None, seen: Slot | None) -> Slot | None:
-    """Combine the known slot with a newly read one. The new one wins, but a slot that is done stays done."""
+    """Combine the known slot with a newly read one. The new one wins, but a finished attempt never restarts."""
     if known is None or seen is None or known.number != seen.number:
         return seen or known
-    return replace(seen if seen.done >= known.done else known, ends=min(known.ends, seen.ends))
+    return replace(seen if seen.progress >= known.progress else known, ends=min(known.ends, seen.ends))
 
 
 def learn(known: Slot | None, view: View, me: str, length: float) -> Slot | None:
@@ -227,6 +238,7 @@ def next_turn(
     lost: bool = False,
     crashed: bool = False,
     paused: bool = False,
+    triggered: bool = False,
 ) -> Turn:
     """Decide what a new leader does at `now`, or a sticky leader when its slot has ended.
 
@@ -240,7 +252,8 @@ def next_turn(
         lost: the result of `may_be_lost`. The current slot then counts as interrupted. If no slot is known, it runs
             regardless of `rerun`, or a group might never run its first slot.
         crashed: the result of `implies_crash`. It counts against an interrupted slot.
-        paused: an interrupted slot does not run again.
+        paused: an interrupted or failed slot does not run again.
+        triggered: an operator has requested a run after `known`. It is an extra slot that ends when `known` would have.
     """
     if known is None:
         return Turn(Slot(1, now + length), run=True, takeover=lost)
@@ -257,10 +270,11 @@ def next_turn(
         else:
             given_up = (known.number,)
         known = replace(known, done=True)
-    if now < known.ends:
-        return Turn(known, run=False, given_up=given_up, failed=failed)
-    skipped = int((now - known.ends) // length)
-    number, ends = known.number + 1 + skipped, known.ends + (skipped + 1) * length
+    if now < known.ends and not triggered:
+        return replace(_retry_if_due(known, now, paused=paused), given_up=given_up, failed=failed)
+    passed = int((now - known.ends) // length) + 1 if now >= known.ends else 0
+    skipped = max(0, passed - 1)
+    number, ends = known.number + 1 + skipped, known.ends + passed * length
     slot = Slot(number, ends, failures=known.failures, succeeded=known.succeeded)
     if slot.number > MAX_SLOT_NUMBER:
         slot, skipped = replace(slot, number=1), 0
@@ -268,6 +282,20 @@ def next_turn(
         given_up = (*given_up, slot.number)
         return Turn(replace(slot, done=True), run=False, skipped=skipped, given_up=given_up, failed=failed)
     return Turn(slot, run=True, takeover=lost, skipped=skipped, given_up=given_up, failed=failed)
+
+
+def schedule_retry(slot: Slot, at: float) -> Slot:
+    """Return a failed slot with a retry that is due at `at`, unless the next slot comes first."""
+    return replace(slot, attempts=slot.attempts.with_retry(max(0, int((slot.ends - at) * 1000))))
+
+
+def _retry_if_due(slot: Slot, now: float, *, paused: bool) -> Turn:
+    """Decide what to do in the rest of a slot that is done: wait, or start its retry. A pause drops the retry."""
+    if now < slot.retry_at:
+        return Turn(slot, run=False)
+    if paused:
+        return Turn(replace(slot, attempts=slot.attempts.with_retry(0)), run=False)
+    return Turn(replace(slot, done=False, attempts=slot.attempts.start_retry()), run=True, takeover=True)
 
 
 @dataclass(slots=True)

@@ -50,9 +50,9 @@ class Term:
         self.takeover = assignment.takeover
         """Whether a previous leader may have started this iteration.
 
-        It is true if that leader was interrupted, or if the store lost the record together with the leader. False means
-        that no leader has started it, with one exception for slots: an outage followed by the loss of the record. See
-        `may_be_lost` in `slots.py`.
+        It is true for a rerun, a retry and a backfill, and if the store lost the record together with the leader. False
+        means that no leader has started it, with one exception for slots: an outage followed by the loss of the record.
+        See `may_be_lost` in `slots.py`.
         """
         self.attempt = assignment.attempt
         """1 for the first run of this iteration, plus one for each failure or crash. It survives failovers."""

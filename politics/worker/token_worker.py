@@ -23,6 +23,7 @@ from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.validation import as_seconds, check_duration, check_job, check_misspellings, time_limit_of
 from politics.settings import choose_store, open_store
 from politics.worker.agenda import Agenda, SlotAgenda
+from politics.worker.attempts import Retry
 from politics.worker.campaign import TokenRun
 from politics.worker.cron.agenda import TickAgenda
 from politics.worker.executor import Work
@@ -37,14 +38,14 @@ class GroupWorker(Member, Daemon, Generic[W]):
     """The settings, hooks and entry points shared by `TokenWorker` and `StaticQueueWorker`. `W` is the job's type."""
 
     iteration_length: Duration = 60.0
-    schedule: str | None = None
+    schedule: str | Sequence[str] | None = None
     timezone: str = "UTC"
     catch_up: str = "latest"
     deadline: Duration | None = None
     jitter: Duration = 0.0
     sticky: bool = False
     on_failover: str = "rerun"
-    on_error: str = "done"
+    on_error: str | Retry = "done"
     time_limit: Duration | None = None
     _run: TokenRun | None = None
     _read_by_constructor = ("group", "servers", "store", "lease_ttl", "time_limit", "schedule", *SCHEDULE_OPTIONS)
@@ -146,7 +147,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
         }
 
     def __repr__(self) -> str:
-        scheduled = isinstance(self.schedule, str)
+        scheduled = isinstance(self.schedule, str) or getattr(self, "_tick_rules", None)
         length = as_seconds(self.iteration_length, "iteration_length")
         timing = f"schedule={self.schedule!r}" if scheduled else f"iteration_length={length:g}"
         return f"<{type(self).__name__} group={self.group!r} {timing}>"
@@ -172,7 +173,8 @@ class TokenWorker(GroupWorker[Work]):
         group: the name shared by the workers that compete for the job. Required. Printable, at most 80 bytes.
         iteration_length: the time between iterations (default 60). It does not affect failover time.
         schedule: a cron expression, instead of `iteration_length`. Five fields, six with seconds first, or an alias
-            such as `@daily`. Each scheduled time is a tick, and runs once.
+            such as `@daily`. Each scheduled time is a tick, and runs once. A list combines several expressions, and
+            `"@start"` in it also runs the job once when the group starts.
         timezone: the time zone of the schedule (default `"UTC"`).
         catch_up: which missed ticks run: `"latest"` (default), `"all"` (up to 100) or `"skip"` (none).
         deadline: skip a tick that is later than this (default: no deadline).
@@ -185,7 +187,8 @@ class TokenWorker(GroupWorker[Work]):
         sticky: keep a healthy leader instead of holding an election for each iteration (default `False`).
         on_failover: what happens to an iteration that a leader left unfinished: `"rerun"` (default) or `"skip"`.
         on_error: what happens to an iteration whose job raises. `"done"` (default) moves on. `"retry"` releases the
-            lease so that the next leader reruns it, and this worker backs off.
+            lease so that the next leader reruns it, and this worker backs off. `Retry(retries=3, backoff=60)` retries
+            it with exponential backoff, and then gives up.
         time_limit: how long one iteration may run (default: no limit). After that, `term.lost` is set and the iteration
             fails. If the job is still running after `grace`, another worker takes over and `process` exits with
             status 124.

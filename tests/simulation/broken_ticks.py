@@ -63,8 +63,8 @@ def overrun_is_missed(*args: Any) -> TickTurn:
     return replace(turn, tick=replace(turn.tick, through=0, skipped=()))
 
 
-def counts_what_is_not_written(self: TickAgenda, assignment: Assignment, error: str = "") -> Assignment:
-    ended = _end(self, assignment, error)
+def counts_what_is_not_written(self: TickAgenda, assignment: Assignment, *outcome: Any) -> Assignment:
+    ended = _end(self, assignment, *outcome)
     self._tick = replace(ended.state, skipped=())
     return ended
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import secrets
 from typing import TYPE_CHECKING
 
 from election import Register, ask_to_resign
 from election.errors import BadPolicy
-from politics.ops.overview.control import send_commands
-from politics.worker.agenda import PAUSED, TRIGGER
+from politics.ops.overview.control import send_commands, send_trigger
+from politics.worker.agenda import PAUSED
 
 if TYPE_CHECKING:
     from politics.jobs.admin import JobAdmin
@@ -31,7 +30,7 @@ class Actions:
                 leader = ask_to_resign(self._register, name)
                 return f"Asked {leader} to hand over." if leader else "The group has no leader."
             case "run":
-                send_commands(self._register, name, {TRIGGER: secrets.token_hex(4)}, scheduled=True)
+                send_trigger(self._register, name)
                 return "Triggered. The leader runs the job once, after any current run."
             case "pause":
                 send_commands(self._register, name, {PAUSED: True})

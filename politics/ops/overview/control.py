@@ -5,20 +5,26 @@ disturb the lease. They are lost only if the record and its holder are lost toge
 while any worker remembers it.
 """
 
+import contextlib
 import difflib
 import math
+import secrets
 import shlex
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
-from election import ElectionError, Register, StoreUnavailable
+from election import ElectionError, Register, StoreUnavailable, look
 from election.cell import write_orders
-from election.record import RETIRED, Record, State
+from election.errors import BadRecord
+from election.record import RETIRED, Record, State, is_retired
 from politics.sharing.feeds.failure_store import is_failure_record
-from politics.worker.agenda import PAUSED
+from politics.worker.agenda import PAUSED, TRIGGER
 from politics.worker.cron.ticks import read_note
 from politics.worker.slots import read_note as read_slot
+from politics.worker.triggers import read_tick_trigger
+
+Commands = Mapping[str, Any]
 
 
 class CommandRejected(ElectionError):
@@ -26,14 +32,14 @@ class CommandRejected(ElectionError):
 
 
 def send_commands(
-    register: Register, group: str, orders: Mapping[str, Any], *, scheduled: bool = False
-) -> Mapping[str, Any]:
+    register: Register, group: str, commands: Commands | Callable[[Record], Commands], *, scheduled: bool = False
+) -> Commands:
     """Update a group's operator commands and return the previous ones.
 
     Args:
         register: The store.
         group: The group name.
-        orders: The commands to set. A value of None removes one.
+        commands: The commands to set, or a function that derives them from the record. A value of None removes one.
         scheduled: Reject a group that has no schedule.
 
     Raises:
@@ -44,6 +50,7 @@ def send_commands(
 
     def change(record: Record) -> Mapping[str, Any]:
         nonlocal before
+        orders = commands(record) if callable(commands) else commands
         other = read_slot(record.note, 0.0, math.inf)
         if record.state is State.HELD and read_note(record.note) is None and not other:
             raise CommandRejected(f"{group!r} is held by {record}, which is not a worker and would ignore the command")
@@ -52,14 +59,14 @@ def send_commands(
                 f"{group!r} is a lock, not a worker group, and ignores commands. To block its runs, hold it: "
                 f"politics lock {shlex.quote(group)} -- sleep 1d"
             )
-        if scheduled and record.state is State.VACANT and not record.note:
+        if (scheduled or TRIGGER in orders) and record.state is State.VACANT and not record.note:
             raise CommandRejected(
                 f"{group!r} has had no leader yet, because its store is new or lost the record. Try again in "
                 f"{record.ttl:g} s"
             )
-        if scheduled and read_note(record.note) is None:
+        if (scheduled or (TRIGGER in orders and not other)) and read_note(record.note) is None:
             raise CommandRejected(
-                f"{group!r} has no schedule: its workers run every iteration_length and cannot be triggered"
+                f"{group!r} has no schedule: its workers run every iteration_length, and have no ticks"
                 if other
                 else f"{group!r} has no schedule in its record: its workers have none, or it has had no leader "
                 "yet. See `politics status`"
@@ -79,11 +86,56 @@ def send_commands(
             raise
         raise CommandRejected(f"{exc}. The command may have been stored anyway; check `politics status`") from exc
     if record is None or before is None:
+        if jobs := scheduler_jobs(register, group):
+            raise CommandRejected(f"{group!r} is a scheduler. Name one of its jobs, such as {jobs[0]!r}")
         hint = suggest_group(register, group) or (
             ". Start a worker for it, or configure its store. Scheduler jobs are named SCHEDULER/JOB, e.g. shop/bill"
         )
         raise CommandRejected(f"There is no record of {group!r} in this store{hint}")
     return before
+
+
+def send_trigger(register: Register, group: str, tick: int | None = None) -> str | int:
+    """Request one extra run, or a backfill of `tick` in Unix milliseconds. It replaces a trigger that has not started.
+
+    Returns:
+        The trigger's id, or for a group without a schedule, the number of the slot that the run will follow.
+
+    Raises:
+        CommandRejected: As for `send_commands`, or a backfill would replace another trigger.
+    """
+    name = secrets.token_hex(4)
+    sent: str | int = name
+
+    def commands(record: Record) -> Commands:
+        nonlocal sent
+        slot, last = read_slot(record.note, 0.0, math.inf), read_note(record.note)
+        sent = slot.number if slot else name
+        if tick is None:
+            return {TRIGGER: sent}
+        if last and read_tick_trigger(record.orders.get(TRIGGER))[0] not in ("", name, last.trigger):
+            raise CommandRejected(f"{group!r} has a trigger that has not started yet. Try again after it has")
+        return {TRIGGER: [name, tick]}
+
+    send_commands(register, group, commands, scheduled=tick is not None)
+    return sent
+
+
+def scheduler_jobs(register: Register, name: str) -> list[str]:
+    """Return the lease names of a scheduler's jobs; none if `name` is a group itself, or the store cannot list them."""
+    jobs = []
+    with contextlib.suppress(BadRecord):
+        if look(register, name) is None:
+            jobs = sorted(job for job in register.names() or () if job.startswith(f"{name}/"))
+    return [job for job in jobs if _is_scheduled(register, job)]
+
+
+def _is_scheduled(register: Register, group: str) -> bool:
+    try:
+        record = look(register, group)
+    except BadRecord:
+        return False
+    return record is not None and read_note(record.note) is not None and not is_retired(record)
 
 
 def retire(register: Register, group: str, fence: int) -> None:

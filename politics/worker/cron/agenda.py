@@ -12,11 +12,21 @@ from election.clock import Clock
 from election.record import State
 from election.retries import LogThrottle
 from election.rules import View, is_own_takeover
-from politics.worker.agenda import PAUSED, TRIGGER, VOID, Assignment, SkippedWork, format_instant, tick_ms
+from politics.worker.agenda import (
+    PAUSED,
+    TRIGGER,
+    VOID,
+    Assignment,
+    SkippedWork,
+    dropped_retry,
+    format_instant,
+    tick_ms,
+)
 from politics.worker.attempts import implies_crash
 from politics.worker.cron import ticks
 from politics.worker.cron.schedule import to_datetime
 from politics.worker.slots import may_be_lost
+from politics.worker.triggers import read_tick_trigger
 
 log = logging.getLogger("politics")
 
@@ -102,15 +112,20 @@ class TickAgenda:
         return self._assign(orders, lost=False)
 
     def _assign(self, orders: Mapping[str, Any], *, lost: bool, crashed: bool = False) -> Assignment:
-        paused, trigger = bool(orders.get(PAUSED)), ticks.read_trigger(orders.get(TRIGGER))
+        paused, (trigger, backfill) = bool(orders.get(PAUSED)), read_tick_trigger(orders.get(TRIGGER))
         wall, since = tick_ms(), self._seen_at()
         if self._tick and ticks.is_void(self._tick, orders.get(VOID), wall):
             self._tick, lost = None, True
         self.check_clock()
+        known = self._tick
         turn = ticks.next_turn(
-            self._tick, self._rules, wall, since=since, lost=lost, crashed=crashed, paused=paused, trigger=trigger
-        )
-        return _tick_assignment(turn)
+            known, self._rules, wall,
+            since=since, lost=lost, crashed=crashed, paused=paused, trigger=trigger, backfill=backfill,
+        )  # fmt: skip
+        if known is None:
+            return _tick_assignment(turn)
+        label = f"tick {format_instant(known.term_tick)}"
+        return _tick_assignment(turn, dropped_retry(label, known.attempts, turn.tick.attempts))
 
     def _seen_at(self) -> int:
         """Return when the record's current version was first seen, according to the current wall clock."""
@@ -136,7 +151,7 @@ class TickAgenda:
         if isinstance(assignment.note, TickNote):
             assignment.note.reported = True
 
-    def end(self, assignment: Assignment, error: str = "") -> Assignment:
+    def end(self, assignment: Assignment, error: str = "", retry_in: float | None = None) -> Assignment:
         """Mark the tick as finished, and skip the ticks that fired while it ran."""
         work = ticks.FAILED if error else ticks.RAN
         # The end counts immediately, so that we do not rerun the tick if the write fails and we are re-elected. Skips
@@ -144,26 +159,38 @@ class TickAgenda:
         failures = assignment.state.failures.after(error)
         succeeded = assignment.state.succeeded if error else self._started_ms
         self._tick = replace(assignment.state, work=work, skipped=(), failures=failures, succeeded=succeeded)
-        return _tick_assignment(ticks.ended(self._tick, work, self._rules, self._started_ms, tick_ms()))
+        turn = ticks.ended(self._tick, work, self._rules, self._started_ms, tick_ms())
+        if retry_in is not None:
+            turn = replace(turn, tick=ticks.schedule_retry(turn.tick, tick_ms() + round(retry_in * 1000)))
+            self._tick = replace(self._tick, attempts=turn.tick.attempts)
+        return _tick_assignment(turn)
 
     def retry(self, assignment: Assignment, error: str) -> Assignment:
         """Count a failure, and leave the tick unfinished."""
-        self._tick = replace(assignment.state, failures=assignment.state.failures.after(error), skipped=())
+        tick = assignment.state
+        self._tick = replace(
+            tick, failures=tick.failures.after(error), attempts=tick.attempts.after_error(), skipped=()
+        )
         return _tick_assignment(ticks.TickTurn(self._tick, run=False))
 
     def due(self, after: int = 0) -> int | None:
-        """Return when the first tick later than `after` is due, in Unix milliseconds; None if there is none."""
+        """Return when the first tick or retry later than `after` is due, in Unix milliseconds, or None."""
         known, rules = self._tick, self._rules
         if known:
             known, rules = ticks.after_change(known, rules, tick_ms(), self._seen_at())
         following = rules.following(max(after, known.passed if known else 0))
-        return None if following is None else rules.due(following)
+        times = [known.attempts.retry_ms] if known and known.attempts.retry_ms > after else []
+        return min(times if following is None else [*times, rules.due(following)], default=None)
 
     def seconds_until_next(self) -> float:
         """Return the seconds until the next tick or the next clock check, whichever is sooner."""
         assert self._tick is not None
         remaining = ticks.wait(self._tick, self._rules, tick_ms())
         return CLOCK_CHECK_SECONDS if remaining is None else min(CLOCK_CHECK_SECONDS, remaining / 1000)
+
+    def is_triggered(self, orders: Mapping[str, Any]) -> bool:
+        """Return False: the next clock check finds a trigger."""
+        return False
 
     def until_due(self) -> float:
         """Return the seconds until the next tick."""
@@ -186,22 +213,24 @@ class TickNote:
         return self._turn.note(reported=self.reported)
 
 
-def _tick_assignment(turn: ticks.TickTurn) -> Assignment:
+def _tick_assignment(turn: ticks.TickTurn, dropped: tuple[SkippedWork, ...] = ()) -> Assignment:
     tick = turn.tick
-    name = format_instant(tick.at)
+    name = format_instant(tick.term_tick)
+    run_label = f"tick {name}" if tick.backfill is None else f"backfill of tick {name}"
     idle_label = f"next tick {format_instant(tick.following)}" if tick.following else "no tick"
     return Assignment(
-        number=tick.at,
-        label=f"tick {name}" if turn.run else idle_label,
+        number=tick.term_tick,
+        label=run_label if turn.run else idle_label,
         event_fields={"tick": name} if turn.run else {},
         note=TickNote(turn),
         needs_write=turn.needs_write,
         run=turn.run,
         takeover=turn.takeover,
-        tick=to_datetime(tick.at) if turn.run else None,
-        skipped=tuple(map(_skipped_work, tick.skipped)),
+        tick=to_datetime(tick.term_tick) if turn.run else None,
+        skipped=(*dropped, *map(_skipped_work, tick.skipped)),
         state=tick,
         attempt=tick.attempts.number,
+        retry_pending=bool(tick.attempts.retry_ms),
     )
 
 

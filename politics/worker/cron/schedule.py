@@ -5,12 +5,13 @@ An instant is a whole number of Unix milliseconds, as in `term.iteration` and th
 
 import contextlib
 import difflib
+import heapq
 import itertools
 import re
 import zoneinfo
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, tzinfo
-from typing import Protocol
+from typing import Protocol, cast
 
 from cronsim import CronSim, CronSimError
 
@@ -50,6 +51,8 @@ NICKNAMES = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
+AT_START = "@start"
+"""In a list of expressions: also run once when the group starts."""
 
 
 class Schedule(Protocol):
@@ -59,6 +62,8 @@ class Schedule(Protocol):
     """The time zone for displaying ticks."""
     surprises: Sequence[str]
     """A warning for each common pitfall in this schedule. See `pitfalls.py`."""
+    at_start: bool
+    """Whether a new group also runs the job once, immediately."""
 
     def after(self, instant: int) -> Iterator[int]:
         """Yield the later instants in order, up to at least the year 9999."""
@@ -79,6 +84,8 @@ class Cron:
     Raises:
         BadPolicy: an argument is invalid, or the expression never fires.
     """
+
+    at_start = False
 
     def __init__(self, expression: str, timezone: str = "UTC") -> None:
         self.zone: tzinfo = find_zone(timezone)
@@ -109,22 +116,64 @@ class Cron:
         return self._text
 
 
+class CronList:
+    """The ticks of several cron expressions. A time that matches more than one is a single tick.
+
+    Args:
+        expressions: as for `Cron`, or `AT_START`.
+        timezone: the time zone of all the expressions.
+
+    Raises:
+        BadPolicy: an argument is invalid, or there is no recurring expression.
+    """
+
+    def __init__(self, expressions: Sequence[str], timezone: str = "UTC") -> None:
+        for expression in expressions:
+            if not isinstance(expression, str):
+                raise BadPolicy(f"schedule contains {expression!r}. Use only cron expressions, such as '0 3 * * *'")
+        self._crons = [Cron(each, timezone) for each in expressions if each.strip().lower() != AT_START]
+        if not self._crons:
+            raise BadPolicy(f"schedule {expressions!r} needs a cron expression, such as '0 3 * * *'")
+        self.zone, self.at_start = self._crons[0].zone, len(self._crons) < len(expressions)
+        self.surprises: Sequence[str] = tuple(dict.fromkeys(text for cron in self._crons for text in cron.surprises))
+        self._text = f"{list(expressions)!r} in {timezone}"
+
+    def after(self, instant: int) -> Iterator[int]:
+        """Yield the instants after this one, in order."""
+        merged = heapq.merge(*(cron.after(instant) for cron in self._crons))
+        return (tick for tick, _duplicates in itertools.groupby(merged))
+
+    def __str__(self) -> str:
+        return self._text
+
+
+def cron_schedule(expressions: str | Sequence[str], timezone: str) -> Schedule:
+    """Return the schedule of one cron expression, or of a list or tuple of them."""
+    if isinstance(expressions, list | tuple):
+        return CronList(expressions, timezone)
+    return Cron(cast("str", expressions), timezone)
+
+
 class Every:
     """Ticks at every multiple of an interval since the Unix epoch.
 
     Args:
         seconds: the interval, from 0.1 seconds to a year. It is rounded to milliseconds.
+        at_start: see `Schedule`.
 
     Raises:
         BadPolicy: the interval is out of range.
     """
 
-    def __init__(self, seconds: Duration) -> None:
+    def __init__(self, seconds: Duration, *, at_start: bool = False) -> None:
         seconds = total_seconds(seconds)
         right = isinstance(seconds, int | float) and not isinstance(seconds, bool) and 0.1 <= seconds <= 366 * 86400
         if not right:
             raise BadPolicy(f"An interval must be a number of seconds from 0.1 to a year, not {seconds!r}")
+        if not isinstance(at_start, bool):
+            raise BadPolicy(f"at_start must be True or False, not {at_start!r}")
         self.zone: tzinfo = UTC
+        self.at_start = at_start
         self.surprises: Sequence[str] = ()
         self._step, self._text = round(seconds * 1000), f"every {seconds:g} s"
 
@@ -140,7 +189,7 @@ class Prefixed:
     """One given tick, followed by the later ticks of another schedule."""
 
     def __init__(self, first: int, then: Schedule) -> None:
-        self.zone: tzinfo = then.zone
+        self.zone, self.at_start = then.zone, then.at_start
         self.surprises: Sequence[str] = ()
         self._first, self._then = first, then
 
@@ -223,8 +272,10 @@ def _describe_error(fields: str, exc: CronSimError) -> str:
     for pattern, advice in _FOREIGN_SYNTAX.items():
         if re.search(pattern, fields):
             return f"uses another scheduler's syntax. {advice}"
+    if parts[0].lower() == AT_START:
+        return f"needs a cron expression beside it, as in ['{AT_START}', '0 3 * * *']"
     if parts[0].startswith("@"):
-        return f"is an unknown alias. Supported: {', '.join(NICKNAMES)}"
+        return f"is an unknown alias. Supported: {', '.join(NICKNAMES)}, and {AT_START} in a list"
     if re.search(r"[,/-]\s+\S|\S\s+[,/-]", fields):
         return "has a space inside a field. Write lists and ranges without spaces, as in 8,20 or 1-5"
     if len(parts) not in (5, 6):

@@ -22,6 +22,8 @@ from election.validation import check_number
 from politics.worker.attempts import MAX_CRASHES, Attempts, read_attempts
 from politics.worker.cron.schedule import YEAR_9999_MS, Prefixed, Schedule
 from politics.worker.slots import FAILURES, Failures, count_crash, read_failures, read_success, success_note
+from politics.worker.triggers import MAX_TRIGGER_LENGTH as MAX_TRIGGER_LENGTH
+from politics.worker.triggers import read_trigger as read_trigger
 
 RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE = "running", "ran", "failed", "interrupted", "skipped", "none"
 STATES = (RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE)
@@ -29,7 +31,7 @@ CATCH_UP = ("latest", "all", "skip")
 SKIP_REASONS = {
     "interrupted": "it was interrupted, and is not run again",
     "crashed": Attempts(MAX_CRASHES).error,
-    "doubt": "a leader that was lost with its record may have started_at it, and it is not run again",
+    "doubt": "a leader that was lost with its record may have begun it, and it is not run again",
     "overrun": "it came due while the one before still ran",
     "paused": "the group is paused",
     "deadline": "it could not begin within its deadline",
@@ -42,8 +44,6 @@ MAX_SKIP_ENTRIES = 4
 """The maximum number of skip entries in the metadata, which must fit in a 1 KB record."""
 MAX_SKIPS_READ = 6
 """Older versions write up to this many entries."""
-MAX_TRIGGER_LENGTH = 64
-"""The maximum length of a trigger id. Ids are printable ASCII, so they fit in the record."""
 MAX_CATCH_UP_TICKS = 100
 """The maximum number of missed ticks that `catch_up="all"` runs."""
 DOUBT_MS = 60_000
@@ -89,6 +89,7 @@ class Tick:
         failures: the consecutive failures, across leaders.
         attempts: the unsuccessful attempts at this tick.
         succeeded: when the last successful run started; 0 if none is recorded.
+        backfill: the job's `term.tick`, if this run is a backfill. `at` then only identifies the run.
     """
 
     at: int
@@ -102,15 +103,29 @@ class Tick:
     failures: Failures = field(default=Failures(), compare=False)
     attempts: Attempts = field(default=Attempts(), compare=False)
     succeeded: int = field(default=0, compare=False)
+    backfill: int | None = None
 
     @property
     def passed(self) -> int:
         """The time up to which ticks are accounted for."""
         return max(self.at, self.through)
 
+    @property
+    def progress(self) -> tuple[int, int, tuple[float, bool]]:
+        """A sort key: a later state is greater."""
+        return self.passed, self.at, self.attempts.progress(running=self.work == RUNNING)
+
+    @property
+    def term_tick(self) -> int:
+        """The tick that the job receives."""
+        return self.at if self.backfill is None else self.backfill
+
     def note(self) -> dict[str, Any]:
         """Return the metadata to store."""
         note: dict[str, Any] = {"tick": self.at, "work": self.work}
+        if self.backfill is not None:
+            # Older releases must not see a running backfill, or they would rerun it with the wrong `term.tick`.
+            note |= {"backfill": self.backfill, "work": NONE if self.work == RUNNING else self.work}
         if self.following is not None:
             note["next"] = self.following
         if self.through > self.at:
@@ -162,6 +177,8 @@ class TickPolicy:
     jitter: int = 0
     lateness: int = 10_000 + LATENESS_MS
     rerun: bool = True
+    at_start: bool = False
+    backfills: bool = True
 
     def due(self, tick: int) -> int:
         """Return when a tick is due. Jitter is a hash of the group and the tick, so all workers agree on it."""
@@ -209,6 +226,7 @@ def make_rules(
         round(jitter * 1000),
         round(lease_ttl * 1000) + LATENESS_MS,
         rerun,
+        schedule.at_start,
     )
 
 
@@ -222,6 +240,8 @@ def read_note(note: Mapping[str, Any]) -> Tick | None:
     trigger, skipped = read_trigger(note.get("trigger")), _read_skipped(note.get("skipped"))
     known = Tick(at, work, through, doubt, trigger, skipped, failures=read_failures(note))
     known = replace(known, attempts=read_attempts(note), succeeded=read_success(note))
+    if _is_number(backfill := note.get("backfill")):
+        known = replace(known, backfill=backfill, work=RUNNING if work == NONE else work)
     following, due = note.get("next"), note.get("due")
     if not _is_number(following) or following <= known.passed:
         return known
@@ -245,15 +265,8 @@ def _is_number(value: object) -> TypeGuard[int]:
     return type(value) is int and 0 <= value < YEAR_9999_MS
 
 
-def read_trigger(name: object) -> str:
-    """Return a trigger id, or an empty string if it is invalid or too long."""
-    if not isinstance(name, str) or len(name) > MAX_TRIGGER_LENGTH:
-        return ""
-    return name if name.isascii() and name.isprintable() else ""
-
-
 def merge(known: Tick | None, seen: Tick | None, wall: int) -> Tick | None:
-    """Combine the known tick with a newly read one. Ticks only advance, and a finished tick never restarts.
+    """Combine the known tick with a newly read one. Ticks only advance, and a finished attempt never restarts.
 
     The exception is a known tick far ahead of our clock, which an earlier recorded one replaces. See `is_void`.
     """
@@ -262,7 +275,7 @@ def merge(known: Tick | None, seen: Tick | None, wall: int) -> Tick | None:
     if seen.at < known.at and tick_lead_ms(known, wall):
         return seen
     doubt, trigger = max(known.doubt, seen.doubt), seen.trigger or known.trigger
-    if (seen.passed, seen.at, seen.work != RUNNING) >= (known.passed, known.at, known.work != RUNNING):
+    if seen.progress >= known.progress:
         return replace(seen, doubt=doubt, trigger=trigger)
     return replace(known, doubt=doubt, trigger=trigger)
 
@@ -305,8 +318,9 @@ def next_turn(
     crashed: bool = False,
     paused: bool = False,
     trigger: str = "",
+    backfill: int | None = None,
 ) -> TickTurn:
-    """Decide what the leader does at `wall`.
+    """Decide what the leader does at `wall`: an interrupted run, a due tick, a trigger or a retry, in that order.
 
     Args:
         known: the last known tick. If it is still running, it was interrupted, and is rerun or skipped according to
@@ -316,11 +330,12 @@ def next_turn(
         since: when another process's last write was seen (default: now). A changed schedule applies from then.
         lost: a leader may have been lost together with its record. Ticks that it may have started are takeovers.
         crashed: the result of `implies_crash`. It counts against an interrupted tick.
-        paused: due and interrupted ticks are skipped. A trigger still runs.
+        paused: due ticks, interrupted ticks and retries are skipped. A trigger still runs.
         trigger: the id of the latest manual trigger. It runs after the due ticks, and only once, because its id is
             recorded.
+        backfill: the `term.tick` that this trigger requests. Such a run is a takeover, as the tick may have run before.
     """
-    needs_write = known is None
+    is_new = known is None
     # Only a group with a recorded tick can be triggered, so without one the trigger is stale and counts as done.
     known = known or Tick(wall, NONE, trigger=trigger)
     known, rules = after_change(known, rules, wall, wall if since is None else since)
@@ -331,20 +346,43 @@ def next_turn(
     if known.work == RUNNING:
         return TickTurn(rules.follow(known), run=True, takeover=True)
     chosen, missed = _choose(known, rules, wall, paused)
-    if chosen is None and trigger and trigger != known.trigger:
+    triggered = trigger not in ("", known.trigger) and (backfill is None or _may_backfill(backfill, known, rules, wall))
+    backfill = backfill if triggered and chosen is None else None
+    if chosen is None and (triggered or (is_new and rules.at_start and not paused)):
         chosen = _instant_for_trigger(missed[-1].last if missed else known.passed, rules, wall)
         known = known if chosen is None else replace(known, trigger=trigger)
-    takeover = chosen is not None and chosen <= known.doubt
-    skipped = [*known.skipped, *missed]
-    known = replace(known, skipped=_shorten(skipped))
+    known = replace(known, skipped=_shorten([*known.skipped, *missed]))
     if chosen is not None:
-        tick = replace(known, at=chosen, work=RUNNING, through=0, attempts=Attempts())
-    elif missed:
-        tick = replace(known, at=missed[-1].last, work=SKIPPED, through=0, attempts=Attempts())
-    else:
-        tick = known
-    needs_write = needs_write or lost or chosen is not None or bool(skipped)
-    return TickTurn(rules.follow(tick), chosen is not None, takeover, needs_write)
+        tick = replace(known, at=chosen, work=RUNNING, through=0, attempts=Attempts(), backfill=backfill)
+        return TickTurn(rules.follow(tick), run=True, takeover=chosen <= known.doubt or backfill is not None)
+    if missed:
+        known = replace(known, at=missed[-1].last, work=SKIPPED, through=0, attempts=Attempts(), backfill=None)
+    elif 0 < known.attempts.retry_ms <= wall:
+        return _retry(rules.follow(known), paused=paused)
+    return TickTurn(rules.follow(known), run=False, needs_write=is_new or lost or bool(known.skipped))
+
+
+def _may_backfill(tick: int, known: Tick, rules: TickPolicy, wall: int) -> bool:
+    """Return whether a backfill of `tick` may start now.
+
+    It waits until the schedule is past that tick, which would otherwise run again without `takeover`. It also waits for
+    a pending retry, which it would replace.
+    """
+    following = rules.following(known.passed)
+    has_passed = tick <= wall and (following is None or tick < following)
+    return rules.backfills and has_passed and not known.attempts.retry_ms
+
+
+def _retry(tick: Tick, *, paused: bool) -> TickTurn:
+    """Start the retry that is due, or drop it during a pause."""
+    if paused:
+        return TickTurn(replace(tick, attempts=tick.attempts.with_retry(0)), run=False)
+    return TickTurn(replace(tick, work=RUNNING, attempts=tick.attempts.start_retry()), run=True, takeover=True)
+
+
+def schedule_retry(tick: Tick, at: int) -> Tick:
+    """Return a failed tick with a retry that is due at `at`, unless the next tick comes first."""
+    return tick if tick.due is not None and tick.due <= at else replace(tick, attempts=tick.attempts.with_retry(at))
 
 
 def _after_interruption(tick: Tick, *, crashed: bool, rerun: bool) -> Tick:
@@ -369,12 +407,13 @@ def ended(tick: Tick, work: str, rules: TickPolicy, started_at: int, wall: int) 
     """Return what to record after a tick's job, which started at `started_at`, has finished in the state `work`.
 
     Ticks that fired during the run are skipped regardless of `catch_up`, because they were not missed. Ticks that were
-    already due before it stay due, or a long run would lose them.
+    already due before it stay due, or a long run would lose them. A retry or a backfill never costs a tick.
     """
     tick, rules = after_change(tick, rules, wall, started_at)
     backlog, recent = _due(tick.passed, rules, wall)
     tick = replace(tick, work=work, skipped=())
-    if recent and rules.due(backlog.first if backlog else recent[0]) > started_at:
+    is_extra = tick.attempts.retries > 0 or tick.backfill is not None
+    if recent and not is_extra and rules.due(backlog.first if backlog else recent[0]) > started_at:
         tick = replace(tick, through=recent[-1], skipped=_shorten(_skip(backlog, recent, lambda _tick: "overrun")))
     return TickTurn(rules.follow(tick), run=False)
 
@@ -391,7 +430,9 @@ def tick_lead_ms(known: Tick | None, wall: int) -> int:
 
 
 def wait(tick: Tick, rules: TickPolicy, wall: int) -> int | None:
-    """Return the milliseconds from `wall` until the next tick after `tick` is due; None if there is none."""
+    """Return the milliseconds from `wall` until a retry or the next tick is due; None if there is neither."""
+    if tick.attempts.retry_ms:  # it precedes the next tick
+        return max(0, tick.attempts.retry_ms - wall)
     following = rules.following(tick.passed)
     return None if following is None else max(0, rules.due(following) - wall)
 

@@ -393,7 +393,7 @@ def test_trigger_rejects_unsuitable_groups(make_stage: MakeStage, old_store: str
     assert politics(slots, "pause").status == politics(slots, "resume").status == 1
     slots.start()
     slots.wait("claim")
-    ended = politics(slots, "trigger")
+    ended = politics(slots, "trigger", "--tick", "2026-01-01T03:00:00Z")
     assert (ended.status, "has no schedule: its workers run every iteration_length" in ended.err) == (1, True), ended
     assert politics(slots, "trigger", "--wait", "nan").status == 2
     with (

@@ -1,0 +1,36 @@
+"""The `trigger` command in a lease record, which requests one extra run. Pure.
+
+A group has at most one trigger, in one of three forms. Older releases understand only the first, and pass the others on
+to the next leader.
+
+- `"3f9a01c2"`: run a scheduled job now. The leader records this id with the run, so that it runs only once.
+- `["3f9a01c2", 1767236400000]`: the same, with this `term.tick`. This is a backfill.
+- `41`: start the slot after slot 41 now. Slot numbers only grow, so it needs no id.
+"""
+
+from politics.worker.cron.schedule import YEAR_9999_MS
+
+MAX_TRIGGER_LENGTH = 64
+"""The maximum length of a trigger id. Ids are printable ASCII, so they fit in the record."""
+MAX_BACKFILL_ID_LENGTH = 16
+"""A backfill's id is shorter, which leaves room for its tick."""
+
+
+def read_trigger(name: object) -> str:
+    """Return a trigger id, or an empty string if it is invalid or too long."""
+    if not isinstance(name, str) or len(name) > MAX_TRIGGER_LENGTH:
+        return ""
+    return name if name.isascii() and name.isprintable() else ""
+
+
+def read_tick_trigger(command: object) -> tuple[str, int | None]:
+    """Return the id of a schedule's trigger, or an empty string, and the tick to backfill, if any."""
+    match command:
+        case [str(name), int(tick)] if len(name) <= MAX_BACKFILL_ID_LENGTH and 0 <= tick < YEAR_9999_MS:
+            return read_trigger(name), int(tick)
+    return read_trigger(command), None
+
+
+def triggers_after(command: object, slot: int) -> bool:
+    """Return whether `command` requests the slot after this one."""
+    return type(command) is int and command == slot

@@ -1,0 +1,179 @@
+"""Retries, backfills, triggers and runs at start, for workers and schedulers alike, on a fake clock."""
+
+import pickle
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from itertools import islice, pairwise
+
+import pytest
+
+from election import BadPolicy
+from election.record import Record, State
+from politics import Retry, Scheduler, StaticQueueWorker, TokenWorker
+from politics.ops.overview.control import CommandRejected, send_commands, send_trigger
+from politics.worker.attempts import MAX_ERRORS, MAX_RETRIES, Attempts
+from politics.worker.cron import ticks
+from politics.worker.cron.schedule import YEAR_9999_MS, CronList
+from politics.worker.slots import FAR_MS, Failures
+from politics.worker.triggers import MAX_BACKFILL_ID_LENGTH, MAX_TRIGGER_LENGTH
+
+GROUP, EVERY_MINUTE = "shop/bill", "* * * * *"
+MIDNIGHT = datetime(2030, 1, 2, tzinfo=UTC)
+YESTERDAY = MIDNIGHT - timedelta(days=1)
+ON_SCHEDULE = pytest.mark.parametrize("kind", ["worker", "scheduler"])
+ALL_KINDS = pytest.mark.parametrize("kind", ["worker", "scheduler", "interval", "sticky"])
+
+
+@pytest.fixture
+def start(kind, two_workers, fake_clock):
+    """Return a function that starts two processes whose job runs every minute."""
+    fake_clock.advance_to(MIDNIGHT - timedelta(seconds=5))
+
+    def start_two(job, schedule=EVERY_MINUTE, **options):
+        if kind == "scheduler":
+            jobs = Scheduler("shop")
+            jobs.cron(schedule, name="bill", **options)(job)
+            return two_workers(jobs)
+        options |= {"schedule": schedule} if kind == "worker" else {"sticky": kind == "sticky"}
+        return two_workers(type("Bill", (TokenWorker,), {"group": GROUP, "perform": staticmethod(job), **options}))
+
+    return start_two
+
+
+def failing(runs):
+    def job(term):
+        runs.append(term)
+        raise ValueError("on purpose")
+
+    return job
+
+
+def millis(moment):
+    return int(moment.timestamp() * 1000)
+
+
+@ALL_KINDS
+def test_retry_backs_off_and_gives_up(start, fake_clock, caplog):
+    runs, times = [], []
+    start(lambda term: (times.append(fake_clock.now()), failing(runs)(term)), on_error=Retry(retries=2, backoff=8))
+    fake_clock.advance(55)
+    assert [(term.attempt, term.takeover) for term in runs[1:]] == [(2, True), (3, True)]
+    assert len({term.iteration for term in runs}) == 1
+    first, second = (after - before for before, after in pairwise(times))
+    assert 4 <= first < 10
+    assert 8 <= second < 18
+    assert caplog.text.count("giving up") == 1
+    fake_clock.advance(11)
+    assert (runs[3].attempt, runs[3].iteration > runs[0].iteration) == (1, True)
+
+
+@ALL_KINDS
+def test_retry_never_delays_the_next_run(start, fake_clock):
+    runs = []
+    start(failing(runs), on_error=Retry(backoff=timedelta(minutes=10)))
+    fake_clock.advance(130)
+    assert [term.attempt for term in runs] == [1, 1, 1]
+
+
+@ALL_KINDS
+def test_pause_drops_a_pending_retry(start, fake_clock, fake_store, caplog):
+    runs = []
+    start(failing(runs), on_error=Retry(backoff=30))
+    fake_clock.advance(6)
+    send_commands(fake_store.link(), GROUP, {"paused": True})
+    fake_clock.advance(40)
+    assert (len(runs), caplog.text.count("not retrying")) == (1, 1)
+
+
+@ALL_KINDS
+def test_trigger_adds_one_run_and_keeps_the_rhythm(start, fake_clock, fake_store):
+    times = []
+    start(lambda term: times.append(fake_clock.now()))
+    fake_clock.advance(20)
+    send_commands(fake_store.link(), GROUP, {"paused": True})
+    send_trigger(fake_store.link(), GROUP)
+    fake_clock.advance(5)
+    assert len(times) == 2
+    send_commands(fake_store.link(), GROUP, {"paused": None})
+    fake_clock.advance(50)
+    assert len(times) == 3
+    assert times[2] - times[0] == pytest.approx(60, abs=1)
+
+
+@ON_SCHEDULE
+def test_backfill_runs_once_and_costs_no_tick(start, fake_clock, fake_store):
+    runs = []
+
+    def job(term):
+        runs.append(term)
+        term.lost.wait(50 if term.tick == YESTERDAY else 0)
+
+    start(job)
+    fake_clock.advance(30)
+    send_trigger(fake_store.link(), GROUP, millis(YESTERDAY))
+    with pytest.raises(CommandRejected, match="not started"):
+        send_trigger(fake_store.link(), GROUP, millis(YESTERDAY) + 60_000)
+    fake_clock.advance(100)
+    assert [term.tick for term in runs] == [MIDNIGHT, YESTERDAY, *(MIDNIGHT + timedelta(minutes=n) for n in (1, 2))]
+    assert (runs[1].takeover, runs[1].iteration) == (True, millis(YESTERDAY))
+
+
+@ON_SCHEDULE
+def test_start_runs_once_for_a_rolling_deployment(start, fake_clock):
+    runs = []
+    old = start(runs.append, ["@start", "0 3 * * *"])
+    fake_clock.advance(30)
+    start(runs.append, ("@start", "0 3 * * *"))
+    for process in old:
+        process.stop()
+        fake_clock.advance(30)
+    assert len(runs) == 1
+
+
+def test_cron_list_merges_its_expressions():
+    hours = islice(CronList(["0 3,9 * * *", "0 */9 * * *"]).after(millis(MIDNIGHT)), 4)
+    assert [(tick - millis(MIDNIGHT)) // 3_600_000 for tick in hours] == [3, 9, 18, 24]
+
+
+def test_class_attributes_take_a_tuple_and_a_retry():
+    class Bill(TokenWorker):
+        group, store, timezone, on_error = "bill", "memory://", "Asia/Tokyo", Retry()
+        schedule = ("0 9 * * *",)
+
+    assert Bill()._tick_rules.following(millis(MIDNIGHT) - 1) == millis(MIDNIGHT)
+    assert pickle.loads(pickle.dumps(Bill.on_error)) == Retry(3, 60)
+
+
+INVALID = {
+    "retries": lambda: Retry(retries=-1),
+    "backoff": lambda: Retry(backoff=None),
+    "skip": lambda: TokenWorker(group="a", on_error=Retry(), on_failover="skip"),
+    "bucket": lambda: StaticQueueWorker(group="a", store="memory://", buckets=2, on_error=Retry()),
+    "needs a cron": lambda: TokenWorker(group="a", schedule=["@start"]),
+    "contains 5": lambda: Scheduler("a").cron(["@daily", 5]),
+    "at_start": lambda: Scheduler("a").every(60, at_start="no"),
+}
+
+
+@pytest.mark.parametrize("keyword", INVALID)
+def test_invalid_settings_are_rejected(keyword):
+    with pytest.raises(BadPolicy, match=keyword):
+        INVALID[keyword]()
+
+
+@pytest.mark.parametrize("is_backfill", [False, True])
+def test_largest_metadata_leaves_room_for_commands(is_backfill):
+    late, name = YEAR_9999_MS - 1, '"' * (MAX_BACKFILL_ID_LENGTH if is_backfill else MAX_TRIGGER_LENGTH)
+    skipped = (ticks.Skip(late, 10**9, "interrupted"),) * ticks.MAX_SKIP_ENTRIES
+    attempts, failures = Attempts(4, MAX_ERRORS, MAX_RETRIES), Failures(10**9).after("☃" * 100)
+    running = ticks.Tick(
+        late - 2, ticks.RUNNING, 0, late, name, skipped, late - 1, late, failures, attempts, FAR_MS - 1
+    )
+    running = replace(running, backfill=late if is_backfill else None)
+    failed = replace(running, work=ticks.FAILED, through=late - 1, skipped=(), attempts=attempts.with_retry(late))
+    orders = {"paused": True, "trigger": [name, late] if is_backfill else name, "void": late}
+    for tick in (running, failed):
+        note = tick.note()
+        record = Record(2**53, "f" * 32, 2**53, 10**10, State.VACANT, "h" * 64, 2**31, 2**53, note=note, orders=orders)
+        assert b'"paused":true' in record.encode()
+        assert ticks.read_note(note).progress == tick.progress
