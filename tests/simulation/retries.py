@@ -75,8 +75,9 @@ class ExtraRunWorld(TickWorld):
         self.rules = replace(self.rules, rerun=True)
 
     def landed(self, name: str, before: bytes | None, data: bytes) -> None:
+        earlier = self.last
         super().landed(name, before, data)
-        if self.last and self.is_extra_run() and self.last.through:
+        if self.is_extra_run() and self.last.through > earlier.passed:
             self.broken = Broken(f"the extra run {self.last.at} displaced ticks up to {self.last.through}")
 
     def is_extra_run(self) -> bool:
@@ -190,7 +191,7 @@ BROKEN_RULES = {
     },
 }
 CAUGHT = tuple(
-    Breakage("retries", what, 50_000, (patch,), kinds, 0, world, 30.0)
+    Breakage("retries", what, 100_000, (patch,), kinds, 0, world, 30.0)
     for (world, kinds), rules in BROKEN_RULES.items()
     for what, patch in rules.items()
 )
