@@ -2,7 +2,17 @@
 
 from collections.abc import Sequence
 
-from tests.simulation import backups, breakages, broken_sharing, broken_ticks, crashes, failing_hosts, proxy, shared
+from tests.simulation import (
+    backups,
+    breakages,
+    broken_sharing,
+    broken_ticks,
+    crashes,
+    failing_hosts,
+    proxy,
+    retries,
+    shared,
+)
 from tests.simulation.backups import RESTORES, BackupWorld
 from tests.simulation.batches import BatchWorld
 from tests.simulation.crashes import HANDOVERS, WIPES, CrashWorld, PauseWorld
@@ -16,7 +26,7 @@ from tests.simulation.ticks import LEAPS, TICKS, ChangeWorld, LeapWorld, TickWor
 from tests.simulation.world import EDITS, KINDS, World
 
 CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
-CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT
+CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 SPOILT_TICKS = (*TICKS, *["spoil"] * 4)
@@ -39,6 +49,7 @@ ATTACKS: list[tuple[str, Sequence[str], type[World]]] = [
     ("the promise, with buckets", NETWORK, SharingWorld),
     ("the promise, with buckets and deaths alone", KILLS, SharingWorld),
     ("the promise, with buckets that are assigned several at a time", NETWORK, BatchWorld),
+    *retries.ATTACKS,
 ]
 
 OWN_FAULTS = sorted({(b.kinds, b.world) for b in CAUGHT} - {(kinds, make) for _, kinds, make in ATTACKS}, key=str)

@@ -243,7 +243,7 @@ def identity_of_another_server(self: RestartingStore, kind: str, now: float, rng
 
 
 def broken(what: str, *patches: tuple[Any, str, Any]) -> Breakage:
-    return Breakage("8", what, 20_000, patches, PROXIED, first=35, world=ProxyWorld)
+    return Breakage("8", what, 20_000, patches, PROXIED, first=9, world=ProxyWorld)
 
 
 CAUGHT = (
