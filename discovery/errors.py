@@ -28,6 +28,10 @@ class RequestCanceled(DiscoveryError):
     """Raised when a request is cancelled, or its space or stream is closed, before it completes."""
 
 
+class BadSharedKey(DiscoveryError, ValueError):
+    """A shared key or its mode is invalid."""
+
+
 class BadAccessRule(DiscoveryError, ValueError):
     """Raised when an access rule is not `allow` or `deny` followed by an address, a network or `all`."""
 

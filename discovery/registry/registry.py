@@ -34,14 +34,16 @@ from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECO
 from discovery.registry.leadership import LeaderTerm, check_leadership
 from discovery.registry.lending.borrowing import Borrowing
 from discovery.registry.offer import InvalidOffer
+from discovery.registry.protection import Protection
 from discovery.registry.publisher import Publisher
 from discovery.registry.ring_transport import RingTransport
-from discovery.registry.settings import check_endpoint, reject_unexpanded, signing_secret
+from discovery.registry.settings import check_endpoint, reject_unexpanded
 from discovery.registry.shutdown import close_at_exit, drain_calls
 from discovery.registry.transport import MulticastTransport, Properties, Transport
 from discovery.registry.upkeep import keep_up
 from discovery.registry.url import ServiceURL, check_metadata, check_name
 from discovery.registry.view import ServiceView
+from discovery.remote.auth import KeySetting
 from discovery.remote.client import Client
 from discovery.remote.proxy import validate_timeout
 from discovery.remote.security import TLS, Access, client_tls
@@ -75,8 +77,10 @@ class Registry(ServiceConsumer):
         port: the port that serves this process's services. 0 picks a free one.
         advertise: the address to announce, if it is not a local one. In a container with its own network, use the
             host's address and publish `port` under the same number.
-        secret: a shared key that signs announcements. Announcements without a valid signature are ignored and counted
-            in `refused`. Defaults to `$POLITICS_SECRET`; `""` disables signing.
+        shared_key: a key without which a process can neither register, call nor borrow. Defaults to
+            `$POLITICS_SHARED_KEY`; `""` disables it. See `SharedKey`.
+        secret: signs announcements only. Those without a valid signature are ignored and counted in `refused`.
+            Defaults to `$POLITICS_SECRET`, then to the shared key.
         access: which clients may call this process's services. See `Server`.
         tls: client and server certificates. See `Server`.
         keep: seconds to keep an object that was passed by reference, after its last use.
@@ -101,6 +105,7 @@ class Registry(ServiceConsumer):
         ring: str | None = None,
         port: int = 0,
         advertise: str | None = None,
+        shared_key: KeySetting = None,
         secret: str | bytes | None = None,
         access: Access | None = None,
         tls: TLS | None = None,
@@ -108,7 +113,6 @@ class Registry(ServiceConsumer):
         timeout: Duration | None = None,
         heartbeat: Duration = beacon.HEARTBEAT_SECONDS,
     ) -> None:
-        secret = signing_secret(secret)
         self._arguments = {name: value for name, value in locals().items() if name != "self"}  # for a forked child
         heartbeat = total_seconds(heartbeat)
         interfaces = configured_interfaces(interfaces)
@@ -123,12 +127,13 @@ class Registry(ServiceConsumer):
         self._lock = threading.Lock()
         self._started = False
         self._signals: SignalQueue | None = None
-        self._secret = secret
+        self._protection = protection = Protection(shared_key, secret, access, tls)
         self._view = ServiceView()
         self._interfaces, self._standard = interfaces, StandardPublisher(interfaces)
         tls_context = client_tls(tls)
         self._client = Client(
             tls=tls_context,
+            shared_key=protection.key or "",
             timeout=None if timeout is None else validate_timeout(timeout),
             connect_timeout=2.0,
             server=lambda: self._server,
@@ -140,6 +145,7 @@ class Registry(ServiceConsumer):
             interfaces=interfaces,
             access=access,
             tls=tls,
+            shared_key=protection.key or "",
             client=self._client,
             keep=keep,
         )
@@ -150,14 +156,19 @@ class Registry(ServiceConsumer):
             self._transport = StoreTransport(store, self._on_announcement, heartbeat)
         elif ring is not None:
             self._transport = RingTransport(
-                ring, Client(tls=tls_context, timeout=10.0), self._on_announcement, heartbeat
+                ring,
+                Client(tls=tls_context, shared_key=protection.ring_key, timeout=10.0),
+                self._on_announcement,
+                heartbeat,
             )
         else:
             self._transport = MulticastTransport(interfaces, self._on_announcement, heartbeat)
         self._server.toward = self._transport.hosts
         self._finder = Finder(self._view, self._transport, self._client, max(1.0, heartbeat), interfaces, self.start)
         self._borrowing = Borrowing(self._view, self._transport, self._client, Client(tls=tls_context))
-        self._publisher = Publisher(self._view, self._server, self._transport, self._secret, self._closed, heartbeat)
+        self._publisher = Publisher(
+            self._view, self._server, self._transport, protection.signing_key, self._closed, heartbeat
+        )
         if store is not None:
             self._publisher.listen = 0.0  # a store lists all offers immediately
         call_after_fork(self._reset_after_fork)
@@ -272,6 +283,7 @@ class Registry(ServiceConsumer):
             if monitor:
                 monitor.stop()
             raise
+        self._protection.warn_if_exposed(self._server)
         return str(service_url)
 
     def unregister(self, name: str, *, device: str | None = None) -> None:
@@ -362,7 +374,7 @@ class Registry(ServiceConsumer):
                 self._finder.forget(name)
             return None
         try:
-            received = offer.parse(name, properties, self._secret, time.time())
+            received = offer.parse(name, properties, self._protection.required_signature, time.time())
         except InvalidOffer as exc:
             self.refused += 1
             if self.refused & (self.refused - 1) == 0:  # the 1st, 2nd, 4th, 8th ...
@@ -370,4 +382,4 @@ class Registry(ServiceConsumer):
             return None
         if self._publisher.is_own(received):
             return self._publisher.receive(received)
-        return self._finder.receive(received, source, verified=bool(self._secret))
+        return self._finder.receive(received, source, verified=bool(self._protection.required_signature))

@@ -14,6 +14,7 @@ Start with `client.py` and `server.py`. `protocol.py` defines the messages, and 
 """
 
 from discovery.remote.address import Address
+from discovery.remote.auth import SharedKey
 from discovery.remote.client import Client, RemoteStream
 from discovery.remote.defaults import connect, default_client, default_server, serve
 from discovery.remote.deferred import Pending, Stream
@@ -32,6 +33,7 @@ __all__ = [
     "Proxy",
     "RemoteStream",
     "Server",
+    "SharedKey",
     "Stream",
     "Unknown",
     "address_of",

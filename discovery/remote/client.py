@@ -12,6 +12,7 @@ from discovery._compat import RENAMED
 from discovery.errors import BadMessage, CallTimeout, CannotTravel, ConnectionLost, RequestCanceled
 from discovery.remote import objects
 from discovery.remote.address import Address
+from discovery.remote.auth import KeySetting, configured_key
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
 from discovery.remote.listener import own_side
@@ -46,6 +47,7 @@ class Client:
 
     Args:
         tls: the client certificate and the trusted CA. Without it, traffic is not encrypted.
+        shared_key: a key that both sides must prove. Defaults to `$POLITICS_SHARED_KEY`; `""` disables it.
         timeout: call timeout in seconds. The default is no timeout, because a `take` may block indefinitely.
         connect_timeout: connection timeout in seconds.
         max_message: maximum message size in bytes.
@@ -57,6 +59,7 @@ class Client:
         self,
         *,
         tls: TLS | None = None,
+        shared_key: KeySetting = None,
         timeout: Duration | None = None,
         connect_timeout: Duration = 5.0,
         max_message: int = MAX_MESSAGE,
@@ -66,7 +69,11 @@ class Client:
         context = tls.for_client() if tls else None
         self.timeout, self._server, self._on_lost = total_seconds(timeout), server, lost
         self._pool = ConnectionPool(
-            context=context, connect_timeout=total_seconds(connect_timeout), max_message=max_message, lost=lost
+            context=context,
+            connect_timeout=total_seconds(connect_timeout),
+            max_message=max_message,
+            lost=lost,
+            key=configured_key(shared_key),
         )
         self._codec = Codec(self.refer, self.resolve)
         self._local = threading.local()  # `.connection`: the connection this thread is encoding arguments for

@@ -9,6 +9,7 @@ from typing import Any
 from discovery.errors import BadMessage, CannotTravel, RemoteError
 from discovery.remote import objects
 from discovery.remote.async_results import ASYNC_RESULT_TYPES, AsyncRunner
+from discovery.remote.auth import SharedKey, authenticate_client
 from discovery.remote.deferred import Deferred, Pending, Stream
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
@@ -19,7 +20,7 @@ __all__ = ["HANDSHAKE_TIMEOUT_SECONDS", "ConnectionHandler"]
 log = logging.getLogger(__name__)
 
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
-"""TLS handshake timeout in seconds."""
+"""Timeout for the TLS handshake, and for the proof of a shared key."""
 
 _ENCODED_NONE = b"null"
 _CALL_FIELD_TYPES = (str, str, list, dict)
@@ -52,21 +53,33 @@ class ConnectionHandler:
         self._connection, self._peer, self._warn = connection, peer, warn
         self._table, self._codec, self._loops, self._watching = table, codec, loops, watching
 
-    def run(self, context: ssl.SSLContext | None) -> None:
+    def run(self, context: ssl.SSLContext | None, key: SharedKey | None = None) -> None:
         """Send the greeting, over TLS if `context` is given, and handle calls until the client disconnects."""
         try:
             if context is not None:
                 self._connection.accept_tls(context, HANDSHAKE_TIMEOUT_SECONDS)
-            self._connection.send(Kind.GREETING)
+            request = self._greet(key)
             while True:
-                request = self._connection.receive().body
                 self._connection.in_call = True
                 self._handle_call(request)
                 self._connection.in_call = False
-        except (BadMessage, CannotTravel, ssl.SSLError) as exc:
+                request = self._connection.receive().body
+        except (BadMessage, CannotTravel, ssl.SSLError, PermissionError) as exc:
             self._warn("protocol error", "closed the connection from %s: %s", self._peer, exc)
         except OSError as exc:
             log.debug("%s disconnected: %s", self._peer, exc)
+
+    def _greet(self, key: SharedKey | None) -> bytes | bytearray:
+        """Greet and authenticate the client, and return its first call. Raises `PermissionError` to reject it."""
+        if key is None:
+            self._connection.send(Kind.GREETING)
+        elif unauthenticated := authenticate_client(self._connection, key, HANDSHAKE_TIMEOUT_SECONDS):
+            if not key.required:
+                return unauthenticated.body
+            error = PermissionError("This server requires a shared key. Set POLITICS_SHARED_KEY")
+            self._connection.send(Kind.ERROR, self._encode_error(error))
+            raise PermissionError("it has no shared key")
+        return self._connection.receive().body
 
     def _handle_call(self, request: bytes | bytearray) -> None:
         try:

@@ -15,6 +15,7 @@ from operator import itemgetter
 from discovery.addresses import local_interfaces, sort_by_reachability
 from discovery.errors import BadMessage, ConnectionLost
 from discovery.remote.address import Address
+from discovery.remote.auth import SharedKey, authenticate_server
 from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import Role
 from election.clock import uptime
@@ -43,6 +44,7 @@ class ConnectionPool:
         connect_timeout: seconds to connect and receive the server's greeting.
         max_message: maximum message size in bytes.
         lost: called with the address, on the connecting thread, when a server is unreachable.
+        key: the shared key to prove and require, if any.
         clock: a monotonic clock, in seconds.
     """
 
@@ -53,8 +55,10 @@ class ConnectionPool:
         connect_timeout: float,
         max_message: int,
         lost: Callable[[Address], object],
+        key: SharedKey | None = None,
         clock: Callable[[], float] = uptime,
     ) -> None:
+        self._key = key
         self._context, self._connect_timeout = context, connect_timeout
         self._max_message, self._on_lost, self._clock = max_message, lost, clock
         self._lock = threading.Lock()
@@ -188,13 +192,16 @@ class ConnectionPool:
             if self._context is not None:
                 sock = self._context.wrap_socket(sock, server_hostname=address.host)
             connection = MessageSocket(sock, Role.CLIENT, self._max_message)
-            connection.receive(within, whole=within)
+            greeting = connection.receive(within, whole=within)
+            if self._key is not None:
+                authenticate_server(connection, bytes(greeting.body), self._key, within)
         except (OSError, UnicodeError, BadMessage) as exc:  # UnicodeError: invalid host name
             if sock is not None:
                 sock.close()
             hint = " (the server's access list may reject this host, or only one side speaks TLS)"
-            if sock is None or (isinstance(exc, ssl.SSLError) and re.search("CERTIFICATE|ALERT", exc.reason or "")):
-                hint = ""  # never connected, or the TLS error is self-explanatory
+            is_tls_error = isinstance(exc, ssl.SSLError) and re.search("CERTIFICATE|ALERT", exc.reason or "")
+            if sock is None or is_tls_error or isinstance(exc, PermissionError):
+                hint = ""  # never connected, or the error is self-explanatory
             raise ConnectionLost(f"Cannot connect to {address.place}: {exc}{hint}") from exc
         return connection
 

@@ -41,7 +41,7 @@ class Role(IntEnum):
 class Kind(IntEnum):
     """Message types. The comments describe the body."""
 
-    GREETING = 1  # nothing
+    GREETING = 1  # nothing, or a challenge (see auth.py)
     CALL = 2  # [object id, method, arguments, keyword arguments]
     RESULT = 3  # the return value; None after CONFIRM, and after NEXT at the end of the stream
     ERROR = 4  # the error that the method raised
@@ -50,6 +50,7 @@ class Kind(IntEnum):
     STREAM = 7  # nothing: the results follow in batches
     NEXT = 8  # nothing
     BATCH = 9  # a list of results
+    AUTHENTICATE = 10  # the response to a challenge
 
 
 class ConversationState(IntEnum):
@@ -69,7 +70,10 @@ _FINAL_RESPONSES = {Kind.RESULT: ConversationState.IDLE, Kind.ERROR: Conversatio
 
 TRANSITIONS: dict[ConversationState, tuple[Role, dict[Kind, ConversationState]]] = {
     ConversationState.OPENING: (Role.SERVER, {Kind.GREETING: ConversationState.IDLE}),
-    ConversationState.IDLE: (Role.CLIENT, {Kind.CALL: ConversationState.CALLED}),
+    ConversationState.IDLE: (
+        Role.CLIENT,
+        {Kind.CALL: ConversationState.CALLED, Kind.AUTHENTICATE: ConversationState.CALLED},
+    ),
     ConversationState.CALLED: (
         Role.SERVER,
         {**_FINAL_RESPONSES, Kind.HOLD: ConversationState.HELD, Kind.STREAM: ConversationState.STREAMING},

@@ -23,6 +23,7 @@ from discovery.errors import BadAddress
 from discovery.remote import objects
 from discovery.remote.address import Address, parse_advertise
 from discovery.remote.async_results import AsyncRunner
+from discovery.remote.auth import KeySetting, configured_key
 from discovery.remote.client import Client
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
@@ -58,6 +59,7 @@ class Server:
             advertised.
         access: the access list. By default any client may connect.
         tls: TLS settings. Without them, traffic is not encrypted.
+        shared_key: a key that both sides must prove. Defaults to `$POLITICS_SHARED_KEY`; `""` disables it.
         client: the client used to call references that this server receives.
         keep: seconds to keep a lent object (one served only because it was passed by reference) after its last use.
         max_connections: maximum number of clients. Clients are also rejected when the process is low on file
@@ -81,6 +83,7 @@ class Server:
         toward: Sequence[str] = (),
         access: Access | None = None,
         tls: TLS | None = None,
+        shared_key: KeySetting = None,
         client: Client | None = None,
         keep: Duration = 600.0,
         max_connections: int = 2000,
@@ -101,7 +104,8 @@ class Server:
         self._advertise = advertise or (host if host not in WILDCARD_HOSTS else "")
         self._access = access or Access()
         self._context = tls.for_server() if tls else None
-        self._client = client or Client(tls=client_tls(tls), server=lambda: self)
+        self._key = configured_key(shared_key)
+        self._client = client or Client(tls=client_tls(tls), shared_key=self._key or "", server=lambda: self)
         self._codec = Codec(self._refer, self._client.resolve)
         self._keep, self._table = keep, objects.ObjectTable(keep=keep, clock=clock, host=self._host_for)
         self._async_runner = AsyncRunner()
@@ -331,7 +335,7 @@ class Server:
                 watching=self._watching,
                 warn=self._warn,
             )
-            handler.run(self._context)
+            handler.run(self._context, self._key)
         finally:
             self._drop_connection(connection)
 

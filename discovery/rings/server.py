@@ -6,6 +6,7 @@ import secrets
 from discovery.addresses import WILDCARD_HOSTS, configured_interfaces
 from discovery.beacon import Beacon
 from discovery.errors import MulticastUnavailable
+from discovery.remote.auth import KeySetting
 from discovery.remote.client import Client
 from discovery.remote.protocol import MAX_MESSAGE
 from discovery.remote.security import TLS, Access, client_tls
@@ -33,7 +34,7 @@ class RingServer:
         space: the tuple space. By default the server creates one, and closes it on `close`.
         port: the port to bind, or 0 for any.
         host: the address to bind and announce on. Default: `$POLITICS_INTERFACES`, or all interfaces.
-        access, tls, max_message: see `remote.Server`.
+        access, tls, shared_key, max_message: see `remote.Server`.
         announce: whether to announce the ring. A failure to announce only logs a warning.
     """
 
@@ -45,6 +46,7 @@ class RingServer:
         host: str = "",
         access: Access | None = None,
         tls: TLS | None = None,
+        shared_key: KeySetting = None,
         max_message: int = MAX_MESSAGE,
         announce: bool = True,
     ) -> None:
@@ -53,8 +55,12 @@ class RingServer:
         self._own_space = space is None
         self._announce, self._host = announce, host
         self._beacon: Beacon | None = None
-        client = Client(tls=client_tls(tls), timeout=5.0, connect_timeout=2.0, server=lambda: self._server)
-        self._server = Server(host, port, access=access, tls=tls, client=client, max_message=max_message)
+        client = Client(
+            tls=client_tls(tls), shared_key=shared_key, timeout=5.0, connect_timeout=2.0, server=lambda: self._server
+        )
+        self._server = Server(
+            host, port, access=access, tls=tls, shared_key=shared_key, client=client, max_message=max_message
+        )
 
     @property
     def port(self) -> int:

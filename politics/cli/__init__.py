@@ -125,7 +125,7 @@ def main() -> None:
         raise
     except Exception as exc:
         # Imported late to keep --help fast.
-        from discovery.errors import BadAddress, BadAnnouncement, BadTime, BadURL, DiscoveryError
+        from discovery.errors import BadAddress, BadAnnouncement, BadSharedKey, BadTime, BadURL, DiscoveryError
         from election import BadPolicy, BadStoreURL, ElectionError
         from politics.cli.common import print_error
 
@@ -138,5 +138,5 @@ def main() -> None:
         if not isinstance(exc, DiscoveryError | ElectionError):
             raise
         print_error(exc)
-        usage = BadStoreURL | BadPolicy | BadAddress | BadAnnouncement | BadTime | BadURL
+        usage = BadStoreURL | BadPolicy | BadAddress | BadAnnouncement | BadSharedKey | BadTime | BadURL
         sys.exit(2 if isinstance(exc, usage) else 1)

@@ -19,6 +19,7 @@ from politics.cli.leased_command import (
 )
 from politics.cli.lock import EXIT_NOT_ACQUIRED
 from politics.cli.services import InterfaceOption, RingOption, SecretOption, StoreOption, UrlArgument, open_registry
+from politics.cli.tls import AuthorityOption, CertificateOption, KeyOption, tls_settings
 
 
 def borrow(
@@ -44,6 +45,9 @@ def borrow(
     ring: RingOption = None,
     secret: SecretOption = "",
     interface: InterfaceOption = None,
+    certificate: CertificateOption = None,
+    key: KeyOption = None,
+    authority: AuthorityOption = None,
 ) -> None:
     """Use a service exclusively.
 
@@ -64,7 +68,8 @@ def borrow(
     Example: politics borrow distributed://lab/Printer --wait 60 -- ./print_all
     """
     require_watchdog(f"use `with registry.borrow({url!r}):` in a Python program")
-    with open_registry(store, servers, ring, secret, interface) as registry, notifying_systemd():
+    tls = tls_settings(certificate, key, authority)
+    with open_registry(store, servers, ring, secret, interface, tls=tls) as registry, notifying_systemd():
         loan, status = registry.borrow(url, ttl=ttl, timeout=wait, holder=holder), EXIT_LEASE_LOST
         try:
             with contextlib.suppress(LoanLost), loan, SignalQueue(*signals_to_handle()) as signals:

@@ -4,7 +4,7 @@ import json
 import signal
 import threading
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -19,11 +19,7 @@ from discovery.signals import SignalQueue
 from discovery.tuples.requests import EventStream
 from politics.cli.common import bind_error_reason, out, print_error, print_wrapped
 from politics.cli.leased_command import notifying_systemd
-
-
-def pem_option(text: str) -> Any:
-    """Return an option for a PEM file."""
-    return typer.Option(help=text, metavar="FILE", exists=True, dir_okay=False, show_default=False)
+from politics.cli.tls import pem_option
 
 
 def ring(

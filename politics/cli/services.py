@@ -14,7 +14,8 @@ import typer
 
 from discovery import Registry
 from discovery.registry import ProviderWatch
-from discovery.remote import Client, Proxy, RemoteStream, Unknown, address_of
+from discovery.registry.protection import Protection
+from discovery.remote import TLS, Client, Proxy, RemoteStream, Unknown, address_of
 from discovery.remote.address import SCHEME
 from discovery.rings import RingFinger
 from discovery.signals import SignalQueue
@@ -24,6 +25,7 @@ from politics.cli.common import ServersOption, out, print_error, print_wrapped
 from politics.cli.dnssd import list_type
 from politics.cli.durations import DURATION, duration
 from politics.cli.readonly import existing_register
+from politics.cli.tls import AuthorityOption, CertificateOption, KeyOption, tls_settings
 from politics.ops.overview.services import describe_service
 from politics.settings import interfaces
 
@@ -163,6 +165,9 @@ def call(
     ring: RingOption = None,
     secret: SecretOption = "",
     interface: InterfaceOption = None,
+    certificate: CertificateOption = None,
+    key: KeyOption = None,
+    authority: AuthorityOption = None,
 ) -> None:
     """Call a service's method.
 
@@ -171,7 +176,8 @@ def call(
     Example: politics call distributed://shop/Stock count '"apples"' 3
     """
     values = [parse_argument(value) for value in arguments or []]
-    with open_registry(store, servers, ring, secret, interface, within) as registry:
+    tls = tls_settings(certificate, key, authority)
+    with open_registry(store, servers, ring, secret, interface, within, tls=tls) as registry:
         found = find(registry, url, timeout)
         if not isinstance(found, Proxy):
             print_error(f"Cannot call {url}: it is a plain address ({found}), not a remote object")
@@ -194,6 +200,7 @@ def open_registry(
     secret: str,
     interface: list[str] | None,
     timeout: float | None = None,
+    tls: TLS | None = None,
 ) -> Iterator[Registry]:
     """Open a registry, first checking that the given store or ring is reachable.
 
@@ -204,14 +211,14 @@ def open_registry(
     if ring is not None:
         if store or servers:
             raise typer.BadParameter("--ring cannot be combined with --store or --servers")
-        with Client() as client:
+        with Client(tls=tls, shared_key=Protection(None, secret, None, tls).ring_key) as client:
             RingFinger([ring], client=client).lookup_ring_any(2.0)
     with contextlib.ExitStack() as stack:
         register = stack.enter_context(existing_register(store, servers)) if store or servers else None
         if register:
             register.identity()
         registry = Registry(
-            store=register, ring=ring, secret=secret, interfaces=interface or interfaces(), timeout=timeout
+            store=register, ring=ring, secret=secret, interfaces=interface or interfaces(), timeout=timeout, tls=tls
         )
         stack.callback(registry.close)
         yield registry  # it starts on first use, so calling a borrowed address needs no discovery
