@@ -149,10 +149,6 @@ INVALID = {
     "number": ({"metadata": {"version": 2}}, BadAnnouncement),
     "key": ({"metadata": {"a=b": ""}}, BadAnnouncement),
     "size": ({"metadata": dict.fromkeys("abc", "x" * 150)}, BadAnnouncement),
-    "no room for a reason": (
-        {"metadata": dict.fromkeys("ab", "x" * 190), "description": "x" * 249, "url": f"{A}/{'x' * 220}", "check": int},
-        BadAnnouncement,
-    ),
     "scheme": ({"check": "ftp://localhost"}, BadURL),
     "port": ({"check": "tcp://localhost"}, BadURL),
     "called": ({"check": True}, TypeError),
@@ -170,6 +166,14 @@ def test_invalid_option_registers_nothing(case):
         with pytest.raises(error):
             registry.register("Api", **{"url": A, **options})
         assert registry.providers() == []
+
+
+def test_check_needs_room_to_announce_a_failure(make):
+    registry = make()
+    large = {"url": f"{A}/{'x' * 170}", "description": "x" * 240, "metadata": dict.fromkeys("ab", "x" * 190)}
+    registry.register("Api", **large)
+    with pytest.raises(BadAnnouncement, match="limit"):
+        registry.register("Web", **large, check=lambda: True)
 
 
 @everywhere

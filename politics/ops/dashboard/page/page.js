@@ -96,6 +96,9 @@ function summary(groups, open) {
   if (without.length) return `${without.length} groups have no leader.`;
   if (open.length === 1) return "1 issue needs attention.";
   if (open.length) return `${open.length} issues need attention.`;
+  const unhealthy = (parts["network services"] ?? []).filter((service) => service.unhealthy);
+  if (unhealthy.length === 1) return `A provider of ${unhealthy[0].url} is unhealthy.`;
+  if (unhealthy.length) return `${unhealthy.length} service providers are unhealthy.`;
   return groups.length ? "Nothing needs your attention." : "No groups found.";
 }
 

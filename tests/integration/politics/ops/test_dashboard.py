@@ -236,6 +236,15 @@ def test_services_are_shown_with_their_loans(memcached: Memcached, visit: Visit,
             expect(service).not_to_contain_text("on loan")
 
 
+def test_unhealthy_provider_is_shown_with_its_reason(memcached: Memcached, visit: Visit) -> None:
+    with Registry("shop", interfaces=["127.0.0.1"], store=memcached.url) as shop:
+        url = shop.register("Api", url="http://192.0.2.1", check=lambda: 1 / 0, metadata={"version": "2"})
+        with dashboard("nobody", "--store", memcached.url, "--port", 0, **NO_DISCOVERY) as (_, address):
+            service = visit(address).locator("#services li", has_text=url)
+            expect(service).to_contain_text("ZeroDivisionError")
+            expect(service).to_contain_text("version=2")
+
+
 def test_ctrl_c_stops_the_server_and_browsers_reconnect(memcached: Memcached, visit: Visit, tmp_path: Path) -> None:
     """Also checks the systemd notifications and the stale-data warning."""
     port = free_port()
