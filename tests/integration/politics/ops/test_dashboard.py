@@ -243,6 +243,7 @@ def test_unhealthy_provider_is_shown_with_its_reason(memcached: Memcached, visit
             service = visit(address).locator("#services li", has_text=url)
             expect(service).to_contain_text("ZeroDivisionError")
             expect(service).to_contain_text("version=2")
+            expect(service.page.locator("#headline")).to_contain_text("unhealthy")
 
 
 def test_ctrl_c_stops_the_server_and_browsers_reconnect(memcached: Memcached, visit: Visit, tmp_path: Path) -> None:
