@@ -50,7 +50,7 @@ def test_methods_are_called_later_and_failures_are_reported(tmp_path: Path) -> N
         "holidays is encoded with 720p",
         "holidays is encoded with 1080p",
         "ann@example.com received the newsletter",
-        "job 4 is a dead letter: ValueError: 'bob' is not an email address",
+        "Job 4 is a dead letter: ValueError: 'bob' is not an email address",
     ]
 
 
