@@ -180,21 +180,29 @@ class Waiter:
 
     def _collect(self) -> tuple[Reservation, float] | None:
         """Confirm the first reservation that has arrived. Raise any error that a retry cannot fix."""
-        for owner, request in list(self._requests.items()):
+        for owner, request in self._requests.items():
             outcome = request.outcome
             if isinstance(outcome, Reservation):
-                requested_at = uptime()
-                try:
-                    _next_batch(outcome.stream, CONFIRM_TIMEOUT_SECONDS)
-                except _TRANSIENT_ERRORS as exc:
-                    outcome.stream.drop()
-                    outcome = request.outcome = exc
-                else:
-                    del self._requests[owner]
-                    return outcome, requested_at
+                return self._confirm(owner, outcome)
             if outcome is not None and not isinstance(outcome, _TRANSIENT_ERRORS):
                 raise outcome
         return None
+
+    def _confirm(self, owner: str, reservation: Reservation) -> tuple[Reservation, float] | None:
+        """Start a loan. The other queues are left first, so that a second reservation does not idle a device."""
+        request = self._requests.pop(owner)
+        for other in self._requests.values():
+            other.close()
+        self._requests = {owner: request}
+        requested_at = uptime()
+        try:
+            _next_batch(reservation.stream, CONFIRM_TIMEOUT_SECONDS)
+        except _TRANSIENT_ERRORS as exc:
+            reservation.stream.drop()
+            request.outcome = exc
+            return None
+        self._requests = {}
+        return reservation, requested_at
 
     def _send(self, owners: dict[str, list[Offer]], now: float, deadline: float) -> None:
         """Try the next owner with devices that were not requested yet. Once there is none, queue at all owners."""
