@@ -99,11 +99,11 @@ class Loan(Generic[T]):
             return  # the loan belongs to the parent process
         ended = self.remaining() == 0
         self._returned.set()
+        self._stream.close()  # this usually ends the loan first; the call makes sure of it
         try:
             self._give_back(self.lost.is_set())
         except Exception as error:  # noqa: BLE001 - a remote error must not fail a block that succeeded
             log.info("cannot return %s; its owner will end the loan: %s", self.name, error)
-        self._stream.close()
         self._thread.join()
         self._stream.drop()
         if ended and kind is None:

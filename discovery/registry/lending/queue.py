@@ -218,7 +218,7 @@ class LoanQueue:
             self._check_running(borrower)
             is_new, borrower.confirmed = not borrower.confirmed, True
             borrower.expires = uptime() + borrower.ttl
-            borrower.records = {loan_id}
+            borrower.records = {loan_id} if journal else set()
         if journal is not None:
             record = rules.LoanRecord(borrower.ttl, borrower.expires, boot_id(), borrower.label, borrower.since)
             (journal.create if is_new else journal.update)(loan_id, record)
@@ -233,9 +233,11 @@ class LoanQueue:
         """
         if (device := self.devices.get(key)) is None:
             return 0
-        loan_id = device.journal.loan_id(address) if device.journal else None
+        loan_id = device.journal.loan_id(address) if device.journal else ""
         if (holder := device.holder) is not None and (str(holder.address) == address or holder.records == {loan_id}):
             self.end(holder)
+        if device.journal is not None:  # a disconnect may have ended the loan, but not yet deleted its record
+            device.journal.delete(loan_id)
         with self._lock:
             return device.revision if device.holder is None else 0
 

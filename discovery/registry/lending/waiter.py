@@ -57,7 +57,7 @@ class Terms:
 
 
 class Reservation(NamedTuple):
-    """A device that an owner has set aside. Fetching from `stream` confirms the loan, and later renews it."""
+    """A device that an owner has reserved. Fetching from `stream` confirms the loan, and later renews it."""
 
     offer: Offer
     lender: Address

@@ -224,6 +224,15 @@ def test_each_new_user_server_takes_the_next_number() -> None:
 
 
 @pytest.mark.usefixtures("network")
+def test_device_lab_runs_each_job_alone_on_a_matching_phone() -> None:
+    *events, summary = example("services/device_lab")
+    assert summary == "6 of 6 jobs passed"
+    for phone, model in {"A1": "pixel", "A2": "galaxy", "B1": "pixel"}.items():
+        steps = [event.split()[:2] for event in events if event.endswith(phone)]
+        assert steps == [["start", model], ["finish", model]] * (len(steps) // 2)
+
+
+@pytest.mark.usefixtures("network")
 def test_borrowed_service_is_exclusive_until_returned_or_the_borrower_dies() -> None:
     assert example("services/borrowing") == [
         "before: Hi!",

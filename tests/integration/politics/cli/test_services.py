@@ -182,6 +182,16 @@ def test_borrow_runs_the_command_with_exclusive_access(ringed: tuple[Registry, l
     assert result("borrow", *stock[:2], "distributed://shop/Stocks", "--", "true")[0] == 1
 
 
+def test_command_under_borrow_can_call_its_loan_and_is_listed_as_the_holder(ringed: tuple[Registry, list[str]]) -> None:
+    _, stock = ringed
+    script = f"""{POLITICS} call "$POLITICS_SERVICE" add 1 2 && {POLITICS} call Stock add 3 4 && echo done; sleep 60"""
+    with process("borrow", *stock, "--holder", "build 7", "--", "sh", "-c", script) as borrower:
+        borrower.line("done")
+        assert "on loan to build 7 for" in result("services", *stock[:2])[1]
+        borrower.popen.send_signal(signal.SIGTERM)
+        assert borrower.result()[1].split()[:2] == ["3", "7"]
+
+
 def test_borrow_kills_the_command_when_the_loan_is_lost(ringed: tuple[Registry, list[str]]) -> None:
     shop, stock = ringed
     script = "trap '' TERM; echo up; while :; do sleep 0.1; done"
