@@ -8,14 +8,14 @@ import threading
 import warnings
 import weakref
 from collections.abc import Callable, Generator, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from election._compat import RENAMED
 from election.cell import LeaseCell
 from election.clock import Clock, SystemClock, wall_ms
 from election.durations import Duration, total_seconds
-from election.errors import BadRecord, NotElected, StoreUnavailable
+from election.errors import BadPolicy, BadRecord, NotElected, StoreUnavailable
 from election.events import Event, EventKind, OnEvent, emit_event
 from election.lease import Lease, LeasePolicy
 from election.record import MAX_NUMBER, Record, State, check_name, fence_overflow_error
@@ -285,6 +285,19 @@ class Candidate:
             with contextlib.suppress(StoreUnavailable, BadRecord):
                 if term := Candidate._attempt(self, plan, polled=False):
                     term.resign()
+
+    def add_order(self, name: str, value: object) -> bool:
+        """Add an order to the record that was last read, without affecting the lease. Return whether it was written.
+
+        Raises:
+            StoreUnavailable: the store is unreachable.
+        """
+        record = self.view.record
+        with contextlib.suppress(BadPolicy):  # another writer has filled the record to the last byte
+            if record and not record.foreign:
+                changed = replace(record, orders={**record.orders, name: value})
+                return self._cell.swap(changed, self.view.version) is not None
+        return False
 
     def _remember_resignation(self, record: Record, version: Any) -> None:
         self._resigned_record = record, version, self._clock.now(), self._cell.generation(version)

@@ -152,6 +152,12 @@ class LeaseTerm:
         if not self.valid:
             raise LeadershipLost(f"{self.name}: leadership lost (fence {self.fence}): {self.reason}")
 
+    def add_order(self, name: str, value: object) -> None:
+        """Include an order in this term's next write. It is dropped if another process changes the orders first."""
+        if self.valid:
+            with self._writing:
+                self._record, self._encoder = replace(self._record, orders={**self.orders, name: value}), None
+
     def resign(self, *, silent: bool = False) -> bool:
         """End the term and release the lease, so that another candidate can take over immediately.
 

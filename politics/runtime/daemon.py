@@ -95,6 +95,8 @@ class Daemon:
     def stop(self, grace: float | None = None) -> None:
         """Stop gracefully: ask the job to stop, wait for it, and release the lease.
 
+        With `finish_on_stop`, the job first gets `grace` to finish undisturbed.
+
         Does nothing if the worker is not running, and does not wait if the job itself calls it. In a coroutine, use
         `await asyncio.to_thread(worker.stop)`, because this call blocks.
 
@@ -258,11 +260,13 @@ def _supervise(runs: list[Run], get: Callable[[float], int], manager: ServiceMan
         reason += f" by {signal.Signals(first).name}"
         log.info("%s: %s: stopping", ", ".join(run.group for run in runs), signal.Signals(first).name)
     manager.notify("STOPPING=1")
-    for run in runs:
-        run.ask_to_stop(reason)
+    if first == signal.SIGINT:  # Ctrl-C also kills a job's child processes, so the job could not finish anyway
+        for run in runs:
+            run.ask_to_stop(reason)
+    timeout = max((run.shut_down(reason) for run in runs), default=0.0)
     asked_at = SystemClock().now()
     while running:
-        second = _next_signal(get, manager, asked_at + max(run.grace for run in runs))
+        second = _next_signal(get, manager, asked_at + timeout)
         duplicate = second == first != signal.SIGINT and SystemClock().now() <= asked_at + DUPLICATE_SIGNAL_SECONDS
         if second == _RUN_FINISHED:
             running -= 1

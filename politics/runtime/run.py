@@ -14,6 +14,7 @@ The threads that a debugger shows:
 - `politics-NAME-source` reads a feed's source. Each `items` loop has two `politics-NAME-items` threads, which keep the
   session alive and find the feeder.
 - `politics-GROUP-overseer` warns about slow jobs and enforces time limits. See `time_limits.py`.
+- `politics-GROUP-grace` times the grace period of a shutdown with `finish_on_stop`.
 - `election-renewer`, one per store, renews all leases independently of the jobs.
 - `politics-peers`, one per process, announces its workers. `beacon` receives announcements.
 """
@@ -32,6 +33,7 @@ from typing import Protocol, Self
 
 from election import LeaseTerm, Register
 from election.clock import Clock, SystemClock
+from election.durations import format_duration
 from election.errors import ElectionError
 from election.runtime.forks import fork_detector, warn_if_uwsgi_will_fork
 from election.runtime.greenlets import join_thread
@@ -46,6 +48,8 @@ log = logging.getLogger("politics")
 
 EXIT_TIMED_OUT = 124
 """The exit status when a job did not return in time. `timeout` and `politics lock` use the same one."""
+MAX_UNWIND_SECONDS = 10.0
+"""With `finish_on_stop`, the longest wait for a job that used up its grace period and was then interrupted."""
 
 
 class EventLoop(Protocol):
@@ -76,6 +80,8 @@ class Run:
     """What logs call its job."""
     rehearsed = False
     """Whether `politics.testing` may control this run's threads."""
+    finish_on_stop = False
+    """Whether `shut_down` lets running jobs finish. The subclass must run them inside `_running_job`."""
     manages_children = False
     """Whether `give_up` terminates the run's child processes itself."""
 
@@ -96,6 +102,9 @@ class Run:
         self._printed = False
         self._stop, self._stop_reason, self._wake = threading.Event(), "", threading.Event()
         self._held = set[LeaseTerm]()
+        self._busy = set[LeaseTerm]()
+        """The held leases whose job is running."""
+        self._drained = threading.Event()
         self._threads = set[threading.Thread]()
         self._watchdog = WatchdogThread(clock, lambda target: self._add_thread(target, f"politics-{group}-overseer"))
         self.thread = self._new_thread(self._run, f"politics-{group}")
@@ -158,11 +167,35 @@ class Run:
         current = threading.current_thread()
         return current in (self.thread, self.loop and self.loop.thread) or current in self._threads
 
-    def ask_to_stop(self, reason: str) -> None:
-        """Set `lost` on every term, and finish once the jobs have returned. The first reason is kept."""
+    def shut_down(self, reason: str, grace: float | None = None) -> float:
+        """Start a graceful shutdown, and return the most seconds to wait for it.
+
+        With `finish_on_stop`, the first call starts no new jobs and interrupts running ones only after `grace`.
+        """
+        grace = self.grace if grace is None else grace
+        drains = self.finish_on_stop and not self._stop.is_set()
+        self._stop_starting_jobs(reason)  # before reading `_busy`, so that no job slips in between
+
+        def interrupt_after_grace() -> None:
+            if not self._clock.wait(self._drained, grace):
+                self.ask_to_stop(reason)
+
+        if drains and self._busy:
+            with contextlib.suppress(RuntimeError):  # Python 3.12 cannot start threads in exit handlers
+                self._add_thread(interrupt_after_grace, f"politics-{self.group}-grace")
+                log.info("%s: waiting up to %s for %s to finish", self.group, format_duration(grace), self.job_label)
+                return grace + min(grace, MAX_UNWIND_SECONDS)
+        self.ask_to_stop(reason)
+        return grace
+
+    def _stop_starting_jobs(self, reason: str) -> None:
         self._stop_reason = self._stop_reason or reason
         self._stop.set()
         self._wake.set()
+
+    def ask_to_stop(self, reason: str) -> None:
+        """Set `lost` on every term, and finish once the jobs have returned. The first reason is kept."""
+        self._stop_starting_jobs(reason)
         for lease in tuple(self._held):
             lease.ask_to_stop(reason)
 
@@ -214,6 +247,7 @@ class Run:
     def _run(self) -> None:
         self._guard(self._main)
         self._wait_for_work()
+        self._drained.set()
         if self.loop:
             self.loop.leave(self)
             self.loop.join()
@@ -296,8 +330,7 @@ class Run:
     def _holding(self, lease: LeaseTerm) -> Iterator[None]:
         """Hold a lease during the block and release it afterwards. An exception in the block must stop the run."""
         self._held.add(lease)
-        if self._stop.is_set():
-            lease.ask_to_stop(self._stop_reason)
+        self._interrupt_if_stopping(lease)
         try:
             yield
         except BaseException as exc:
@@ -308,6 +341,21 @@ class Run:
                 self._resign(lease)
             finally:  # even if a custom store raises, or the run would wait for this lease forever
                 self._held.discard(lease)
+
+    @contextlib.contextmanager
+    def _running_job(self, lease: LeaseTerm) -> Iterator[None]:
+        """Mark the block as a job that `finish_on_stop` waits for. During a shutdown, the term ends with the block."""
+        self._busy.add(lease)
+        self._interrupt_if_stopping(lease)
+        try:
+            yield
+        finally:
+            self._busy.discard(lease)
+            self._interrupt_if_stopping(lease)
+
+    def _interrupt_if_stopping(self, lease: LeaseTerm) -> None:
+        if self._stop.is_set():
+            lease.ask_to_stop(self._stop_reason)
 
     def _print_if_no_logging(self, text: str) -> None:
         """Print a foreground run's first status line to stderr, so that a script without logging is not silent."""
@@ -364,13 +412,12 @@ def stop_runs_before_exit(
 def _stop_and_wait(runs: Iterable[Run], reason: str, grace: float | None) -> list[Run]:
     """Ask the runs to stop and wait out their grace periods. Return the runs that were waited for."""
     alive = [run for run in runs if run.alive]
-    for run in alive:
-        run.ask_to_stop(reason)
+    timeouts = [run.shut_down(reason, grace) for run in alive]
     now = SystemClock().now
     asked_at, waited_for = now(), list[Run]()
-    for run in alive:
+    for run, timeout in zip(alive, timeouts, strict=True):
         if not run.is_inside() and not run.hangs:
-            join_thread(run.thread, max(0.0, asked_at + (run.grace if grace is None else grace) - now()))
+            join_thread(run.thread, max(0.0, asked_at + timeout - now()))
             waited_for.append(run)
     return waited_for
 

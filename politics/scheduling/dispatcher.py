@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
-from election import LeadershipLost, LeasePolicy, LeaseTerm, Register
+from election import Candidate, LeadershipLost, LeasePolicy, LeaseTerm, Register
 from election.clock import Clock
 from election.events import OnEvent
 from election.record import State, is_retired
@@ -23,6 +23,7 @@ from politics.worker.attempts import Retry
 from politics.worker.cron.agenda import CLOCK_CHECK_SECONDS, TickAgenda
 from politics.worker.cron.ticks import TickPolicy
 from politics.worker.executor import AgendaExecutor, Work
+from politics.worker.preference import Preference
 from politics.worker.slots import failure_backoff
 from politics.worker.term import Term
 
@@ -77,45 +78,53 @@ class JobWatch(LeaseWatch):
         clock: Clock,
         rng: Callable[[], float],
         on_event: OnEvent,
+        priority: int = 0,
     ) -> None:
         super().__init__(job.name, register, policy, clock, on_event)
         self.rules, self.limit = job.rules, job.limit
         server = register.shard(job.name)
         self.agenda = TickAgenda(job.rules, policy, clock, server.remembers, address_of(server))
         self.executor = JobExecutor(job.name, job.work, self.agenda, clock, retry=job.retry, on_event=on_event, rng=rng)
+        self.preference = Preference(priority, clock)
         self.assignment: Assignment | None = None
         self.due = math.inf
         """When the next tick is due, in Unix milliseconds."""
         self.retry_at = math.inf
         """When the lease may become free, on the candidate's clock."""
         self.yield_until = math.inf
-        """Until when the due tick is left to others because the job fails here. Infinite if no tick is due."""
+        """Until when the due tick is left to a preferred or healthier process. Infinite if no tick is due."""
+        self._yield_term: tuple[int, State] | None = None
+        """The fencing token and state of the record for which `yield_until` was set."""
 
     def before_poll(self) -> None:
-        """Check whether the wall clock has been changed."""
+        """Check whether the wall clock has been changed, and whether it is time to bid."""
         self.agenda.check_clock()
+        self.changed |= self.preference.wants_to_bid(self.candidate)
 
     def plan(self, view: View, free: bool, now: float) -> Note | None:
         """Update the agenda from the record. Return the metadata for taking the lease, or None to stand by."""
         me = self.candidate.id
         self.agenda.learn(view, me)
+        self.preference.observe(view.record)
         if self.assignment is None or not is_own_takeover(view, me):
             self.assignment = self.agenda.take(view)
             # Monitoring reads an expired lease as a dead leader, and ignores a retired job. An election corrects both.
             if view.record and (view.record.state is State.HELD or is_retired(view.record)):
                 self.assignment = replace(self.assignment, needs_write=True)
+        term = (view.record.fence, view.record.state) if view.record else None
         if not self.assignment.run:
             self.yield_until = math.inf
-        elif self.yield_until == math.inf:
-            self.yield_until = now + self._yield_seconds(self.assignment.number)
+        elif self.yield_until == math.inf or term != self._yield_term:
+            self.yield_until, self._yield_term = now + self._yield_seconds(view, self.assignment.number), term
         allowed = not self.abandoned and (not self.assignment.run or (free and now >= self._may_run_at))
         return self.assignment.note if self.assignment.needs_write and allowed else None
 
-    def _yield_seconds(self, tick: int) -> float:
+    def _yield_seconds(self, view: View, tick: int) -> float:
         """Return how many seconds to leave this tick to other processes."""
         policy, following = self.candidate.policy, self.rules.following(tick)
         longest = policy.ttl / 2 if following is None else min(policy.ttl, (following - tick) / 1000) / 2
-        return failure_backoff(self.executor.failures, poll=policy.poll, longest=longest)
+        after_failures = failure_backoff(self.executor.failures, poll=policy.poll, longest=longest)
+        return self.preference.delay(view.record, after_failures, poll=policy.poll, longest=longest)
 
     @property
     def _may_run_at(self) -> float:
@@ -149,6 +158,8 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         policy: the lease timings.
         threads: the maximum number of concurrent jobs.
         grace: seconds that jobs may take to return after they are asked to stop.
+        finish_on_stop: whether a shutdown lets running jobs finish.
+        priority: this process's `leader_priority`.
         clock: the candidates' clock.
         on_event: called with each event.
         rng: returns a random number in [0, 1), for retry jitter.
@@ -168,10 +179,12 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         clock: Clock,
         on_event: OnEvent,
         rng: Callable[[], float],
+        finish_on_stop: bool = False,
+        priority: int = 0,
     ) -> None:
         super().__init__(
             group,
-            [JobWatch(job, register, policy, clock, rng, on_event) for job in jobs],
+            [JobWatch(job, register, policy, clock, rng, on_event, priority) for job in jobs],
             register,
             policy,
             # Often enough to notice changes quickly, but no more often than a single-lease standby polls.
@@ -181,9 +194,18 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
             on_event=on_event,
             rng=rng,
         )
-        self._max_threads = threads
+        self._max_threads, self.finish_on_stop = threads, finish_on_stop
         for watch in self._watches:
             watch.executor.deadline_for = functools.partial(self._watch, watch)
+
+    def candidate_for(self, name: str) -> Candidate:
+        """Return the candidate for a job's lease. Thread-safe."""
+        return next(watch.candidate for watch in self._watches if watch.name == name)
+
+    @property
+    def holds_a_lease(self) -> bool:
+        """Whether any job's lease is valid in this process. Thread-safe."""
+        return any(lease.valid for lease in tuple(self._held))
 
     # Called on the polling thread.
 
@@ -238,6 +260,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
             watch.due, watch.retry_at = math.inf, math.inf
         else:
             watch.schedule_next_read(free, now, self._poll_interval)
+            watch.preference.bid(watch.candidate)
 
     # Also called on the jobs' threads.
 
@@ -265,7 +288,11 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         assert watch.assignment is not None
         try:
             with self._holding(lease):
-                if not watch.executor.serve(lease, watch.assignment):
+                with self._running_job(lease):
+                    served = watch.executor.serve(lease, watch.assignment)
+                if watch.assignment.run:
+                    watch.preference.end_term(lease, watch.executor.failures, again=served)
+                if not served:
                     # A tick that was interrupted, or will be retried, may succeed in another process.
                     failures = max(1, watch.executor.failures)
                     pause = backoff(

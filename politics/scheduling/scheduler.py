@@ -25,9 +25,11 @@ from types import MappingProxyType
 from typing import Any, TypeVar
 
 from election import BadPolicy, Event, LeasePolicy, Register
+from election.candidate import Leader
 from election.durations import Duration
 from election.events import OnEvent
 from election.record import check_name
+from election.stores.default_store import open_shared_store
 from election.validation import check_number
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
 from politics.runtime.daemon import Daemon, run_in_foreground
@@ -45,7 +47,8 @@ from politics.settings import choose_store, open_store
 from politics.worker.attempts import Retry, read_on_error
 from politics.worker.cron.schedule import Every, Schedule, cron_schedule
 from politics.worker.cron.ticks import make_rules
-from politics.worker.options import check_policies
+from politics.worker.leadership import ShadowableProperty, read_leader
+from politics.worker.options import check_handover_options, check_policies
 from politics.worker.term import Term
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -80,15 +83,20 @@ class Scheduler(Daemon):
         threads: the maximum number of concurrent jobs per process (default 10). While all threads are busy, due ticks
             are left to other processes, and run here later if none has started them.
         grace: how long jobs may take to return after they are asked to stop (default 10). Leases are still renewed.
+        finish_on_stop: on SIGTERM or `stop()`, give running jobs `grace` to finish before `term.lost` is set (default
+            `False`). They then have another `grace`, at most 10 seconds, to return.
+        leader_priority: prefer this process for all jobs while it is healthy, from 0 (default) to 100.
         on_event: a callback that replaces the `on_event` method.
 
     Raises:
         BadPolicy, BadStoreURL: a setting is invalid.
     """
 
+    finish_on_stop: bool = False
+    leader_priority: int = 0
     _run: Dispatcher | None = None
     _read_by_constructor = ("group", "servers", "store", "lease_ttl")
-    _read_at_start = ("threads", "grace")
+    _read_at_start = ("threads", "grace", "finish_on_stop", "leader_priority")
 
     def __init__(
         self,
@@ -99,6 +107,8 @@ class Scheduler(Daemon):
         lease_ttl: Duration = 10.0,
         threads: int = 10,
         grace: Duration = 10.0,
+        finish_on_stop: bool | None = None,
+        leader_priority: int | None = None,
         on_event: OnEvent | None = None,
     ) -> None:
         self.group = check_name(name)
@@ -108,6 +118,7 @@ class Scheduler(Daemon):
         warn_of_class_settings(self, settings)
         self.threads = threads
         self.grace: Duration = check_duration("grace", grace)
+        self._set_handover_options(finish_on_stop, leader_priority)
         self.policy = LeasePolicy(ttl=as_seconds(lease_ttl, "lease_ttl"))
         self._store: str | Register | None = store
         self._servers = servers
@@ -226,8 +237,11 @@ class Scheduler(Daemon):
         servers: Sequence[str] | None = None,
         store: str | Register | None = None,
         lease_ttl: Duration | None = None,
+        grace: Duration | None = None,
+        finish_on_stop: bool | None = None,
+        leader_priority: int | None = None,
     ) -> None:
-        """Change the store or the lease TTL before the scheduler starts. None keeps the current value.
+        """Change settings before the scheduler starts. None keeps the current value.
 
         Raises:
             BadPolicy, BadStoreURL: a setting is invalid.
@@ -240,6 +254,36 @@ class Scheduler(Daemon):
             self._servers, self._store = servers, store
         if lease_ttl is not None:
             self.policy = LeasePolicy(ttl=as_seconds(lease_ttl, "lease_ttl"))
+        if grace is not None:
+            self.grace = check_duration("grace", grace)
+        self._set_handover_options(finish_on_stop, leader_priority)
+
+    def _set_handover_options(self, finish_on_stop: bool | None, leader_priority: int | None) -> None:
+        finish = self.finish_on_stop if finish_on_stop is None else finish_on_stop
+        priority = self.leader_priority if leader_priority is None else leader_priority
+        check_handover_options(finish, priority)
+        self.finish_on_stop, self.leader_priority = finish, priority
+
+    @ShadowableProperty
+    def is_leader(self) -> bool:
+        """Whether this process holds the lease of any job, which it does only while the job runs. Does no I/O."""
+        return self._run is not None and self._run.holds_a_lease
+
+    def leader(self, job: str) -> Leader | None:
+        """Read the store and return the process that is running `job`, or None. This scheduler need not be running.
+
+        Args:
+            job: the job's name (`"bill"`) or its lease name (`"shop/bill"`).
+
+        Raises:
+            BadPolicy: there is no such job.
+            StoreUnavailable, BadRecord: as for `TokenWorker.leader`.
+        """
+        name = job if job in self._jobs else f"{self.group}/{job}"
+        if name not in self._jobs:
+            raise BadPolicy(f"Scheduler {self.group!r} has no job {job!r}. Available: {', '.join(self._jobs)}")
+        candidate = self._run.candidate_for(name) if self._run and self.running else None
+        return read_leader(open_shared_store(choose_store(self._store, self._servers)), name, candidate, self._clock)
 
     def on_event(self, event: Event) -> object:
         """Called with every event, from several threads. Return quickly: this may block lease renewal.
@@ -263,6 +307,7 @@ class Scheduler(Daemon):
     def _make_run(self, work: None) -> Dispatcher:
         if not self._jobs:
             raise BadPolicy(f"Scheduler {self.group!r} has no jobs. Decorate a function with @jobs.cron(...)")
+        check_handover_options(self.finish_on_stop, self.leader_priority)
         store = choose_store(self._store, self._servers)
         register = open_store(store)
         return Dispatcher(
@@ -275,6 +320,8 @@ class Scheduler(Daemon):
             clock=self._clock,
             on_event=lambda event: self.on_event(event),
             rng=self._jitter_source,
+            finish_on_stop=self.finish_on_stop,
+            priority=self.leader_priority,
         ).closing(register, unless=store)
 
     def __repr__(self) -> str:

@@ -35,7 +35,7 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
     Args:
         buckets: the number of buckets, from 1 to 2048. Required, and must be the same across the group.
         leader_works: whether the leader also processes buckets (default `True`).
-        options: as for `TokenWorker`.
+        options: as for `TokenWorker`, except `finish_on_stop`.
 
     Raises:
         BadPolicy, BadStoreURL: a setting is invalid.
@@ -75,6 +75,11 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
 
     def _make_run(self, work: BucketWork | None) -> TokenRun:
         job = self._checked_job(work)
+        if self.finish_on_stop:
+            raise BadPolicy(
+                "StaticQueueWorker does not support finish_on_stop. Remove it: a bucket that ignores `term.lost` "
+                "still has `grace` to finish"
+            )
         preload_asyncio(job)
 
         @awaiting_result

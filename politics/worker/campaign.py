@@ -24,6 +24,7 @@ from politics.runtime.user_code import user_code
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import Retry, read_on_error
 from politics.worker.executor import AgendaExecutor, Work
+from politics.worker.preference import Preference
 from politics.worker.slots import FAILURES_BEFORE_YIELDING, Rivals, failure_backoff, should_yield
 from politics.worker.term import Term
 
@@ -43,6 +44,8 @@ class Worker(Protocol):
     grace: Duration
     on_failover: str
     on_error: str | Retry
+    finish_on_stop: bool
+    leader_priority: int
     policy: LeasePolicy
 
     def eligible(self) -> bool: ...
@@ -171,7 +174,8 @@ class TokenRun(LeaseRun):
         limit: float | None = None,
     ) -> None:
         super().__init__(worker.group, to_seconds(worker.grace, "grace"), clock, rng)
-        self.announcer = announcer
+        self.announcer, self.finish_on_stop = announcer, worker.finish_on_stop
+        self._preference = Preference(worker.leader_priority, clock)
         self._worker, self._candidate, self._agenda = worker, candidate, agenda
         self._assignment: Assignment | None = None
         self._me, self._rivals, self._logged_units = candidate.id, Rivals(candidate.id), set[str]()
@@ -205,10 +209,13 @@ class TokenRun(LeaseRun):
         self._agenda.learn(view, self._me)
         self._rivals.observe(view.record)
         self._log_leader(view.record)
-        if self._stop.is_set() or not self._is_eligible():
+        eligible = not self._stop.is_set() and self._is_eligible()
+        self._preference.observe(view.record, eligible=eligible)
+        if not eligible:
             return None
         if self._assignment is None or not is_own_takeover(view, self._me):
-            if self._yield_seconds and self._clock.now() < view.free_at(self._worker.policy) + self._yield_seconds:
+            self._bid(view.record)
+            if self._makes_way(view):
                 return None
             self._assignment = self._agenda.take(view)
         return self._assignment.note
@@ -224,7 +231,8 @@ class TokenRun(LeaseRun):
             self._executor.hook_error = self._call_hook(self._worker.on_elected, term)
             yielded = not self._releases_to_standby(assignment) and self._run_iterations(lease, assignment)
             was_asked = bool(lease.reason)  # e.g. by `politics resign`
-            reason = lease.reason or self._end_reason(yielded)
+            reason = lease.reason or self._end_reason(lease, yielded)
+            self._preference.end_term(lease, self._failures(), again=not self._agenda.keeps_lease)
         self._announce(None)
         self._log_ended(term, self._clock.now() - elected_at, reason)
         self._call_hook(self._worker.on_lost, term)  # after the release, because it may be slow
@@ -234,13 +242,16 @@ class TokenRun(LeaseRun):
         """Run one iteration, or several if the agenda keeps the lease. Return whether failures made us yield."""
         executor, agenda = self._executor, self._agenda
         earlier_failures = executor.failures
-        while assignment and executor.serve(lease, assignment):
+        while assignment:
+            with self._running_job(lease):
+                if not executor.serve(lease, assignment):
+                    break
             if executor.hook_error and assignment.run and agenda.keeps_lease:
                 break
             # Only a failure in this term counts: a worker that is re-elected immediately has not run anything yet.
             if executor.failures > earlier_failures and self._should_yield():
                 return True
-            if not executor.wait_for_next(lease) or not (agenda.keeps_lease and self._is_eligible()):
+            if not executor.wait_for_next(lease) or not self._stays_leader(lease):
                 break
             assignment = executor.next(lease)
         return False
@@ -255,10 +266,8 @@ class TokenRun(LeaseRun):
             longest = max(poll, min(MAX_RETRY_PAUSE_SECONDS, length))
             pause += backoff(failures, self._rng(), first=2 * poll, longest=longest)
         longest = min(self._worker.policy.ttl, length) / 2
-        yields = should_yield(failures, rivals=rivals)
-        if self._executor.hook_error:
-            yields, failures = True, max(failures, FAILURES_BEFORE_YIELDING)
-        self._yield_seconds = failure_backoff(failures, poll=poll, longest=longest) if yields else 0.0
+        yields = self._executor.hook_error or should_yield(failures, rivals=rivals)
+        self._yield_seconds = failure_backoff(self._failures(), poll=poll, longest=longest) if yields else 0.0
         return pause
 
     def _end(self) -> None:
@@ -266,7 +275,27 @@ class TokenRun(LeaseRun):
             self.announcer.leave()
         super()._end()
 
+    # Making way for other workers.
+
+    def _bid(self, record: Record | None) -> None:
+        """Ask the current leader for the lease, if this worker is preferred. A free lease needs no bid."""
+        if self._candidate and record and record.state is State.HELD:
+            self._preference.bid(self._candidate)
+
+    def _makes_way(self, view: View) -> bool:
+        """Return whether to leave a free lease to a preferred worker, or to one on which the job does not fail."""
+        policy, longest = self._worker.policy, self._iteration_length / 2
+        delay = self._preference.delay(view.record, self._yield_seconds, poll=policy.poll, longest=longest)
+        return bool(delay) and self._clock.now() < view.free_at(policy) + delay
+
+    def _stays_leader(self, lease: LeaseTerm) -> bool:
+        return self._agenda.keeps_lease and not self._preference.is_outbid(lease) and self._is_eligible()
+
     # Hooks and failures.
+
+    def _failures(self) -> int:
+        """Return the number of consecutive failures. An `on_elected` that raises counts as enough to yield."""
+        return max(self._executor.failures, FAILURES_BEFORE_YIELDING if self._executor.hook_error else 0)
 
     def _call_hook(self, hook: Callable[[Term], None], term: Term) -> str:
         """Call a hook, and warn if it is slow. If it raises, log that and return a description of the error."""
@@ -356,7 +385,7 @@ class TokenRun(LeaseRun):
         message = "%s: leadership ended after %.1f s (fence %d): %s"
         log.info(message, self.group, seconds, term.fence, reason, extra=event.fields)
 
-    def _end_reason(self, yielded: bool) -> str:
+    def _end_reason(self, lease: LeaseTerm, yielded: bool) -> str:
         """Return why we end the term voluntarily. These strings are the `reason` of an event, so they are API."""
         if self._executor.hook_error:
             return self._executor.hook_error
@@ -364,7 +393,9 @@ class TokenRun(LeaseRun):
             return "the work failed"
         if yielded:
             return f"its work has failed {self._executor.failures} times in a row, and others may try"
-        return "not eligible any more" if self._agenda.keeps_lease else "the slot is over"
+        if not self._agenda.keeps_lease:
+            return "the slot is over"
+        return "a preferred worker is available" if self._preference.is_outbid(lease) else "not eligible any more"
 
     def _log_leader(self, record: Record | None) -> None:
         """Log the first leader that we see. Warn once if a leader uses slots and we use a schedule, or vice versa."""

@@ -7,6 +7,7 @@ from typing import Any, TypedDict
 from election import BadPolicy, Register
 from election.durations import Duration
 from election.events import OnEvent
+from election.validation import check_number
 from politics._compat.subclasses import SCHEDULE_OPTIONS as SCHEDULE_OPTIONS
 from politics._compat.subclasses import shadowed_settings
 from politics.runtime.ignored_settings import log_warning, snapshot, warn_ignored
@@ -14,6 +15,7 @@ from politics.runtime.validation import as_seconds, check_duration
 from politics.worker.attempts import Retry
 from politics.worker.cron.schedule import cron_schedule
 from politics.worker.cron.ticks import TickPolicy, make_rules
+from politics.worker.priority import MAX_PRIORITY
 
 
 class WorkerOptions(TypedDict, total=False):
@@ -38,6 +40,8 @@ class WorkerOptions(TypedDict, total=False):
     on_error: str | Retry | None
     time_limit: Duration | None
     grace: Duration | None
+    finish_on_stop: bool | None
+    leader_priority: int | None
     on_event: OnEvent | None
     announce: bool | None
 
@@ -52,6 +56,9 @@ CLI_OPTIONS = {
     "on_failover": ("rerun|skip", "Rerun or skip an iteration that a leader left unfinished."),
     "on_error": ("done|retry", "When the job raises, move on or retry it on another worker."),
     "time_limit": ("SECONDS", "Fail an iteration after this time. If it hangs, another worker takes over."),
+    "grace": ("SECONDS", "How long the job may take to return during a graceful shutdown."),
+    "finish_on_stop": ("", "On SIGTERM, let a running job finish within --grace, or interrupt it immediately."),
+    "leader_priority": ("N", "Prefer this process while it is healthy: 0 to 100, and the highest wins."),
 }
 """The options that `politics run` also accepts: name -> (metavar, help)."""
 
@@ -71,6 +78,7 @@ def check_options(worker: Any, defaults: type, given: Collection[str]) -> dict[s
         check_duration(name, getattr(worker, name))
     for name in ("sticky", "announce"):
         setattr(worker, name, _read_flag(worker, name))
+    check_handover_options(worker.finish_on_stop, worker.leader_priority)
     settings = {name: getattr(worker, name) for name in ("schedule", "on_error", *SCHEDULE_OPTIONS)}
     if isinstance(settings["on_error"], Retry):  # never an attribute of the application
         given = {*given, "on_error"}
@@ -89,6 +97,13 @@ def check_policies(on_failover: str, on_error: str | Retry, unit: str) -> None:
         raise BadPolicy(f"on_error must be 'done' or 'retry', not {on_error!r}. For a limit, use politics.Retry(...)")
     if on_error != "done" and on_failover == "skip":
         raise BadPolicy(f"on_error={on_error!r} reruns a {unit}, which on_failover='skip' forbids. Change one of them")
+
+
+def check_handover_options(finish_on_stop: object, leader_priority: Any) -> None:
+    """Raise `BadPolicy` if one of these settings is invalid."""
+    if not isinstance(finish_on_stop, bool):
+        raise BadPolicy(f"finish_on_stop must be True or False, not {finish_on_stop!r}")
+    check_number(leader_priority, "leader_priority", maximum=MAX_PRIORITY, integer=True)
 
 
 def read_schedule(worker: Any, defaults: Any, schedule: object, **options: Any) -> TickPolicy | None:

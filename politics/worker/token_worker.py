@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Any, ClassVar, Generic, TypeVar, Unpack
 
 from election import Candidate, Event, LeasePolicy
+from election.candidate import Leader
 from election.durations import Duration
 from election.stores import address_of
 from politics.peers.member import Member, check_member, set_options, with_options_signature
@@ -27,7 +28,14 @@ from politics.worker.attempts import Retry
 from politics.worker.campaign import TokenRun
 from politics.worker.cron.agenda import TickAgenda
 from politics.worker.executor import Work
-from politics.worker.options import SCHEDULE_OPTIONS, check_options, read_schedule, warn_of_reassigned_options
+from politics.worker.leadership import ShadowableProperty, read_leader
+from politics.worker.options import (
+    SCHEDULE_OPTIONS,
+    check_handover_options,
+    check_options,
+    read_schedule,
+    warn_of_reassigned_options,
+)
 from politics.worker.options import WorkerOptions as WorkerOptions
 from politics.worker.term import Term
 
@@ -47,10 +55,13 @@ class GroupWorker(Member, Daemon, Generic[W]):
     on_failover: str = "rerun"
     on_error: str | Retry = "done"
     time_limit: Duration | None = None
+    finish_on_stop: bool = False
+    leader_priority: int = 0
     _run: TokenRun | None = None
     _read_by_constructor = ("group", "servers", "store", "lease_ttl", "time_limit", "schedule", *SCHEDULE_OPTIONS)
     _read_at_start: ClassVar[tuple[str, ...]] = (
-        "iteration_length", "sticky", "on_failover", "on_error", "grace", "announce"
+        "iteration_length", "sticky", "on_failover", "on_error", "grace", "announce", "finish_on_stop",
+        "leader_priority",
     )  # fmt: skip
 
     @with_options_signature
@@ -95,6 +106,21 @@ class GroupWorker(Member, Daemon, Generic[W]):
         """
         self._start_run(work, lambda: None)
 
+    @ShadowableProperty
+    def is_leader(self) -> bool:
+        """Whether this worker holds a valid lease right now. Does no I/O. Inside the job, use `term.check()`."""
+        lease = self._run.lead if self._run else None
+        return lease is not None and lease.valid
+
+    def leader(self) -> Leader | None:
+        """Read the store and return the group's leader, or None if there is none. This worker need not be running.
+
+        Raises:
+            StoreUnavailable: the store is unreachable.
+            BadRecord: the store holds something other than a lease under the group's name.
+        """
+        return read_leader(self._register, self.group, self._candidate if self.running else None, self._clock)
+
     # Hooks for subclasses. All except `on_event` are called on the worker's thread.
 
     def eligible(self) -> bool:
@@ -125,6 +151,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
     def _checked_job(self, work: W | None) -> W:
         """Return `work` or `perform`, after checking that the worker can start."""
         job: W = check_job(self, self._library_class(), work)
+        check_handover_options(self.finish_on_stop, self.leader_priority)
         warn_of_reassigned_options(self)
         return job
 
@@ -193,6 +220,10 @@ class TokenWorker(GroupWorker[Work]):
             fails. If the job is still running after `grace`, another worker takes over and `process` exits with
             status 124.
         grace: how long the job may take to return after it is asked to stop (default 10). The lease is still renewed.
+        finish_on_stop: on SIGTERM or `stop()`, give a running job `grace` to finish before `term.lost` is set (default
+            `False`). It then has another `grace`, at most 10 seconds, to return.
+        leader_priority: prefer this worker as the leader while it is healthy, from 0 (default) to 100. A leader with a
+            lower priority hands over between runs. Safety and failover never depend on it.
         on_event: a callback that replaces the `on_event` method.
         announce: advertise this worker over mDNS and discover its peers (default `True`).
 

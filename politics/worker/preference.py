@@ -1,0 +1,59 @@
+"""`Preference` keeps a worker's standing for one lease and writes its bids. `priority.py` decides."""
+
+from election import Candidate, LeaseTerm
+from election.clock import Clock
+from election.record import Record
+from politics.worker.priority import BID, Standing, is_outbid, read_bid, should_bid, takeover_delay
+
+
+class Preference:
+    """Applies `leader_priority` to one lease. With priority 0 it never writes, and only makes way. Not thread-safe."""
+
+    def __init__(self, priority: int, clock: Clock) -> None:
+        self._standing, self._clock = Standing(priority), clock
+        self._bid_fence: int | None = None
+        """The term of the last bid. A full record drops its orders, so without this the bid could repeat forever."""
+
+    # While standing by.
+
+    def observe(self, record: Record | None, *, eligible: bool = True) -> None:
+        """Update the standing after a poll."""
+        if not eligible:
+            self._standing = self._standing.after_absence()
+        elif self._standing.priority:
+            self._standing = self._standing.after_poll(record, self._clock.now())
+
+    def wants_to_bid(self, candidate: Candidate) -> bool:
+        """Return whether to bid on the record that `candidate` last read."""
+        record = candidate.view.record
+        if not self._standing.priority or record is None or record.fence == self._bid_fence:
+            return False
+        return should_bid(self._standing, candidate.view, candidate.policy, self._clock.now())
+
+    def bid(self, candidate: Candidate) -> None:
+        """Bid for the next term if `wants_to_bid`. After a write conflict, the next poll tries again.
+
+        Raises:
+            StoreUnavailable: the store is unreachable.
+        """
+        record = candidate.view.record
+        if record and self.wants_to_bid(candidate) and candidate.add_order(BID, [self._standing.rank, record.fence]):
+            self._bid_fence = record.fence
+
+    def delay(self, record: Record | None, backoff: float, *, poll: float, longest: float) -> float:
+        """Return how many seconds to leave a free lease to others. See `takeover_delay`."""
+        return takeover_delay(self._standing, record, backoff, poll=poll, longest=longest)
+
+    # While leading.
+
+    def is_outbid(self, lease: LeaseTerm) -> bool:
+        """Return whether to hand over to a worker with a higher priority."""
+        return is_outbid(self._standing, lease.orders, lease.fence)
+
+    def end_term(self, lease: LeaseTerm, failures: int, *, again: bool) -> None:
+        """Update the standing just before the release. If `again`, the release also bids for the next term."""
+        self._standing = self._standing.after_term(failures)
+        if self._standing.priority and lease.reason:  # e.g. `politics resign`, which an immediate bid would undo
+            self._standing = self._standing.after_absence()
+        elif again and self._standing.rank > read_bid(lease.orders, lease.fence):
+            lease.add_order(BID, [self._standing.rank, lease.fence])

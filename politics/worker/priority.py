@@ -1,0 +1,112 @@
+"""`leader_priority`: when a preferred worker asks for the lease, and who makes way for it. Pure.
+
+A healthy worker with a priority writes a *bid* into the record's orders: `{"bid": [priority, fence]}`. A leader with a
+lower priority then hands over between runs, and standbys with a lower priority give the bidder a short head start.
+
+- A bid only delays others. The lease is won by the usual rules, and an expired lease is never left to a bidder.
+- A bid applies only to the term whose fencing token it names. A dead bidder therefore costs one head start.
+- A worker whose job has failed loses its priority for a number of runs, so it cannot keep reclaiming the lease.
+
+Older releases preserve the bid and ignore it. docs/proof.md has the argument.
+"""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from election.lease import LeasePolicy
+from election.record import Record, State
+from election.rules import View
+from politics.worker.attempts import read_attempts
+from politics.worker.slots import read_failures, read_success
+
+BID = "bid"
+"""The key of the bid in a record's orders."""
+MAX_PRIORITY = 100
+HEAD_START_POLLS = 3
+"""The length of a head start. The bidder needs one poll interval and a round trip."""
+MAX_PENALTY_RUNS = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """A worker's priority, and what it knows of its own health.
+
+    Args:
+        priority: the configured priority.
+        available_since: since when it has been polling and eligible, on its own clock.
+        penalty_runs: how many runs must succeed elsewhere before its priority counts again.
+        last_success: the group's last successful run as of the previous poll, or None before the first poll.
+    """
+
+    priority: int
+    available_since: float = math.inf
+    penalty_runs: int = 0
+    last_success: int | None = None
+
+    @property
+    def rank(self) -> int:
+        """The priority that currently applies."""
+        return 0 if self.penalty_runs else self.priority
+
+    def after_poll(self, record: Record | None, now: float) -> "Standing":
+        """Return the standing after an eligible worker has read `record`."""
+        success = (read_success(record.note) if record else 0) or self.last_success or 0
+        succeeded = self.last_success not in (None, success)
+        return Standing(self.priority, min(self.available_since, now), max(0, self.penalty_runs - succeeded), success)
+
+    def after_term(self, failures: int) -> "Standing":
+        """Return the standing after a term that left this worker with this many consecutive failures."""
+        penalty_runs = min(2**failures, MAX_PENALTY_RUNS) if failures else 0
+        return replace(self, penalty_runs=penalty_runs, last_success=None)
+
+    def after_absence(self) -> "Standing":
+        """Return the standing of a worker that is not eligible, or was asked to resign."""
+        return replace(self, available_since=math.inf)
+
+
+def read_bid(orders: Mapping[str, Any], fence: int) -> int:
+    """Return the priority of the bid to succeed the term `fence`, or 0 if there is none."""
+    match orders.get(BID):
+        case [int(priority), int(term)] if term == fence and 0 < priority <= MAX_PRIORITY:
+            return priority
+    return 0
+
+
+def is_outbid(standing: Standing, orders: Mapping[str, Any], fence: int) -> bool:
+    """Return whether a worker with a higher priority wants to succeed the term `fence`."""
+    return read_bid(orders, fence) > standing.rank
+
+
+def should_bid(standing: Standing, view: View, policy: LeasePolicy, now: float) -> bool:
+    """Return whether a standby bids for the next term.
+
+    It must have been available for one lease, so a flapping host causes no handovers. The group's last run must also
+    have succeeded at the first attempt: it may have crashed this very host, and a restarted process has no penalty.
+    """
+    record = view.record
+    if record is None or record.state is State.VACANT:
+        return False
+    if record.state is State.HELD and now > view.since + policy.ttl / 2:
+        return False  # the holder has missed a renewal, and a bid could conflict with the takeover
+    settled = now >= standing.available_since + policy.ttl
+    healthy = not read_failures(record.note).count and read_attempts(record.note).number == 1
+    highest = standing.rank > read_bid(record.orders, record.fence)
+    return settled and healthy and highest
+
+
+def takeover_delay(standing: Standing, record: Record | None, backoff: float, *, poll: float, longest: float) -> float:
+    """Return how many seconds a worker leaves a free lease to others.
+
+    Args:
+        standing: the worker's standing.
+        record: the current record. Its bid counts only after a graceful release.
+        backoff: the worker's delay after failures. A bidder ignores it, because it has served its penalty.
+        poll: a standby's poll interval in seconds.
+        longest: the longest head start in seconds.
+    """
+    bid = read_bid(record.orders, record.fence) if record and record.state is State.OPEN else 0
+    if bid > standing.rank:
+        return max(backoff, min(HEAD_START_POLLS * poll, longest))
+    return 0.0 if bid and bid == standing.rank else backoff
