@@ -108,7 +108,7 @@ def run(
     StaticQueueWorker or ShardWorker, they divide the work. Logs go to stderr.
 
     SIGTERM or Ctrl-C starts a graceful shutdown: the worker asks the job to stop, waits for it and releases the lease.
-    A second signal skips the wait.
+    With --finish-on-stop, SIGTERM first gives the job --grace to finish. A second signal skips the wait.
 
     Exit status:
       0    graceful shutdown
