@@ -14,7 +14,7 @@ log = logging.getLogger("discovery")
 
 
 class Protection:
-    """What a registry signs, verifies and requires. The arguments are those of `Registry`.
+    """What a registry signs, verifies and requires. See `Registry` for the arguments.
 
     Attributes:
         key: the shared key for calls, if any.

@@ -110,7 +110,7 @@ def open_register(url: str) -> Register:
 
     Args:
         url: The store URL. Network stores accept `?timeout=`, in seconds per response (default 0.5 to 2). All stores
-            accept `?prefix=`, which keeps an environment's leases apart from those of other prefixes.
+            accept `?prefix=`, which separates environments such as staging and production.
 
     Raises:
         BadStoreURL: The URL is invalid, or its driver is not installed. The message redacts passwords.

@@ -24,7 +24,7 @@ PAUSE = json.dumps({"what": "pause", "name": "mailer"})
 def port() -> Iterator[int]:
     """The port of a dashboard with actions enabled."""
     with contextlib.closing(open_register("memory://dashboard")) as register:
-        page = Dashboard(PageParts(), Actions(register), TOKEN, names=["status.example.org"])
+        page = Dashboard(PageParts(), Actions(register), TOKEN, names=["status.example.com"])
         with serving(page, "127.0.0.1", 0) as port:
             yield port
 

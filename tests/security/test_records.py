@@ -40,7 +40,7 @@ UNREADABLE = {
     "a fence without room": OPEN.encode().replace(b'"fence":7', b'"fence":9223372036854775807'),
     "the last fence": OPEN.encode().replace(b'"fence":7', b'"fence":9007199254740991'),
     "another format": OPEN.encode().replace(b'"v":1', b'"v":2'),
-    "markup": b"[/x] [link=http://example.org]\x1b[31m\r\n",
+    "markup": b"[/x] [link=http://example.com]\x1b[31m\r\n",
 }
 READABLE = {
     "a field that leaves no room": replace(OPEN, unknown=LONG),

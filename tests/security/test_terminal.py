@@ -23,7 +23,7 @@ from tests.support.waiting import DEADLINE, until
 pytestmark = pytest.mark.xdist_group("network")  # these tests use mDNS, where others would interfere
 
 POLITICS = Path(sys.executable).with_name("politics")
-HOSTS = ["[/x]", "[link=https://example.org]here[/link]", "\\[/x]", ":skull:", "[bold", "a[red]b"]
+HOSTS = ["[/x]", "[link=https://example.com]here[/link]", "\\[/x]", ":skull:", "[bold", "a[red]b"]
 """Names that rich would interpret as markup, links or emoji."""
 
 every_host = pytest.mark.parametrize("host", HOSTS)

@@ -18,6 +18,7 @@ from election.durations import Duration, total_seconds
 from election.errors import BadStoreURL, StoreUnavailable
 from election.retries import retrying
 from election.stores.memcached.register import MemcachedRegister
+from election.stores.prefix import adapter_of
 from politics.jobs.database import Database
 from politics.jobs.errors import NoResult
 from politics.jobs.status import JobStatus, read_job, status
@@ -50,7 +51,7 @@ class ResultStore:
     """
 
     def __init__(self, url: str) -> None:
-        self._register = open_register(url)
+        self._register = adapter_of(open_register(url))  # result names are unique, so they need no prefix
         self._server("any")
 
     def _server(self, name: str) -> MemcachedRegister:

@@ -185,7 +185,6 @@ def test_message_must_be_exactly_one_value(data: bytes) -> None:
         Order(no=7, items=[Pair(1)], note="gift"),
         Crate(3),
     ],
-    ids=repr,
 )
 def test_supported_type_round_trips(value: Any) -> None:
     arrived = round_trip(value)

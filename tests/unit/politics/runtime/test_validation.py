@@ -96,7 +96,7 @@ MISSPELT = [
     ({"lease_tll": 30}, r"Mailer.lease_tll .* setting .* did you mean lease_ttl\?"),
     ({"iteration_lenght": 3600}, "did you mean iteration_length"),
     ({"Sticky": True}, "did you mean sticky"),
-    ({"server": "smtp.example.org"}, "did you mean servers"),
+    ({"server": "smtp.example.com"}, "did you mean servers"),
     ({"services": ["mail", "print"]}, "did you mean servers"),
     ({"scheduler": "nightly"}, "did you mean schedule"),
     ({"preform": lambda self, term: None}, "Mailer.preform .* method .* did you mean perform"),

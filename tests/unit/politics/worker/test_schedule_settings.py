@@ -79,7 +79,6 @@ class Array:
         ({"on_error": None}, ""),
         ({"on_error": lambda self, error: None}, ""),
     ],
-    ids=str,
 )
 def test_application_attribute_named_like_a_setting_is_ignored_with_a_warning(
     given: dict[str, Any], fragment: str, caplog: Any

@@ -255,7 +255,7 @@ def test_worker_always_yields_when_it_has_peers() -> None:
     [
         ("no such file\nin line 3", "no such file"),
         ("x" * 18, "x" * 18),
-        ("see https://example.org/docs", "see https://…"),
+        ("see https://example.com/docs", "see https://…"),
         ("Jürgen fehlt heute", "Jürgen …"),
     ],
 )
