@@ -37,8 +37,6 @@ SLOW_START_SECONDS = 10.0
 EXIT_NOT_FINISHED = 75
 LOST_TRIGGER = "The store lost the group's record, and the trigger with it. Run the command again"
 
-OUTCOME_TEXTS = {FAILED: "failed", INTERRUPTED: "was interrupted"}
-
 
 def trigger(
     group: Annotated[str, typer.Argument(metavar="GROUP", help="The name of the group, or SCHEDULER/JOB.")],
@@ -168,7 +166,8 @@ class _TriggeredRun:
             self._report(f"{record} finished it as {label}")
             return 0
         else:
-            return _fail(f"{record} ran it as {label}, and it {OUTCOME_TEXTS[work]}. See the worker's log")
+            outcome = "failed" if work == FAILED else "was interrupted"
+            return _fail(f"{record} ran it as {label}, and it {outcome}. See the worker's log")
         return None
 
     def _report(self, message: str) -> None:

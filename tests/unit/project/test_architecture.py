@@ -136,8 +136,10 @@ PURE = {
         "politics/worker/attempts.py",
         "politics/worker/cron/pitfalls.py",
         "politics/worker/cron/schedule.py",
+        "politics/worker/cron/state.py",
         "politics/worker/cron/ticks.py",
         "politics/worker/slots.py",
+        "politics/worker/triggers.py",
     )
 }
 ERRORS = {Path(f"{package}/errors.py") for package in PACKAGES}

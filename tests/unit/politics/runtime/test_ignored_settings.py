@@ -21,7 +21,7 @@ def warnings_in(caplog):
 
 
 @pytest.mark.parametrize("base", [TokenWorker, StaticQueueWorker])
-@pytest.mark.parametrize("schedule", [("0 3 * * *",), ["@daily", "0 5 * * 1"], b"@daily", timedelta(days=1)], ids=str)
+@pytest.mark.parametrize("schedule", [{"0 3 * * *"}, ["@daily", 5], b"@daily", timedelta(days=1)], ids=str)
 def test_schedule_of_the_wrong_type_is_rejected(base, schedule):
     with pytest.raises(BadPolicy, match="schedule"):
         subclass(base, schedule=schedule)()
