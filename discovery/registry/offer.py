@@ -75,7 +75,7 @@ class Offer:
     Attributes:
         name: the announcement's unique name.
         service: the service.
-        lender: the address of the provider's `Lender`. For a device, its ID is `OWNER_ID.SUFFIX`.
+        lender: the address of the provider's `LoanEndpoint`. For a device, its ID is `OWNER_ID.SUFFIX`.
         on_loan: whether the service is borrowed.
         revision: incremented by the provider on every change.
         hosts: the provider's addresses, best first.
@@ -110,7 +110,7 @@ class Offer:
 
     @property
     def owner(self) -> str:
-        """The address of the `Lender` for all offers of that registry."""
+        """The address of the `LoanEndpoint` for all offers of that registry."""
         return f"{self.lender.rpartition('/')[0]}/{self.owner_id}"
 
     @property

@@ -18,7 +18,7 @@ from typing import Any
 
 from discovery import beacon
 from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
-from discovery.registry.lending.owner import Owner
+from discovery.registry.lending.owner import DeviceOwner
 from discovery.registry.offer import (
     ANNOUNCEMENT_KIND,
     MAX_REASON_BYTES,
@@ -75,7 +75,7 @@ class Publisher:
         self.offers: dict[str, Offer] = {}  # by `Offer.key`, like the other dicts and sets
         self.announced: set[str] = set()  # the names of their announcements
         self._latest: Offer | None = None  # the most recently added offer
-        self._owner = Owner(server)
+        self._owner = DeviceOwner(server)
         self.loans = self._owner.queue
         self.listen, self.rival_wait = listen, RIVAL_WAIT_SECONDS
         self._view, self._server, self._transport, self._secret = view, server, transport, secret

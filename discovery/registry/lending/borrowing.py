@@ -13,7 +13,7 @@ from functools import partial
 
 from discovery.errors import ConnectionLost
 from discovery.registry.lending.lender import check_ttl, printable_holder
-from discovery.registry.lending.waiter import RETRY_SECONDS, Reservation, Terms, Waiter, Wakeup
+from discovery.registry.lending.waiter import RETRY_SECONDS, LoanWaiter, Reservation, Terms, Wakeup
 from discovery.registry.loan import Grant
 from discovery.registry.offer import Offer, Provider, remote_address
 from discovery.registry.transport import Transport
@@ -49,7 +49,7 @@ class Borrowing:
     def acquire(self, terms: Terms, wakeup: Wakeup) -> Grant:
         """Wait for a loan. See `Registry.borrow`."""
         check_ttl(terms.ttl)
-        waiter = Waiter(self._view, self._client, terms, wakeup, self._listening_since)
+        waiter = LoanWaiter(self._view, self._client, terms, wakeup, self._listening_since)
         reservation, requested_at = waiter.wait(lambda: self._transport.where)
         offer = reservation.offer
         self._record(offer.name, on_loan=True, revision=reservation.revision)

@@ -11,7 +11,7 @@ from election.validation import check_number
 MAX_HOLDER_LENGTH = 100
 
 
-class Lender:
+class LoanEndpoint:
     """The object at an offer's `lender` address.
 
     Borrowers of older releases identify a service by name only. Each device of a pool therefore has a separate lender,

@@ -7,7 +7,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from discovery.registry.lending.journal import Journal
-from discovery.registry.lending.lender import Lender
+from discovery.registry.lending.lender import LoanEndpoint
 from discovery.registry.lending.queue import Device, LoanQueue
 from discovery.registry.lending.rules import LoanRecord
 from discovery.registry.offer import Offer
@@ -16,36 +16,36 @@ from discovery.remote.address import Address
 from discovery.remote.server import Server
 
 
-class History(NamedTuple):
+class LoanHistory(NamedTuple):
     """A device's journal, if it needs one, and the running loans that a previous owner recorded in it."""
 
     journal: Journal | None
     records: dict[str, LoanRecord]
 
 
-class Owner:
+class DeviceOwner:
     """The lending side of one registry. The publisher serializes `add` and `remove`."""
 
     def __init__(self, server: Server) -> None:
         self.queue = LoanQueue(server)
-        self._server, self._lender = server, Lender(self.queue)
-        self._device_lenders: dict[str, Lender] = {}  # by key
+        self._server, self._lender = server, LoanEndpoint(self.queue)
+        self._device_lenders: dict[str, LoanEndpoint] = {}  # by key
 
-    def read_history(self, draft: Offer) -> History:
+    def read_history(self, draft: Offer) -> LoanHistory:
         """Read the journal of a service that is about to be offered. Its URL is empty unless it is a `url=` service."""
         if not draft.service.url:
-            return History(None, {})
+            return LoanHistory(None, {})
         app = draft.service.app.removesuffix(f"_{os.getpid()}")  # the default app name changes with each restart
         journal = Journal(app, draft.key, draft.service.url, loopback=all(map(is_loopback, self._server.hosts)))
-        return History(journal, journal.read())
+        return LoanHistory(journal, journal.read())
 
     def add(
-        self, offer: Offer, target: Any, address: Address | None, announce: Callable[[bool], int], history: History
+        self, offer: Offer, target: Any, address: Address | None, announce: Callable[[bool], int], history: LoanHistory
     ) -> Offer:
         """Start lending an offer, and return it with its lender and loan state. See `Device` for the arguments."""
         lender = self._server.lend(self._lender, keep=inf)
         if offer.device:
-            device_lender = self._device_lenders[offer.key] = Lender(self.queue, offer.key)
+            device_lender = self._device_lenders[offer.key] = LoanEndpoint(self.queue, offer.key)
             lender = Address.parse(self._server.serve(device_lender, f"{lender.object_id}.{offer.name[-12:]}"))
         device = Device(offer.key, offer.name, target, address, announce, history.journal, paused=bool(offer.unhealthy))
         self.queue.add(device, history.records)

@@ -66,7 +66,7 @@ class Reservation(NamedTuple):
     stream: RemoteStream
 
 
-class Request:
+class LoanRequest:
     """One request to one owner, sent from a separate thread. It sets `wakeup` once it has an `outcome`."""
 
     def __init__(self, client: Client, offers: Sequence[Offer], terms: Terms, wakeup: Wakeup, *, queues: bool) -> None:
@@ -118,13 +118,13 @@ class Request:
         raise BadMessage(f"Invalid loan response: {batch!r:.100}")
 
 
-class Waiter:
+class LoanWaiter:
     """One attempt to borrow. `listening_since` is when the registry started to discover services."""
 
     def __init__(self, view: ServiceView, client: Client, terms: Terms, wakeup: Wakeup, listening_since: float) -> None:
         self._view, self._client, self._terms, self._wakeup = view, client, terms, wakeup
         self._started_at, self._listening_since = uptime(), listening_since
-        self._requests: dict[str, Request] = {}  # the latest one, by owner ID
+        self._requests: dict[str, LoanRequest] = {}  # the latest one, by owner ID
         self._owner_responded = False
 
     def wait(self, where: Callable[[], str]) -> tuple[Reservation, float]:
@@ -223,7 +223,7 @@ class Waiter:
     def _request(self, owner: str, offers: list[Offer], *, queues: bool) -> None:
         if previous := self._requests.get(owner):
             previous.close()
-        request = self._requests[owner] = Request(self._client, offers, self._terms, self._wakeup, queues=queues)
+        request = self._requests[owner] = LoanRequest(self._client, offers, self._terms, self._wakeup, queues=queues)
         request.send(uptime() - self._started_at if queues else 0.0)
 
     def _is_new(self, owner: str, offers: list[Offer]) -> bool:
@@ -235,7 +235,7 @@ class Waiter:
         return any(self._is_new(owner, offers) or _is_try(self._requests[owner]) for owner, offers in owners.items())
 
 
-def _is_try(request: Request) -> bool:
+def _is_try(request: LoanRequest) -> bool:
     """Return whether a request does not queue, and has not failed."""
     return not request.queues and not isinstance(request.outcome, Exception)
 

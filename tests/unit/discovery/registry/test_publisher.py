@@ -7,7 +7,7 @@ from typing import cast
 import pytest
 
 from discovery.errors import ServiceTaken
-from discovery.registry.lending.lender import Lender
+from discovery.registry.lending.lender import LoanEndpoint
 from discovery.registry.offer import Offer, Service
 from discovery.registry.publisher import LISTEN_SECONDS, RIVAL_WAIT_SECONDS, SLOW_REPLY_ANNOUNCEMENTS, Publisher
 from discovery.registry.transport import Transport
@@ -78,7 +78,7 @@ def test_service_can_be_borrowed_as_soon_as_it_is_announced() -> None:
     given = list[object]()
 
     def publish(*_: object) -> None:
-        given.append(Lender(publisher.loans).borrow("Printer", ttl=1.0, timeout=0.0))
+        given.append(LoanEndpoint(publisher.loans).borrow("Printer", ttl=1.0, timeout=0.0))
 
     transport = SimpleNamespace(announcement_count=0, settle=list, publish=publish)
     with Server("127.0.0.1") as server:
