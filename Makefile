@@ -5,7 +5,7 @@ MYSQL ?= 8.4
 KUBERNETES ?= 1.34
 STEPS ?= 1000000
 BIN := .venv/bin
-KUBERNETES_BIN = .venv/kubernetes-$(KUBERNETES)/bin
+KUBERNETES_BIN ?= .venv/kubernetes-$(KUBERNETES)/bin
 INSTALL := -m pip install --quiet --disable-pip-version-check
 PIP := $(BIN)/python $(INSTALL)
 # More processes than cores, because most tests spend their time waiting.
