@@ -70,6 +70,8 @@ class Stores:
     @property
     def batch_size(self) -> int:
         """A number of names that exceeds one batch."""
+        if isinstance(self.server, Kubernetes):  # it does not batch writes
+            return 60
         return 300 if self.server else 1100
 
     def through(self, port: int | None = None, timeout: float = 0.2) -> str:
