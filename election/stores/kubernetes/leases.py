@@ -97,7 +97,7 @@ def swap_patch(name: str, data: bytes, expected: Version, write_id: str) -> list
     spec = _spec(data, expected.lease)
     writes = {"/spec": spec}
     for key, ours in _metadata(name, data, spec, write_id).items():
-        writes[f"/metadata/{key}"] = expected.lease["metadata"].get(key, {}) | ours  # preserve the keys of other clients
+        writes[f"/metadata/{key}"] = expected.lease["metadata"].get(key, {}) | ours  # preserve unrelated keys
     return [
         {"op": operation, "path": path, "value": value}
         for operation, values in (("test", tests), ("add", writes))
