@@ -50,6 +50,7 @@ nav:
       - Deployment: docs/deployment.md
       - Kubernetes: docs/kubernetes.md
       - Monitoring: docs/monitoring.md
+      - Run history: docs/history.md
       - Dashboard: docs/dashboard.md
       - Troubleshooting: docs/troubleshooting.md
       - Upgrades: docs/upgrades.md

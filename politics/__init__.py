@@ -41,6 +41,8 @@ if TYPE_CHECKING:
     from politics.sharing.feeds.rows import rows
     from politics.sharing.static_queue import StaticQueueWorker
     from politics.worker.attempts import Retry
+    from politics.worker.history.reader import run_history
+    from politics.worker.history.runs import RunRecord
     from politics.worker.term import Term
     from politics.worker.token_worker import TokenWorker
 
@@ -57,6 +59,7 @@ __all__ = [
     "Peer",
     "Registry",
     "Retry",
+    "RunRecord",
     "Scheduler",
     "Semaphore",
     "ShardWorker",
@@ -70,6 +73,7 @@ __all__ = [
     "lead",
     "lines",
     "rows",
+    "run_history",
     "run_while_leading",
 ]
 
@@ -86,6 +90,7 @@ _HOMES = {
     "Peer": "politics.peers.peer",
     "Registry": "discovery",
     "Retry": "politics.worker.attempts",
+    "RunRecord": "politics.worker.history.runs",
     "Scheduler": "politics.scheduling.scheduler",
     "Semaphore": "election",
     "ShardWorker": "politics.sharding.shard_worker",
@@ -99,6 +104,7 @@ _HOMES = {
     "lead": "politics.leading",
     "lines": "politics.sharing.feeds.lines",
     "rows": "politics.sharing.feeds.rows",
+    "run_history": "politics.worker.history.reader",
     "run_while_leading": "politics.leading",
 }
 

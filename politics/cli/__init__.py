@@ -30,6 +30,7 @@ COMMANDS = {
     "work": ("jobs.work", "Process queued jobs."),
     "share": ("share", "Share a Python object."),
     "status": ("status", "Show leaders and standbys."),
+    "history": ("history", "List recent runs."),
     "dashboard": ("dashboard", "Serve the web dashboard."),
     "doctor": ("doctor", "Diagnose setup problems."),
     "next": ("schedules", "Preview a schedule."),
@@ -51,7 +52,7 @@ COMMANDS = {
 
 SECTIONS = {
     "Run": ("demo", "run", "lock", "work", "share"),
-    "Monitor": ("status", "dashboard", "doctor", "next"),
+    "Monitor": ("status", "history", "dashboard", "doctor", "next"),
     "Manage": ("pause", "resume", "trigger", "resign", "forget", "jobs", "feeds"),
     "Service discovery": ("services", "register", "lookup", "call", "borrow", "ring"),
 }

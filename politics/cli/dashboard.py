@@ -94,7 +94,7 @@ def dashboard(
         admin = _open_job_admin(database or os.environ.get("POLITICS_JOBS", ""), stack)
         if admin:
             pollers.append(sources.job_poller(parts, admin))
-        page = Dashboard(parts, Actions(register, admin), token, name or [])
+        page = Dashboard(parts, Actions(register, admin), token, name or [], register)
         try:
             bound_port = stack.enter_context(serving(page, host, port))
         except OSError as exc:

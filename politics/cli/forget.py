@@ -22,6 +22,7 @@ from politics.ops.overview.control import retire, send_commands, suggest_group
 from politics.ops.overview.row import lease_left
 from politics.worker.agenda import VOID, format_instant
 from politics.worker.cron.ticks import EARLIEST_VALID_CLOCK_MS, Tick, read_note, tick_lead_ms
+from politics.worker.history.reader import delete_histories, has_history
 from politics.worker.slots import read_note as read_slot
 
 MIN_UNUSED_SECONDS = 86_400
@@ -53,8 +54,8 @@ def forget(
 ) -> None:
     """Clean up stale records.
 
-    Removed job or worker: hides it from `politics status`, its --check and the dashboard, until a worker runs it again.
-    A group with a live leader is rejected.
+    Removed job or worker: hides it from `politics status`, its --check and the dashboard, until a worker runs it again,
+    and deletes its run history. For a lock, it only deletes the history. A group with a live leader is rejected.
 
     Unreadable record: replaces it with a vacant one, so that elections can continue. A live leader rewrites its record;
     otherwise a new one is elected after one lease TTL, and may rerun finished work. A record written by a newer version
@@ -63,8 +64,8 @@ def forget(
     Future tick: if a host with a fast clock ran a tick, the group runs nothing until that time. This discards the tick,
     without restarting the workers.
 
-    Old locks: --unused-for deletes the records of unused locks. It is safe to run at any time, including from cron.
-    Memcached expires them automatically after a month.
+    Old locks: --unused-for deletes the records and histories of unused locks. It is safe to run at any time, including
+    from cron. Memcached expires them automatically after a month.
 
     Exit status:
       0    the record was cleaned up, or no old locks remain
@@ -81,6 +82,9 @@ def forget(
         raise typer.BadParameter("Missing argument 'GROUP'. Name a group, or pass --unused-for")
     with open_store(store, servers) as register:
         cell = register.shard(group).read(check_name(group))
+        if cell is None and has_history(register, group):
+            _delete_history(register, group, yes=yes)
+            return
         if cell is None:
             print_error(f"No record of {group!r} in this store{suggest_group(register, group)}")
             raise typer.Exit(1)
@@ -111,16 +115,27 @@ def forget(
 
 
 def _retire(register: Register, group: str, record: Record, *, yes: bool) -> None:
-    """Hide a job or worker from monitoring. Exit with status 1 if it is a lock or has a live leader."""
+    """Hide a job or worker from monitoring, and delete its history. Exit with status 1 if there is nothing to do."""
     is_job = read_note(record.note) or read_slot(record.note, 0.0, math.inf)
+    if not is_job and has_history(register, group):
+        _delete_history(register, group, yes=yes)
+        return
     if not is_job or lease_left(record, wall_ms() / 1000):
         why = f"{record} holds its lease. Stop its workers first" if is_job else "it is not a job or worker"
         print_error(f"Cannot forget {group!r}: {why}")
         raise typer.Exit(1)
     if not yes:
-        _confirm(f"Stop monitoring {group}?", "stop monitoring it")
+        _confirm(f"Stop monitoring {group}, and delete its run history?", "stop monitoring it")
     retire(register, group, record.fence)
+    delete_histories(register, [group])
     print_wrapped(f"retired {group}: `politics status` ignores it unless a worker runs it again")
+
+
+def _delete_history(register: Register, name: str, *, yes: bool) -> None:
+    if not yes:
+        _confirm(f"Delete the run history of {name}?", "delete the history")
+    delete_histories(register, [name])
+    print_wrapped(f"deleted the run history of {name}")
 
 
 def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) -> None:
@@ -137,7 +152,11 @@ def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) 
     if max((lock.free_at for lock in old), default=0.0) > SystemClock().now():
         print_wrapped("waiting for one lease TTL, because an unresponsive holder may still be running")
     if old:
-        print_wrapped(f"removed: {remove(register, old) or 0:,} of {len(names):,} leases")
+        removed = remove(register, old) or 0
+        old_names = [lock.name for lock in old]
+        versions = zip(old_names, register.versions(old_names), strict=True)
+        delete_histories(register, [name for name, version in versions if version is None])  # unless just used again
+        print_wrapped(f"removed: {removed:,} of {len(names):,} leases")
     elif not yes:  # stay quiet under cron, which mails any output
         print_wrapped("no unused locks are that old")
 

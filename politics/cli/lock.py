@@ -25,10 +25,12 @@ from election.locks.lock import MAX_PERMITS
 from election.locks.parent_lock import ParentLockDeadlock, held_locks_variable
 from election.locks.rules import LAST_HOLD_KEY
 from election.locks.waiting import WaitStrategy
+from election.record import Record
 from election.rules import View
 from politics.cli.common import ServersOption, StoreOption, open_store, pause, print_error
 from politics.cli.durations import DURATION, duration
 from politics.cli.leased_command import notifying_systemd, require_watchdog, run_while, signals_to_handle
+from politics.ops.command.history import CommandRecorder
 from politics.ops.command.leases import (
     MAX_PERIOD_SECONDS,
     ON_TIME_KEY,
@@ -38,6 +40,7 @@ from politics.ops.command.leases import (
     metadata_after_success,
     ran_within,
 )
+from politics.worker.history.writer import HistoryWriter
 
 # 69 and 75 come from sysexits.h; 77 is the conventional code for a skipped test.
 EXIT_STORE_UNAVAILABLE, EXIT_NOT_ACQUIRED, EXIT_SKIPPED = 69, 75, 77
@@ -180,13 +183,14 @@ def lock(
         raise typer.BadParameter("--shared cannot be combined with --once-per or --permits")
 
     history: dict[str, Any] = {}
+    predecessor: Record | None = None
     started = SystemClock().now()
 
     def plan(view: View) -> dict[str, Any]:
-        nonlocal history
+        nonlocal history, predecessor
         if age := ran_within(view.record, once_per, wall_ms(), SystemClock().now() - started, utc_offset):
             raise Skipped(f"Skipping {name}: a run that started {age} succeeded")
-        history = last_run_metadata(view.record)
+        history, predecessor = last_run_metadata(view.record), None if shared else view.record
         return history
 
     with open_store(store, servers) as register, SignalQueue(*signals_to_handle()) as signals, notifying_systemd():
@@ -223,7 +227,8 @@ def lock(
                 return try_for(max(wait, store_timeout or MIN_STORE_WAIT_SECONDS), store_only=True)
             return try_for(max(0.0, started + wait - SystemClock().now()))
 
-        with _acquire(wait_for, reason) as term:
+        with contextlib.closing(HistoryWriter(register)) as writer, _acquire(wait_for, reason) as term:
+            recorder = CommandRecorder(name, writer, term, predecessor)
             variables = {"POLITICS_FENCE": str(term.fence), "POLITICS_LOCK": term.name, **held_locks_variable(term)}
             acquired_at, acquired_ms = SystemClock().now(), wall_ms()
 
@@ -236,8 +241,14 @@ def lock(
                         print_error(f"{name}: this run counts, so further runs are skipped for {quiet_period}")
                 elif status == 0 and hold and not shared and permits is None:
                     record_success(term, {**history, LAST_HOLD_KEY: acquired_ms})
+                recorder.exited(status)
 
-            status = run_while(term, ttl, command, variables, signals, time_limit, record)
+            try:
+                status = run_while(term, ttl, command, variables, signals, time_limit, record)
+            except typer.Exit as exc:  # the command could not be started
+                recorder.exited(exc.exit_code)
+                raise
+            recorder.stopped(time_limit)
             hold_until(term, acquired_at + (hold or 0.0), signals)
             raise typer.Exit(status)  # a lost lease is reported by the exit code, not by LeadershipLost
 

@@ -35,6 +35,7 @@ from politics.ops.overview.control import scheduler_jobs
 from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.health_check import Status
 from politics.ops.overview.row import INTERNAL_KEYS
+from politics.ops.overview.summaries import last_success
 from politics.ops.overview.timeline import History
 from politics.peers.directory import listening
 from politics.peers.peer import Peer
@@ -123,6 +124,7 @@ def status(
                 time.sleep(POLL_SECONDS)
                 found = rows.poll()
             found = [rows.with_suggestion(row if configured else from_announcements(row)) for row in found]
+            found = [rows.with_last_success(row) for row in found]
             if as_json:
                 return json.dumps([json_row(row) for row in found])
             history.update([row for row in found if not is_announced(row)], rows.now)
@@ -190,4 +192,7 @@ def discover_peers(register: Register | None) -> Iterator[Callable[[], list[Peer
 
 def json_row(row: dict[str, Any]) -> dict[str, Any]:
     """Return a row as `--json` prints it."""
-    return {key: value for key, value in row.items() if key not in INTERNAL_KEYS} | {"source": row.get("source", STORE)}
+    return {key: value for key, value in row.items() if key not in INTERNAL_KEYS} | {
+        "source": row.get("source", STORE),
+        "last_success": last_success(row),
+    }

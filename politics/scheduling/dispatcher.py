@@ -23,6 +23,8 @@ from politics.worker.attempts import Retry
 from politics.worker.cron.agenda import CLOCK_CHECK_SECONDS, TickAgenda
 from politics.worker.cron.ticks import TickPolicy
 from politics.worker.executor import AgendaExecutor, Work
+from politics.worker.history.recorder import RunRecorder
+from politics.worker.history.writer import HistoryWriter
 from politics.worker.preference import Preference
 from politics.worker.slots import failure_backoff
 from politics.worker.term import Term
@@ -78,13 +80,17 @@ class JobWatch(LeaseWatch):
         clock: Clock,
         rng: Callable[[], float],
         on_event: OnEvent,
+        history: HistoryWriter,
         priority: int = 0,
     ) -> None:
         super().__init__(job.name, register, policy, clock, on_event)
         self.rules, self.limit = job.rules, job.limit
         server = register.shard(job.name)
         self.agenda = TickAgenda(job.rules, policy, clock, server.remembers, address_of(server))
-        self.executor = JobExecutor(job.name, job.work, self.agenda, clock, retry=job.retry, on_event=on_event, rng=rng)
+        self.recorder = RunRecorder(job.name, history, on_event)
+        self.executor = JobExecutor(
+            job.name, job.work, self.agenda, clock, retry=job.retry, on_event=self.recorder.on_event, rng=rng
+        )
         self.preference = Preference(priority, clock)
         self.assignment: Assignment | None = None
         self.due = math.inf
@@ -105,6 +111,7 @@ class JobWatch(LeaseWatch):
         """Update the agenda from the record. Return the metadata for taking the lease, or None to stand by."""
         me = self.candidate.id
         self.agenda.learn(view, me)
+        self.recorder.observe(view, me)
         self.preference.observe(view.record)
         if self.assignment is None or not is_own_takeover(view, me):
             self.assignment = self.agenda.take(view)
@@ -182,9 +189,10 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         finish_on_stop: bool = False,
         priority: int = 0,
     ) -> None:
+        history = HistoryWriter(register)
         super().__init__(
             group,
-            [JobWatch(job, register, policy, clock, rng, on_event, priority) for job in jobs],
+            [JobWatch(job, register, policy, clock, rng, on_event, history, priority) for job in jobs],
             register,
             policy,
             # Often enough to notice changes quickly, but no more often than a single-lease standby polls.
@@ -194,6 +202,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
             on_event=on_event,
             rng=rng,
         )
+        self.call_when_finished(history.close)
         self._max_threads, self.finish_on_stop = threads, finish_on_stop
         for watch in self._watches:
             watch.executor.deadline_for = functools.partial(self._watch, watch)
@@ -289,7 +298,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         try:
             with self._holding(lease):
                 with self._running_job(lease):
-                    served = watch.executor.serve(lease, watch.assignment)
+                    served = watch.recorder.record(watch.executor.serve, lease, watch.assignment)
                 if watch.assignment.run:
                     watch.preference.end_term(lease, watch.executor.failures, again=served)
                 if not served:

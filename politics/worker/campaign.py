@@ -24,6 +24,8 @@ from politics.runtime.user_code import user_code
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import Retry, read_on_error
 from politics.worker.executor import AgendaExecutor, Work
+from politics.worker.history.recorder import RunRecorder
+from politics.worker.history.writer import HistoryWriter
 from politics.worker.preference import Preference
 from politics.worker.slots import FAILURES_BEFORE_YIELDING, Rivals, failure_backoff, should_yield
 from politics.worker.term import Term
@@ -156,6 +158,7 @@ class TokenRun(LeaseRun):
         clock: the candidate's clock.
         announcer: advertises the worker, or None.
         rng: returns a random number in [0, 1), for retry jitter.
+        history: writes the run history.
         limit: the job's time limit in seconds, or None.
     """
 
@@ -171,6 +174,7 @@ class TokenRun(LeaseRun):
         clock: Clock,
         announcer: Announcer | None,
         rng: Callable[[], float],
+        history: HistoryWriter,
         limit: float | None = None,
     ) -> None:
         super().__init__(worker.group, to_seconds(worker.grace, "grace"), clock, rng)
@@ -185,13 +189,15 @@ class TokenRun(LeaseRun):
         """How long a free lease is left to other workers, because the job keeps failing here."""
         self._offered_to_standby = False
         """Whether the lease was released because `on_elected` raised, and the hook has not succeeded since."""
+        self._recorder = RunRecorder(worker.group, history, lambda event: worker.on_event(event))
+        self.call_when_finished(history.close)
         self._executor = AgendaExecutor(
             worker.group,
             work,
             agenda,
             clock,
             retry=read_on_error(worker.on_error),
-            on_event=lambda event: worker.on_event(event),
+            on_event=self._recorder.on_event,
             rng=rng,
         )
         self._executor.deadline_for = functools.partial(self._watch, limit=limit)
@@ -207,6 +213,7 @@ class TokenRun(LeaseRun):
     def _plan(self, view: View) -> Note | None:
         """Choose the first iteration, so that one compare-and-swap both takes the lease and records it."""
         self._agenda.learn(view, self._me)
+        self._recorder.observe(view, self._me)
         self._rivals.observe(view.record)
         self._log_leader(view.record)
         eligible = not self._stop.is_set() and self._is_eligible()
@@ -244,7 +251,7 @@ class TokenRun(LeaseRun):
         earlier_failures = executor.failures
         while assignment:
             with self._running_job(lease):
-                if not executor.serve(lease, assignment):
+                if not self._recorder.record(executor.serve, lease, assignment):
                     break
             if executor.hook_error and assignment.run and agenda.keeps_lease:
                 break

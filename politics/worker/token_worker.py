@@ -28,6 +28,7 @@ from politics.worker.attempts import Retry
 from politics.worker.campaign import TokenRun
 from politics.worker.cron.agenda import TickAgenda
 from politics.worker.executor import Work
+from politics.worker.history.writer import HistoryWriter
 from politics.worker.leadership import ShadowableProperty, read_leader
 from politics.worker.options import (
     SCHEDULE_OPTIONS,
@@ -170,6 +171,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
             "clock": self._clock,
             "announcer": self._make_announcer(self._candidate) if self.announce else None,
             "rng": self._jitter_source,
+            "history": HistoryWriter(self._register),
             "limit": self._effective_time_limit,
         }
 

@@ -37,6 +37,7 @@ from election.errors import BadRecord
 from election.lease import LeasePolicy
 from election.renewer import LeaseRenewer
 from politics import TokenWorker
+from politics.worker.history.writer import HistoryWriter
 from tests.simulation import threads
 from tests.simulation.store import DRIFT, TIMEOUT, TTL, Hand, Link, Store, Tag
 from tests.simulation.threads import Process, SimClock, Thread, Threading, simulate
@@ -214,6 +215,7 @@ class World:
             stack.enter_context(patch.object(LeaseTerm, "ttl", 20 * TTL))
             for module in (*product, politics.runtime.user_code):
                 stack.enter_context(simulate(module, "fork_detector", self.fork_detector))
+            stack.enter_context(simulate(HistoryWriter, "add", lambda *_: None))  # no election rule reads the history
             stack.enter_context(simulate(os, "getpid", lambda: self.current_process().pid))
             try:
                 yield

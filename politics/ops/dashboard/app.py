@@ -1,4 +1,4 @@
-"""The dashboard's ASGI application: static files, a server-sent event stream, and the action endpoint.
+"""The dashboard's ASGI application: static files, a server-sent event stream, run histories and actions.
 
 The page is plain JavaScript modules with no build step. It inserts names from the network as text, never as markup, and
 the Content-Security-Policy in `server` allows only its own files.
@@ -27,11 +27,12 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from election import ElectionError
+from election import BadPolicy, ElectionError, Register
 from election.clock import SystemClock
 from election.retries import LogThrottle
 from politics.ops.dashboard.actions import Actions
 from politics.ops.dashboard.parts import PageParts
+from politics.worker.history.reader import read_history
 
 log = logging.getLogger("politics")
 
@@ -51,18 +52,26 @@ class Dashboard:
         actions: The available actions; None for a read-only dashboard.
         token: The secret that authorizes actions; empty for a read-only dashboard.
         names: Accepted `Host` names, in addition to IP addresses, `localhost` and the hostname.
+        register: The store to read run histories from; None to show none.
     """
 
     def __init__(
-        self, parts: PageParts, actions: Actions | None = None, token: str = "", names: Iterable[str] = ()
+        self,
+        parts: PageParts,
+        actions: Actions | None = None,
+        token: str = "",
+        names: Iterable[str] = (),
+        register: Register | None = None,
     ) -> None:
         self.closing = False
         """Set this to close the event streams."""
         self._parts, self._actions, self._token = parts, actions, token
+        self._register = register
         self._log_throttle = LogThrottle(log, SystemClock())
         parts.publish("page", {"acts": bool(actions and token), "since": time.time()}, time.time())
         routes = [
             Route("/events", self._events),
+            Route("/history", self._history),
             Route("/act", self._act, methods=["POST"]),
             Mount("/", StaticFiles(directory=Path(__file__).with_name("page"), html=True)),
         ]
@@ -86,6 +95,15 @@ class Dashboard:
                 sent_at = clock()
                 yield f"data: {text}\n\n"
             await asyncio.sleep(CHANGE_POLL_SECONDS)
+
+    async def _history(self, request: Request) -> JSONResponse:
+        """Return the runs of `?name=`, as `politics history --json` prints them."""
+        name = request.query_params.get("name", "")
+        try:
+            runs = await run_in_threadpool(read_history, self._register, name) if self._register else []
+        except ElectionError as exc:
+            return JSONResponse({"said": str(exc)}, 400 if isinstance(exc, BadPolicy) else 503)
+        return JSONResponse([run.to_json() for run in runs])
 
     async def _act(self, request: Request) -> JSONResponse:
         """Check the token and run the action in the body, e.g. `{"what": "pause", "name": "billing"}`."""

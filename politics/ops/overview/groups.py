@@ -16,6 +16,8 @@ from politics.ops.overview.snapshot import PollCache
 from politics.peers.peer import Peer, distinct_stores
 from politics.sharding import ownership
 from politics.sharing.feeds.failure_store import is_failure_record
+from politics.worker.history.reader import read_history
+from politics.worker.history.runs import DONE
 
 COORDINATOR_RETRY_SECONDS = 30.0
 """How long to wait before querying an unreachable coordinator again. Behind a firewall, each query times out."""
@@ -116,6 +118,15 @@ class GroupPoller:
             names.update(name for name in self._register.names() or () if not is_failure_record(name))
         similar = difflib.get_close_matches(row["group"], names - {row["group"]}, n=1)
         return {**row, "similar": similar[0]} if similar else row
+
+    def with_last_success(self, row: dict[str, Any]) -> dict[str, Any]:
+        """Add the key `succeeded` to the row of a named lock, from its run history. Jobs have it in their record."""
+        if self._groups and "renewed" in row and row["slot"] is None and "tick" not in row:
+            with contextlib.suppress(StoreUnavailable):
+                for run in read_history(self._register, row["group"]):
+                    if run.outcome == DONE:
+                        return {**row, "succeeded": f"{run.started:%Y-%m-%dT%H:%M:%SZ}"}
+        return row
 
     def _choose(self, discovered: Set[str]) -> list[str]:
         """Return the sorted groups to poll: everything except leases that are known to be unused."""

@@ -29,8 +29,8 @@ def detail_lines(row: dict[str, Any], wide: bool) -> Iterator[str]:
     if "tick" in row:
         last = f"last tick {row['tick']} ({row['work']})" if row["tick"] else "no tick yet"
         yield f"{last}, next {row['next']}" if row["next"] else last
-    if "ran" in row:
-        yield f"last successful run: {row['ran']}"
+    if succeeded := last_success(row):
+        yield f"last successful run: {succeeded}"
     shards = row.get("shards", {"owners": [], "free": ""})
     for owner in shards["owners"]:
         yield f"{owner['host']}:{owner['pid']} has {owner['count']}: {owner['shards']}"
@@ -68,6 +68,11 @@ def detail_lines(row: dict[str, Any], wide: bool) -> Iterator[str]:
         yield f"{member['host']}:{member['pid']} {activity}"
     for who, bucket in assignments.items():
         yield f"{who} works, on {bucket}"
+
+
+def last_success(row: Mapping[str, Any]) -> str | None:
+    """Return when the last successful run of a job or a lock started, if that is known."""
+    return row.get("succeeded") or row.get("ran")
 
 
 def run_outcome(row: Mapping[str, Any]) -> str | None:

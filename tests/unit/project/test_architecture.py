@@ -138,6 +138,8 @@ PURE = {
         "politics/worker/cron/schedule.py",
         "politics/worker/cron/state.py",
         "politics/worker/cron/ticks.py",
+        "politics/worker/history/crashes.py",
+        "politics/worker/history/runs.py",
         "politics/worker/slots.py",
         "politics/worker/triggers.py",
     )

@@ -1,6 +1,7 @@
-// The group list. Expanding a row shows the members, the past leaders and the actions.
+// The group list. Expanding a row shows the members, the run history, the past leaders and the actions.
 
 import { action } from "./ask.js";
+import { RunHistory } from "./history.js";
 import { arrange, fill, label, make, roughly, time, write } from "./text.js";
 import { draw, move, scale, table, timeline } from "./timeline.js";
 
@@ -21,7 +22,8 @@ class Row {
     this.lines = make("ul", "lines");
     this.terms = make("div");
     this.buttons = make("p", "buttons");
-    this.more = make("div", "more", this.lines, this.buttons, this.terms);
+    this.runs = new RunHistory(name);
+    this.more = make("div", "more", this.lines, this.buttons, this.runs.element, this.terms);
     this.summary = make(
       "summary",
       "",
@@ -47,8 +49,9 @@ class Row {
     this.open();
   }
 
-  /** Update the relative times. */
+  /** Update the relative times and the run history. */
   tick(now) {
+    if (this.element.open) this.runs.refresh();
     const { since, seen, next } = this.group;
     write(this.since, seen !== null ? `as of ${time(seen)}` : since === null ? "" : `since ${time(since)}`);
     if (next === null) return write(this.next, "");
@@ -60,6 +63,7 @@ class Row {
   open() {
     if (!this.element.open) return;
     const { group, name } = this;
+    this.runs.refresh();
     fill(this.lines, group.lines, (line) => make("li", "", line));
     fill(this.terms, group.led.length ? [group.led] : [], table);
     const actions = [];

@@ -10,7 +10,8 @@ const SVG = "http://www.w3.org/2000/svg";
 let windowSeconds = HOUR; // the width of every timeline
 let origin = 0; // the Unix time at x = 0, because SVG needs small numbers
 
-function shape(tag, className, attributes) {
+/** Create an SVG element. */
+export function shape(tag, className, attributes) {
   const element = document.createElementNS(SVG, tag);
   element.setAttribute("class", className);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);

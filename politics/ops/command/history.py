@@ -1,0 +1,50 @@
+"""Records the runs of `politics lock` in the lock's run history."""
+
+import signal
+
+from election import LeaseTerm
+from election.clock import SystemClock, wall_ms
+from election.record import Record
+from politics.worker.history.crashes import shows_unfinished_run
+from politics.worker.history.recorder import local_run
+from politics.worker.history.runs import DONE, FAILED, INTERRUPTED
+from politics.worker.history.writer import HistoryWriter
+
+
+class CommandRecorder:
+    """Records one command. Create it when the lock has been acquired.
+
+    Args:
+        name: the lock's name. The lease of a semaphore's permit has a different one.
+        writer: writes the history.
+        term: the lock's term.
+        predecessor: the record that the term replaced, which may show a crashed command.
+    """
+
+    def __init__(self, name: str, writer: HistoryWriter, term: LeaseTerm, predecessor: Record | None) -> None:
+        self._name, self._writer, self._term = name, writer, term
+        self._started_ms, self._started_at = wall_ms(), SystemClock().now()
+        self._recorded = False
+        if predecessor and predecessor.fence < term.fence and shows_unfinished_run(predecessor):
+            writer.add(name, predecessor)
+            writer.flush(name)
+
+    def exited(self, status: int) -> None:
+        """Record a command that exited with this status, or could not be started."""
+        stopped = status - 128 in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+        outcome = DONE if status == 0 else INTERRUPTED if stopped else FAILED
+        self._record(outcome, f"exit status {status}" if status else None)
+
+    def stopped(self, time_limit: float | None) -> None:
+        """Record a command that `politics lock` has stopped. Does nothing after `exited`."""
+        if time_limit is not None and SystemClock().now() - self._started_at >= time_limit:
+            self._record(FAILED, "time limit exceeded")
+        else:
+            self._record(INTERRUPTED, self._term.reason or "the lease was not renewed in time")
+
+    def _record(self, outcome: str, error: str | None) -> None:
+        if not self._recorded:
+            self._recorded, seconds = True, SystemClock().now() - self._started_at
+            run = local_run(self._started_ms, seconds, outcome, error=error, fence=self._term.fence)
+            self._writer.add(self._name, run)
+            self._writer.flush(self._name)

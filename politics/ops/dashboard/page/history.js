@@ -1,0 +1,84 @@
+// A group's run history: a bar chart of durations, and a table. It is read from the store while the row is expanded.
+
+import { make, moment, span, time } from "./text.js";
+import { shape } from "./timeline.js";
+
+const MAX_RUNS = 100;
+const REFRESH_MS = 2000;
+const CHART_HEIGHT = 40;
+const MIN_BAR_HEIGHT = 2; // so that skips and instant runs stay visible
+
+export class RunHistory {
+  constructor(name) {
+    this.name = name;
+    this.caption = make("p");
+    this.chart = shape("svg", "durations", {
+      viewBox: `0 0 ${MAX_RUNS} ${CHART_HEIGHT}`,
+      preserveAspectRatio: "none",
+      role: "img",
+    });
+    this.rows = make("tbody");
+    const titles = ["started", "outcome", "duration", "host", "tick or iteration", "attempt", "error"];
+    const head = make("thead", "", make("tr", "", ...titles.map((title) => make("th", "", title))));
+    const table = make("div", "wide", make("table", "", head, this.rows));
+    table.tabIndex = 0; // it scrolls
+    this.element = make("div", "runs", this.caption, this.chart, table);
+    this.element.hidden = true;
+    this.loadAt = 0;
+  }
+
+  /** Reload the runs, unless they are fresh. If that fails, the old ones stay; the page reports the outage. */
+  async refresh() {
+    if (Date.now() < this.loadAt || document.hidden) return;
+    this.loadAt = Infinity;
+    try {
+      const response = await fetch(`history?name=${encodeURIComponent(this.name)}`);
+      const text = response.ok ? await response.text() : this.text;
+      if (text !== this.text) this.render(JSON.parse(text));
+      this.text = text;
+    } catch {
+      // the dashboard is unreachable
+    }
+    this.loadAt = Date.now() + REFRESH_MS;
+  }
+
+  render(runs) {
+    this.element.hidden = !runs.length;
+    const longest = Math.max(0.001, ...runs.map((run) => run.seconds));
+    const counts = ["done", "failed", "interrupted", "skipped"]
+      .map((outcome) => [runs.filter((run) => run.outcome === outcome).length, outcome])
+      .filter(([count]) => count)
+      .map((pair) => pair.join(" "));
+    this.caption.textContent = `Run history: ${counts.join(", ")}. Longest: ${duration(longest)}.`;
+    this.chart.setAttribute("aria-label", `Durations of the last ${runs.length} runs, newest on the right`);
+    this.chart.replaceChildren(...runs.map((run, age) => bar(run, age, longest)));
+    this.rows.replaceChildren(...runs.map(row));
+  }
+}
+
+function duration(seconds) {
+  return seconds < 1 ? `${Math.round(seconds * 1000)} ms` : span(seconds);
+}
+
+function bar(run, age, longest) {
+  const height = Math.max(MIN_BAR_HEIGHT, (CHART_HEIGHT * run.seconds) / longest);
+  const element = shape("rect", run.outcome, { x: MAX_RUNS - 1 - age, y: CHART_HEIGHT - height, width: 0.8, height });
+  const tooltip = shape("title", "", {});
+  tooltip.textContent = `${time(run.started)}: ${run.outcome}, ${duration(run.seconds)}`;
+  element.append(tooltip);
+  return element;
+}
+
+function row(run) {
+  const skipped = run.outcome === "skipped";
+  const cells = [
+    moment(Date.parse(run.started) / 1000),
+    run.outcome + (run.count === 1 ? "" : ` (${run.count ?? "many"})`),
+    skipped ? "" : duration(run.seconds),
+    run.host,
+    run.tick ? time(run.tick) : String(run.iteration ?? ""),
+    skipped ? "" : String(run.attempt),
+    run.error ?? "",
+  ];
+  return make("tr", run.outcome, ...cells.map((cell) => make("td", "", cell)));
+}

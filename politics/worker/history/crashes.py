@@ -1,0 +1,94 @@
+"""Infers the runs whose process died from the lease record that it left behind. Pure.
+
+A run is written once, when it ends, so a crashed process records nothing. But its lease record still shows the run as
+started. The next leader adds it to the history, and until then readers do the same without writing.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+
+from election.locks.rules import LAST_HOLD_KEY, LAST_SUCCESS_KEY, RESIGN_REQUESTED_KEY
+from election.record import Record, State, is_retired
+from politics.worker import slots
+from politics.worker.attempts import read_attempts
+from politics.worker.cron import ticks
+from politics.worker.cron.schedule import YEAR_9999_MS, to_datetime
+from politics.worker.history.runs import (
+    ABANDONED_ERROR,
+    CRASH_ERROR,
+    INTERRUPTED,
+    MAX_RUNS,
+    SKIPPED,
+    RunRecord,
+    add_run,
+    to_unix_ms,
+)
+
+
+def shows_unfinished_run(record: Record) -> bool:
+    """Return whether the record was written during a run: a slot, a tick, or the time that a lock is held."""
+    if record.state is State.VACANT or is_retired(record) or not 0 < record.at_ms < YEAR_9999_MS:
+        return False
+    if tick := ticks.read_note(record.note):
+        return tick.work == ticks.RUNNING
+    if slot := slots.read_note(record.note, 0.0, math.inf):
+        return not slot.done
+    is_lock = not record.note.keys() - {RESIGN_REQUESTED_KEY} or record.note.keys() & {LAST_SUCCESS_KEY, LAST_HOLD_KEY}
+    return bool(is_lock) and record.state is State.HELD
+
+
+def add_unfinished_run(runs: Sequence[RunRecord], record: Record) -> list[RunRecord]:
+    """Return the history with the run in a former leader's `record`, unless that leader has recorded it itself."""
+    slot, tick = slots.read_note(record.note, 0.0, math.inf), ticks.read_note(record.note)
+    attempts, iteration = read_attempts(record.note), slot.number if slot else tick.term_tick if tick else None
+    in_term = [run for run in runs if (run.fence, run.pid) == (record.fence, record.pid) and run.outcome != SKIPPED]
+    # One term runs an iteration again only as a backfill or under `Retry`. Otherwise the attempt is not compared,
+    # because the record may already count the next one.
+    if any(
+        run.iteration == iteration
+        and (run.attempt == attempts.number or not attempts.retries)
+        and not (tick and tick.backfill is not None and to_unix_ms(run.started) < tick.at)
+        for run in in_term
+    ):
+        return list(runs)
+    started_ms = _estimate_start_ms(record, in_term[0] if in_term else None)
+    crashed = RunRecord(
+        to_datetime(started_ms),
+        (record.at_ms - started_ms) / 1000,
+        record.host,
+        record.pid,
+        INTERRUPTED,
+        attempts.number,
+        CRASH_ERROR if record.state is State.HELD else ABANDONED_ERROR,
+        iteration,
+        to_datetime(tick.term_tick) if tick else None,
+        record.fence,
+    )
+    return _with_earlier_crashes(add_run(runs, crashed), crashed, attempts.crashes)
+
+
+def _with_earlier_crashes(runs: list[RunRecord], last: RunRecord, crashes: int) -> list[RunRecord]:
+    """Add the missing attempts before `last`. A rerun may crash before its process has recorded the previous crash."""
+    known = {run.attempt: run.outcome for run in runs if run.iteration == last.iteration and run.outcome != SKIPPED}
+    missing = crashes - sum(outcome == INTERRUPTED for attempt, outcome in known.items() if attempt < last.attempt)
+    if missing <= 0 or last not in runs:
+        return runs
+    numbers = [attempt for attempt in range(last.attempt - 1, 0, -1) if attempt not in known][:missing]
+    unknown = replace(last, seconds=0.0, host="", pid=None, fence=None, error=CRASH_ERROR)
+    after = runs.index(last) + 1
+    return [*runs[:after], *(replace(unknown, attempt=attempt) for attempt in numbers), *runs[after:]][:MAX_RUNS]
+
+
+def _estimate_start_ms(record: Record, previous: RunRecord | None) -> int:
+    """Return the earliest time at which the run can have started. `previous` is the run before it in the same term."""
+    earliest = [record.fence]  # the token approximates the election time
+    if tick := ticks.read_note(record.note):
+        earliest.append(tick.at)
+    if previous:
+        previous_ms = to_unix_ms(previous.started)
+        earliest.append(previous_ms + round(previous.seconds * 1000))
+        slot = slots.read_note(record.note, record.at_ms / 1000, math.inf)
+        if slot and (passed := slot.number - (previous.iteration or 0)) > 0:  # slots have equal lengths
+            earliest.append(previous_ms + round((slot.ends * 1000 - previous_ms) * passed / (passed + 1)))
+    return min(max(earliest), record.at_ms)

@@ -1,0 +1,72 @@
+"""Reads and deletes run histories."""
+
+import contextlib
+from collections.abc import Sequence
+
+from election import Register, look
+from election.clock import wall_ms
+from election.errors import BadRecord
+from election.record import check_name
+from election.register import with_default_methods
+from politics.settings import find_store
+from politics.worker.history.crashes import add_unfinished_run, shows_unfinished_run
+from politics.worker.history.runs import RunRecord, decode_runs, history_key
+
+
+def run_history(
+    name: str, *, store: str | Register | None = None, servers: Sequence[str] | None = None
+) -> list[RunRecord]:
+    """Return the last 100 runs of a worker, a `Scheduler` job or `politics lock`, newest first.
+
+        for run in run_history("billing", servers=["cache.example.com:11211"]):
+            print(run.started, run.outcome, run.seconds)
+
+    A run appears when it has ended. The list is empty if the store has no history of `name`.
+
+    Args:
+        name: the group, the lock, or the job as `SCHEDULER/JOB`.
+        store, servers: the store, as for `TokenWorker`.
+
+    Raises:
+        BadPolicy, BadStoreURL: an argument is invalid.
+        StoreUnavailable: the store is unreachable.
+    """
+    check_name(name)
+    register = find_store(store, servers)
+    try:
+        return read_history(register, name)
+    finally:
+        if register is not store:
+            register.close()
+
+
+def read_history(register: Register, name: str) -> list[RunRecord]:
+    """Like `run_history`, for an open store. Includes a crash that no successor has recorded yet."""
+    cell = register.shard(check_name(name)).read(history_key(name))
+    runs = decode_runs(cell.data) if cell else []
+    with contextlib.suppress(BadRecord):
+        record = look(register, name)
+        if record and wall_ms() - record.at_ms > record.ttl_ms and shows_unfinished_run(record):
+            return add_unfinished_run(runs, record)
+    return runs
+
+
+def has_history(register: Register, name: str) -> bool:
+    """Return whether the store has any runs of `name`."""
+    cell = register.shard(name).read(history_key(name))
+    return bool(cell and decode_runs(cell.data))
+
+
+def delete_histories(register: Register, names: Sequence[str]) -> None:
+    """Delete the histories of these names. In a store that cannot delete, such as memcached, they are emptied."""
+    by_server: dict[int, tuple[Register, list[str]]] = {}
+    for name in names:
+        server = register.shard(name)
+        by_server.setdefault(id(server), (server, []))[1].append(history_key(name))
+    for server, keys in by_server.values():
+        found = [
+            (key, version) for key, version in zip(keys, server.versions(keys), strict=True) if version is not None
+        ]
+        if with_default_methods(server).remove(found) is None:
+            for key, version in found:
+                server.swap(key, b"-", version)

@@ -1,0 +1,91 @@
+"""`RunRecorder`: turns the events of one worker or job into entries of its run history."""
+
+import os
+import socket
+from collections.abc import Callable
+from datetime import datetime
+from typing import Any
+
+from election import Event, LeaseTerm
+from election.clock import wall_ms
+from election.events import EventKind, OnEvent
+from election.record import MAX_HOST_LENGTH, Record, State
+from election.rules import View, is_own_takeover
+from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED
+from politics.worker.agenda import Assignment
+from politics.worker.cron.schedule import to_datetime
+from politics.worker.history.crashes import shows_unfinished_run
+from politics.worker.history.runs import DONE, FAILED, INTERRUPTED, SKIPPED, RunRecord, to_unix_ms
+from politics.worker.history.writer import Entry, HistoryWriter
+
+_OUTCOME_OF = {EventKind.SLOT_DONE: DONE, EventKind.SLOT_FAILED: FAILED, EventKind.SLOT_INTERRUPTED: INTERRUPTED}
+
+
+def local_run(started_ms: int, seconds: float, outcome: str, **fields: Any) -> RunRecord:
+    """Return the record of a run in this process. `fields` are the optional ones of `RunRecord`."""
+    host = socket.gethostname()[:MAX_HOST_LENGTH]
+    return RunRecord(to_datetime(started_ms), seconds, host, os.getpid(), outcome, **fields)
+
+
+class RunRecorder:
+    """Records the runs under one lease. No method blocks.
+
+    Args:
+        name: the lease name.
+        writer: writes the history.
+        on_event: the application's hook, which `on_event` passes each event on to.
+    """
+
+    def __init__(self, name: str, writer: HistoryWriter, on_event: OnEvent) -> None:
+        self._name, self._writer, self._on_event = name, writer, on_event
+        self._predecessor: Record | None = None
+        self._attempt, self._started_ms, self._unflushed = 1, 0, False
+
+    def observe(self, view: View, me: str) -> None:
+        """Remember the record that the candidate `me` may be about to replace."""
+        if not is_own_takeover(view, me):
+            self._predecessor = view.record if view.record and view.record.holder != me else None
+
+    def record(self, serve: Callable[[LeaseTerm, Assignment], bool], lease: LeaseTerm, assignment: Assignment) -> bool:
+        """Return `serve(lease, assignment)`, and then write its run and its skips together."""
+        self._attempt = assignment.attempt
+        predecessor, self._predecessor = self._predecessor, None
+        if predecessor and shows_unfinished_run(predecessor):
+            self._add(predecessor)
+            if predecessor.state is State.HELD:  # a crash: write it now, because the rerun may crash too
+                self._flush()
+        try:
+            return serve(lease, assignment)
+        finally:
+            self._flush()
+
+    def on_event(self, event: Event) -> object:
+        """Record the end of a run or a skip, and pass the event on."""
+        if event.kind is EventKind.SLOT_STARTED:
+            self._started_ms = wall_ms()
+        elif event.kind in _OUTCOME_OF or event.kind is EventKind.SLOTS_SKIPPED:
+            self._add(self._to_run(event))
+            if event.reason == TIME_LIMIT_EXCEEDED:  # the job may never return
+                self._flush()
+        return self._on_event(event)
+
+    def _to_run(self, event: Event) -> RunRecord:
+        tick = datetime.fromisoformat(event.tick) if event.tick else None
+        fields = {"tick": tick, "iteration": to_unix_ms(tick) if tick else event.slot, "fence": event.fence}
+        if event.seconds is not None:
+            outcome = _OUTCOME_OF[event.kind]
+            return local_run(
+                self._started_ms, event.seconds, outcome, attempt=self._attempt, error=event.reason, **fields
+            )
+        if event.kind is EventKind.SLOTS_SKIPPED:  # otherwise an iteration was given up after too many crashes
+            fields |= {"count": event.count} | ({"iteration": event.slot - 1} if event.slot else {})
+        return local_run(wall_ms(), 0.0, SKIPPED, error=event.reason or "it was missed", **fields)
+
+    def _add(self, entry: Entry) -> None:
+        self._writer.add(self._name, entry)
+        self._unflushed = True
+
+    def _flush(self) -> None:
+        if self._unflushed:  # an idle leader serves an empty assignment every second
+            self._unflushed = False
+            self._writer.flush(self._name)

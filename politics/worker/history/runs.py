@@ -1,0 +1,144 @@
+"""`RunRecord`, and the format of the cell that stores the last runs of one name. Pure.
+
+The cell holds a zlib-compressed JSON array of rows, newest first. Readers ignore extra columns and malformed rows. An
+incompatible format needs a new key.
+"""
+
+import hashlib
+import json
+import zlib
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from politics.worker.cron.schedule import to_datetime
+from politics.worker.slots import first_line
+
+DONE, FAILED, INTERRUPTED, SKIPPED = OUTCOMES = "done", "failed", "interrupted", "skipped"
+CRASH_ERROR = "the process died or stopped responding"
+ABANDONED_ERROR = "the lease was released before the run finished"
+"""The errors of a run that was inferred from a lease record. Its own process may still report it."""
+MAX_RUNS = 100
+MAX_ERROR_BYTES = 200
+CELL_SIZES_BYTES = (1 << 10, 1 << 12, 1 << 14)
+"""A cell is padded to one of these sizes. memcached permanently assigns 1 MB to each item size class that it sees, so a
+value that grew run by run would claim much of a small server."""
+MAX_DECOMPRESSED_BYTES = 200_000
+"""Guards against decompression bombs."""
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_COLUMN_TYPES = (int, int, str, int | None, str, int, str | None, int | None, bool, int | None, int | None)
+
+
+@dataclass(frozen=True, slots=True)
+class RunRecord:
+    """One entry in a run history.
+
+    Attributes:
+        started: when the run started, in UTC, on its host's clock. After a crash it is estimated from the lease.
+        seconds: how long it took. After a crash, this counts up to the last lease renewal.
+        host: the host that ran or skipped it; empty if unknown.
+        pid: the process ID on that host.
+        outcome: `"done"`, `"failed"`, `"interrupted"` or `"skipped"`.
+        attempt: `term.attempt`.
+        error: the first line of the error, or why the run was interrupted or skipped. None if it succeeded.
+        iteration: `term.iteration`; None for `politics lock`.
+        tick: `term.tick`; None without a schedule.
+        fence: the fencing token.
+        count: how many consecutive skips this entry stands for, or None if they were not counted. 1 for a run.
+    """
+
+    started: datetime
+    seconds: float
+    host: str
+    pid: int | None
+    outcome: str
+    attempt: int = 1
+    error: str | None = None
+    iteration: int | None = None
+    tick: datetime | None = None
+    fence: int | None = None
+    count: int | None = 1
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the run as `politics history --json` prints it."""
+        fields = {name: getattr(self, name) for name in self.__slots__}
+        started = self.started.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        return fields | {"started": started, "tick": self.tick and self.tick.isoformat().replace("+00:00", "Z")}
+
+
+def history_key(name: str) -> str:
+    """Return the name of the history's cell. The tab hides it from listings, and the hash keeps it short enough."""
+    return f"\truns-{hashlib.sha256(name.encode()).hexdigest()[:32]}"
+
+
+def to_unix_ms(moment: datetime) -> int:
+    """Return a timezone-aware time in Unix milliseconds."""
+    return (moment - _EPOCH) // timedelta(milliseconds=1)
+
+
+def add_run(runs: Sequence[RunRecord], run: RunRecord) -> list[RunRecord]:
+    """Return the history with `run` added. Repeating this changes nothing, so a write may safely be retried.
+
+    Runs are ordered by fencing token first, because the hosts' clocks may differ. Consecutive skips with the same
+    reason share one entry, so a long pause does not push out the real runs.
+    """
+    others = [other for other in runs if not _is_same(other, run)]
+    if run.outcome == SKIPPED:
+        if len(others) < len(runs):
+            return list(runs)
+        if others and (others[0].outcome, others[0].error) == (SKIPPED, run.error):
+            earlier = others.pop(0)
+            if (earlier.iteration or 0) > (run.iteration or 0):
+                return list(runs)
+            run = replace(run, count=run.count and earlier.count and run.count + earlier.count)
+    position = run.fence or 0, run.started
+    older = (index for index, other in enumerate(others) if other.fence and (other.fence, other.started) <= position)
+    others.insert(next(older, len(others)), run)
+    return others[:MAX_RUNS]
+
+
+def _is_same(stored: RunRecord, run: RunRecord) -> bool:
+    if run.outcome == SKIPPED:  # a new leader may report a skip again
+        return (stored.outcome, stored.iteration, stored.error) == (SKIPPED, run.iteration, run.error)
+    if (stored.fence, stored.pid, stored.iteration) != (run.fence, run.pid, run.iteration) or stored.outcome == SKIPPED:
+        return False
+    is_inferred = stored.error in (CRASH_ERROR, ABANDONED_ERROR)
+    return is_inferred or (stored.started, stored.host, stored.attempt) == (run.started, run.host, run.attempt)
+
+
+def encode_runs(runs: Sequence[RunRecord]) -> bytes:
+    """Serialize a history. If its errors make it too large even when compressed, the oldest runs are dropped."""
+    rows = [_to_row(run) for run in runs]
+    while len(data := zlib.compress(json.dumps(rows, separators=(",", ":")).encode())) > CELL_SIZES_BYTES[-1]:
+        rows.pop()
+    return data.ljust(next(size for size in CELL_SIZES_BYTES if size >= len(data)), b"\0")
+
+
+def decode_runs(data: bytes) -> list[RunRecord]:
+    """Parse a history. Malformed data gives an empty one."""
+    try:
+        rows = json.loads(zlib.decompressobj().decompress(data, MAX_DECOMPRESSED_BYTES))
+    except (zlib.error, ValueError, RecursionError):
+        return []
+    return [run for row in rows[:MAX_RUNS] if (run := _from_row(row))] if isinstance(rows, list) else []
+
+
+def _to_row(run: RunRecord) -> list[object]:
+    error = run.error and first_line(run.error, MAX_ERROR_BYTES)
+    times = [to_unix_ms(run.started), round(run.seconds * 1000)]
+    which = [run.iteration, run.tick is not None, run.fence, run.count]
+    return [*times, run.host, run.pid, run.outcome, run.attempt, error, *which]
+
+
+def _from_row(row: Any) -> RunRecord | None:
+    if not isinstance(row, list) or not all(map(isinstance, row, _COLUMN_TYPES)):
+        return None
+    try:
+        started_ms, ms, host, pid, outcome, attempt, error, iteration, is_tick, fence, count, *_ = row
+        started, tick = to_datetime(started_ms), to_datetime(iteration) if is_tick else None
+        run = RunRecord(started, ms / 1000, host, pid, outcome, attempt, error, iteration, tick, fence, count)
+    except (ValueError, TypeError, OverflowError, OSError):
+        return None
+    return run if outcome in OUTCOMES else None

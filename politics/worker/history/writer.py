@@ -1,0 +1,97 @@
+"""`HistoryWriter`: appends runs to their histories on a background thread, so that no job or election waits for it."""
+
+import contextlib
+import functools
+import logging
+import threading
+from collections import deque
+
+from election import Register, StoreUnavailable
+from election.clock import SystemClock
+from election.record import Record
+from election.retries import LogThrottle
+from election.runtime.greenlets import join_thread
+from election.runtime.overrides import new_thread
+from politics.worker.history.crashes import add_unfinished_run
+from politics.worker.history.runs import MAX_RUNS, RunRecord, add_run, decode_runs, encode_runs, history_key
+
+log = logging.getLogger("politics")
+
+CLOSE_TIMEOUT_SECONDS = 1.0
+"""How long a stopping process waits for its last runs to be written."""
+MAX_SWAP_ATTEMPTS = 10
+"""Writers of one history rarely conflict, except for the concurrent holders of a semaphore or shared lock."""
+
+Entry = RunRecord | Record
+"""A run, or the lease record that a former leader left during its run."""
+
+
+class HistoryWriter:
+    """Buffers runs and writes them with one read and one compare-and-swap per name. Thread-safe.
+
+    The thread exists only while there is something to write. After a store error the runs stay buffered, up to
+    `MAX_RUNS` per name, and are written together with the next one.
+    """
+
+    def __init__(self, register: Register) -> None:
+        self._register, self._lock = register, threading.Lock()
+        self._buffered: dict[str, deque[Entry]] = {}
+        self._due: dict[str, None] = {}  # an ordered set
+        self._thread: threading.Thread | None = None
+        self._errors = LogThrottle(log, SystemClock())
+
+    def add(self, name: str, entry: Entry) -> None:
+        """Buffer an entry until the next `flush`."""
+        with self._lock:
+            self._buffered.setdefault(name, deque(maxlen=MAX_RUNS)).append(entry)
+
+    def flush(self, *names: str) -> None:
+        """Start writing the buffered entries of these names. Does not block or raise."""
+        with self._lock:
+            self._due |= dict.fromkeys(name for name in names if name in self._buffered)
+            if self._thread or not self._due:
+                return
+            thread = self._thread = new_thread(self._write_due, "politics-history")
+        try:
+            thread.start()
+        except RuntimeError:  # out of threads, or the interpreter is exiting
+            self._thread = None
+
+    def close(self) -> None:
+        """Write what is still buffered, waiting for at most `CLOSE_TIMEOUT_SECONDS`."""
+        self.flush(*tuple(self._buffered))
+        if thread := self._thread:
+            with contextlib.suppress(RuntimeError):  # another thread has yet to start it
+                join_thread(thread, CLOSE_TIMEOUT_SECONDS)
+        elif self._due:  # no thread could be started
+            self._write_due()
+
+    def _write_due(self) -> None:
+        while True:
+            with self._lock:
+                if not self._due:
+                    self._thread = None
+                    return
+                del self._due[name := next(iter(self._due))]
+                entries = self._buffered.pop(name, deque())
+            try:
+                self._append(name, entries)
+            except Exception as exc:  # noqa: BLE001 - a custom store may raise anything
+                with self._lock:
+                    self._buffered[name] = deque([*entries, *self._buffered.get(name, ())], MAX_RUNS)
+                if self._errors.due("error"):
+                    log.info("%s: cannot write the run history: %s", name, exc)
+
+    def _append(self, name: str, entries: deque[Entry]) -> None:
+        server, key = self._register.shard(name), history_key(name)
+        for _ in range(MAX_SWAP_ATTEMPTS):
+            cell = server.read(key)
+            stored = decode_runs(cell.data) if cell else []
+            runs = functools.reduce(_add, entries, stored)
+            if runs == stored or server.swap(key, encode_runs(runs), cell.version if cell else None) is not None:
+                return
+        raise StoreUnavailable("other processes keep changing it")
+
+
+def _add(runs: list[RunRecord], entry: Entry) -> list[RunRecord]:
+    return add_unfinished_run(runs, entry) if isinstance(entry, Record) else add_run(runs, entry)

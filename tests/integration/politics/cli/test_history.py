@@ -1,0 +1,78 @@
+"""`politics history`, with real processes that fail, crash and are stopped."""
+
+import json
+import signal
+import socket
+import sys
+
+from election import Lock
+from politics import run_history
+from tests.support.commands import politics
+from tests.support.processes import python, running
+from tests.support.waiting import until
+
+WORKER = """
+import os, sys
+from politics import TokenWorker
+
+def job(term):
+    if term.attempt <= 2:
+        os._exit(9)
+    print("running", flush=True)
+    term.lost.wait()
+    term.check()
+
+TokenWorker(group="crashing", iteration_length=3600, lease_ttl=1, announce=False, store=sys.argv[1]).process(job)
+"""
+
+
+def history(name, store):
+    return json.loads(politics("history", name, "--json", "--store", store).out)
+
+
+def test_crashed_and_stopped_runs_are_interrupted_and_forget_deletes_them(memcached):
+    store = memcached.url
+    for attempt in (1, 2):
+        with python(WORKER, store) as process:
+            assert process.result()[0] == 9
+        until(lambda attempt=attempt: len(run_history("crashing", store=store)) == attempt, "with no successor")
+    with python(WORKER, store) as process:
+        process.line("running")
+        assert process.stop() == 0
+    runs = history("crashing", store)
+    assert [(run["outcome"], run["attempt"], run["iteration"]) for run in runs] == [
+        ("interrupted", n, 1) for n in (3, 2, 1)
+    ]
+    assert runs[0]["pid"] == process.popen.pid
+    assert runs[0]["fence"] > runs[1]["fence"]
+    assert runs[1]["host"] == socket.gethostname()
+    assert politics("forget", "crashing", "--yes", "--store", store).status == 0
+    assert history("crashing", store) == []
+
+
+def test_lock_records_each_command(old_store):
+    name = "é" * 40  # the longest valid name
+    lock = ("lock", name, "--store", old_store, "--ttl", "1")
+    with running(sys.executable, "-m", "politics", *lock, "--", "sh", "-c", "echo up; exec sleep 60") as process:
+        process.line("up")
+        process.popen.send_signal(signal.SIGKILL)
+    assert politics(*lock, "--", "true").status == 0
+    assert politics(*lock, "--", "sh", "-c", "exit 3").status == 3
+    assert politics(*lock, "--time-limit", "0.1", "--", "sleep", "60").status == 124
+    runs = history(name, old_store)
+    assert [run["outcome"] for run in runs] == ["failed", "failed", "done", "interrupted"]
+    assert "exit status 3" in politics("history", name, "--store", old_store).out
+    (row,) = json.loads(politics("status", name, "--json", "--store", old_store).out)
+    assert row["last_success"][:19] == runs[2]["started"][:19]
+    assert politics("forget", name, "--yes", "--store", old_store).status == 0
+    assert history(name, old_store) == []
+
+
+def test_python_lock_has_no_history_and_an_unknown_name_is_an_error(old_store):
+    with Lock("order-17", store=old_store):
+        pass
+    assert run_history("order-17", store=old_store) == []
+    assert politics("history", "order-17", "--store", old_store).status == 0
+    typo = politics("history", "order17", "--store", old_store)
+    assert typo.status == 1
+    assert "order-17" in typo.err

@@ -1,0 +1,125 @@
+"""Run history: its format, and what workers and jobs record under the fake clock."""
+
+import random
+import threading
+import zlib
+from dataclasses import replace
+
+import pytest
+
+from election import StoreUnavailable
+from election.stores.memory import MemoryRegister
+from politics import Retry, Scheduler, TokenWorker, run_history
+from politics.testing.rehearsal import Rehearsal
+from politics.worker.history.recorder import local_run
+from politics.worker.history.runs import CELL_SIZES_BYTES, add_run, decode_runs, encode_runs, history_key
+from tests.support.waiting import until
+
+STORE = "memcached://localhost"  # replaced by the fake store
+
+
+@pytest.fixture
+def fake():
+    with Rehearsal() as test:
+        yield test
+
+
+def summary(name, *fields):
+    return [tuple(getattr(run, field) for field in fields) for run in run_history(name, store=STORE)]
+
+
+def test_history_keeps_the_last_hundred_runs_in_few_sizes():
+    runs, sizes, rng = [], set(), random.Random(0)
+    for number in range(1, 131):
+        run = local_run(number * 1000, 0.5, "failed", error=rng.randbytes(500).hex(), iteration=number, fence=7)
+        runs = decode_runs(data := encode_runs(add_run(runs, run)))
+        sizes.add(len(data))
+    assert [run.iteration for run in runs] == list(range(130, 30, -1))
+    assert sizes == set(CELL_SIZES_BYTES)
+
+
+def test_retried_write_adds_nothing_and_skips_share_an_entry():
+    done = local_run(1000, 1.0, "done", iteration=1, fence=7)
+    skips = [local_run(n * 1000, 0.0, "skipped", error="paused", iteration=n, fence=7) for n in (2, 3, 4)]
+    runs = []
+    for run in [done, *skips] * 2:
+        runs = add_run(runs, run)
+    assert runs == [replace(skips[-1], count=3), done]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [b"7", b"[[1]]", b'[[1e99,0,"",0,"done",1,null,1,true,1,1]]', b"[" * 9999],
+    ids=["number", "short", "time", "deep"],
+)
+def test_malformed_history_reads_as_empty(text):
+    assert decode_runs(text) == decode_runs(zlib.compress(text)) == []
+
+
+def test_each_retry_of_a_job_is_an_entry(fake):
+    jobs = Scheduler("shop", store=STORE)
+
+    @jobs.cron("1 0 * * *", on_error=Retry(retries=3, backoff=5))
+    def bill(term):
+        fake.clock.advance(2)
+        if term.attempt < 3:
+            raise KeyError("vat")
+
+    fake.two_workers(jobs)
+    fake.clock.advance(100)
+    failed = [("failed", attempt, 2, "KeyError: 'vat'") for attempt in (2, 1)]
+    assert summary("shop/bill", "outcome", "attempt", "seconds", "error") == [("done", 3, 2, None), *failed]
+    assert {run.tick.isoformat() for run in run_history("shop/bill", store=STORE)} == {"2030-01-01T00:01:00+00:00"}
+
+
+def test_unlimited_retries_are_not_mistaken_for_crashes(fake):
+    class Flaky(TokenWorker):
+        group, iteration_length, on_error = "flaky", 600, "retry"
+
+        def perform(self, term):
+            if term.attempt < 4:
+                raise OSError
+
+    fake.two_workers(Flaky, store=STORE)
+    fake.clock.advance(100)
+    assert summary("flaky", "outcome", "attempt") == [("done", 4), ("failed", 3), ("failed", 2), ("failed", 1)]
+
+
+def test_crash_of_a_sticky_leader_is_dated_from_its_slot(fake):
+    class Report(TokenWorker):
+        group, iteration_length, sticky = "report", 60, True
+
+        def perform(self, term):
+            if term.iteration == 3 and not term.takeover:
+                fake.clock.advance(20)
+                fake.clock.pause(self)
+
+    fake.two_workers(Report, store=STORE)
+    fake.clock.advance(175)
+    rerun, crashed, second, _first = run_history("report", store=STORE)
+    assert (rerun.outcome, rerun.attempt, crashed.outcome, crashed.iteration) == ("done", 2, "interrupted", 3)
+    assert (crashed.started - second.started).total_seconds() == pytest.approx(60, abs=0.1)
+    assert 15 < crashed.seconds <= 20
+
+
+def test_runs_continue_while_history_hangs_or_fails_and_are_written_later():
+    healed, release, ran = threading.Event(), threading.Event(), []
+
+    class Store(MemoryRegister):
+        def swap(self, name, data, expected):
+            if name == history_key("job") and not healed.is_set():
+                release.wait()
+                raise StoreUnavailable("full")
+            return super().swap(name, data, expected)
+
+    store = Store()
+    worker = TokenWorker(group="job", iteration_length=0.1, sticky=True, announce=False, store=store)
+    worker.start(lambda term: ran.append(term.iteration))
+    try:
+        until(lambda: len(ran) >= 3)
+        assert run_history("job", store=store) == []
+    finally:
+        healed.set()
+        release.set()
+        worker.stop()
+    until(lambda: [run.iteration for run in run_history("job", store=store) if run.outcome == "done"] == ran[::-1])
