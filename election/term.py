@@ -376,7 +376,7 @@ class LeaseTerm:
         return self._encoder(metadata)
 
     def _accept(self, version: Any, sent: float) -> None:
-        """Extend the lease from a confirmed write. Of two confirmed writes, the one sent later has landed later."""
+        """Extend the lease from a confirmed write. Writes are applied in the order sent, so ignore an older one."""
         with self._lease_lock:
             if sent < self._lease.sent:
                 return

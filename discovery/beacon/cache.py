@@ -82,7 +82,10 @@ class SightingCache:
             self.forget(name)
 
     def has_missed_heartbeats(self) -> bool:
-        """Return whether to query for an announcement that has missed two heartbeats. True in two of its last ticks."""
+        """Return whether to query for an announcement that has missed two heartbeats.
+
+        This is true only one and three ticks after the second miss, so each announcement causes at most two queries.
+        """
         return any(
             known.lifetime_ticks // EXPIRY_HEARTBEATS - known.expires + self.tick in (1, 3)
             for known in self.known.values()

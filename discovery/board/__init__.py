@@ -18,7 +18,7 @@ poll the roster's version, and fetch the changed sheets either immediately or on
 - **Store outages.** No process is declared dead while the store is unreachable. Calls to a dead service fail anyway.
 - **A recreated roster** may lack processes that have not re-enrolled yet, so they are kept for three heartbeats.
 - **Stale entries.** A newly seen process may have died long ago. It counts as alive if its pulse has a recent
-  timestamp, and otherwise (the clocks may differ) from its next heartbeat.
+  timestamp, or else once its pulse changes, since the clocks may differ.
 
 All key names contain a tab, so they are never listed as leases. Pulse keys start with one, which suppresses the
 store's change notifications.
@@ -52,7 +52,7 @@ log = logging.getLogger("discovery")
 POLLS_PER_HEARTBEAT = 12
 """Used if the store has no change notifications. A standby polls its lease at the same rate."""
 LAZY_START_HEARTBEATS = 2
-"""A participant without `haste` starts at a random moment within this many heartbeats."""
+"""A participant with `haste=False` starts at a random moment within this many heartbeats."""
 FAILURES_BEFORE_WARNING = 3
 """Consecutive store failures before a warning is logged. They take a few tenths of a second."""
 EXIT_TIMEOUT_SECONDS = 1.0
@@ -170,7 +170,7 @@ class Board:
             done.wait(wait)
 
     def suspect(self, voice: BoardParticipant, name: str) -> None:
-        """Redeliver an announcement that a participant has evicted, if it outlives the expiry time."""
+        """Redeliver an evicted announcement if it is still there once a dead process's would have expired."""
         self._suspects[voice.kind, voice.heard, name] = uptime() + self._reader.lifetime(self._period) + self._period
 
     def check(self, voice: BoardParticipant, says: Notices) -> None:
@@ -200,7 +200,7 @@ class Board:
         return max(0.0, min(self._reader.pace / (POLLS_PER_HEARTBEAT if polls else 1), self._due - uptime()))
 
     def _is_eager(self) -> bool:
-        return any(voice.haste for voice in self._participants)
+        return any(participant.haste for participant in self._participants)
 
     def _on_failure(self, error: BaseException, attempt: int) -> None:
         self.trouble, self._last_failure = str(error) or type(error).__name__, uptime()
@@ -217,7 +217,7 @@ class Board:
             if due <= uptime():
                 del self._suspects[kind, callback, name]
                 self._delivered.get((kind, callback), {}).pop(name, None)
-        subscribers = {(voice.kind, voice.heard) for voice in self._participants}
+        subscribers = {(participant.kind, participant.heard) for participant in self._participants}
         self._delivered = {subscriber: self._delivered.get(subscriber, {}) for subscriber in subscribers}
         for (kind, callback), before in self._delivered.items():
             prefix_length = len(kind) + 1
@@ -265,8 +265,8 @@ class Board:
         if changed := version is None or version != reader.version or everything > reader.complete:
             reader.read(store, everything=everything)
         notices: dict[str, Properties] = {}
-        for voice in self._participants:
-            notices |= _with_kind_prefix(voice.kind, voice.says())
+        for participant in self._participants:
+            notices |= _with_kind_prefix(participant.kind, participant.says())
         self._notices = notices
         if notices:
             writer.write(store, notices, written, reader.roster, due=due)

@@ -206,7 +206,7 @@ def parse(name: str, properties: Mapping[str, str], secret: bytes, now: float) -
     """Parse and authenticate an announcement.
 
     Raises:
-        Refused: it is malformed, or lacks a recent signature made with `secret`.
+        InvalidOffer: it is malformed, or lacks a recent signature made with `secret`.
     """
     try:
         pack(properties)  # untrusted clients can write data into a ring that a beacon would never send

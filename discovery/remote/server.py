@@ -50,7 +50,7 @@ class Server:
     the start serves nothing.
 
     Args:
-        host: the address to bind. By default it follows from `interfaces`, or is all interfaces.
+        host: the address to bind. The default is all interfaces, unless `interfaces` is a single address.
         port: the port to bind, or 0 for any.
         advertise: the host to put in addresses, e.g. behind NAT. The default is a current address of this host. If
             `host`, `port` and `advertise` are all unset, `$POLITICS_ADVERTISE` (`HOST:PORT[-PORT]`) applies.
@@ -59,11 +59,11 @@ class Server:
             advertised.
         access: the access list. By default any client may connect.
         tls: TLS settings. Without them, traffic is not encrypted.
-        shared_key: a key that both sides must prove. Defaults to `$POLITICS_SHARED_KEY`; `""` disables it.
+        shared_key: a secret that authenticates both sides. Defaults to `$POLITICS_SHARED_KEY`; `""` disables it.
         client: the client used to call references that this server receives.
         keep: seconds to keep a lent object (one served only because it was passed by reference) after its last use.
         max_connections: maximum number of clients. Clients are also rejected when the process is low on file
-            descriptors: a quarter of the limit, up to 256, is reserved for the application.
+            descriptors, because a quarter of the limit (at most 256) is reserved for the application.
         silence: idle timeout in seconds for a client that neither calls nor reads its response. `Client` does not
             reuse a connection after 60 idle seconds.
         max_message: maximum message size in bytes. A client that exceeds it is disconnected.
@@ -271,7 +271,7 @@ class Server:
         """Return whether a local address belongs to one of the configured interfaces."""
         return not self._interfaces or address in (
             *self._interfaces,
-            *(str(each.ip) for each in local_interfaces(self._interfaces)),
+            *(str(interface.ip) for interface in local_interfaces(self._interfaces)),
         )
 
     def _on_accept(self, sock: socket.socket, peer: str, port: int) -> None:

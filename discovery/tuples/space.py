@@ -380,7 +380,7 @@ def _check_limit(limit: int | None) -> None:
 class _Notifier:
     """Context manager that delivers pending notifications after an operation has released the space's lock.
 
-    It does not take that lock itself. A separate `with lock` is safe against Ctrl-C, and a Python `__enter__` is not.
+    Callers take the lock separately: Ctrl-C could interrupt an `__enter__` written in Python and leave it held.
     """
 
     __slots__ = ("_space",)

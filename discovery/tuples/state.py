@@ -44,7 +44,7 @@ class Item:
     """A tuple in the space, with its expiry and the take that holds it."""
 
     __slots__ = ("expires", "holder", "listed", "number", "renewal_lead", "renewer", "renewing", "stored")
-    number: int  # given by `SpaceState.write`, as is `listed`
+    number: int  # set by `SpaceState.write`
 
     def __init__(self, stored: Stored) -> None:
         self.stored = stored
@@ -59,7 +59,7 @@ class Waiter:
     """A single read or take, with its state and result."""
 
     __slots__ = ("answer", "entry", "error", "number", "state", "takes", "template")
-    number: int  # given by `SpaceState.submit`
+    number: int  # set by `SpaceState.submit`
 
     def __init__(self, template: Template, takes: bool) -> None:
         self.template, self.takes = template, takes
@@ -72,7 +72,7 @@ class Waiter:
 class EventListener:
     """A subscription to events that match `template`. A `kind` of None means all kinds."""
 
-    number: int  # given by `SpaceState.listen`
+    number: int  # set by `SpaceState.listen`
     listed = False
 
     def __init__(self, kind: TupleEventKind | None, template: Template) -> None:
@@ -170,7 +170,7 @@ class SpaceState(Generic[W, L]):
                 self._offer(item, now)
 
     def withdraw(self, item: Item, now: float) -> bool:
-        """Remove a tuple. Return False if it is gone, or if a take holds it; that take then cannot put it back."""
+        """Remove a tuple. Return False if it is gone or held by a take. A held tuple expires if it is put back."""
         if item.listed and item.holder is not None:
             item.expires, item.renewer, item.renewing = now, None, False
         elif item.listed:
@@ -244,7 +244,7 @@ class SpaceState(Generic[W, L]):
             return False
         batch.state = "failed"
         for item in batch.items:
-            if item.holder is batch:  # all, unless Ctrl-C has interrupted `hold_all` or `confirm_all`
+            if item.holder is batch:  # false only if Ctrl-C interrupted `hold_all` or `confirm_all`
                 self._put_back(item, now)
         return True
 

@@ -134,7 +134,8 @@ def open_register(url: str) -> Register:
             warn_about_placeholders(url)
         with no_fork:  # imported lazily, so that only this store's driver has to be installed
             adapter = importlib.import_module(f"election.stores.{module}")
-        fields = parts.query.split("&")  # not `options`, which omits an empty prefix: that must not mean production
+        # Parse the query again: `options` drops an empty `prefix=`, which must not select the unprefixed leases.
+        fields = parts.query.split("&")
         prefixes = [field for field in fields if field.startswith("prefix=")]
         options.pop("prefix", None)
         query = "&".join(field for field in fields if field not in prefixes)

@@ -46,7 +46,7 @@ from politics.worker.history.writer import HistoryWriter
 EXIT_STORE_UNAVAILABLE, EXIT_NOT_ACQUIRED, EXIT_SKIPPED = 69, 75, 77
 
 MIN_STORE_WAIT_SECONDS = 5.0
-"""How long to wait for the store even with `--wait 0`. It may be restarting or busy just as every cron job starts."""
+"""How long to wait for the store even with `--wait 0`. The store may be restarting, or busy with other cron jobs."""
 
 
 class LockHeld(Exception):
@@ -298,7 +298,7 @@ class InterruptibleWait(WaitStrategy):
             self._signals.put(0)
 
     def pause(self, seconds: float) -> None:
-        """Sleep until a signal arrives, `wake` is called or `parse_period` have passed."""
+        """Sleep until a signal arrives, `wake` is called or `seconds` have passed."""
         pause(self._signals, seconds)
         self._woken = False
 
@@ -307,7 +307,7 @@ class InterruptibleWait(WaitStrategy):
 
         Raises:
             StoreUnavailable: the outage has lasted longer than `max_outage`.
-            NotFree: `store_only` is set and the store is reachable.
+            LockHeld: `store_only` is set and the store is reachable.
         """
         if self._store_only and not trouble:
             raise LockHeld

@@ -4,7 +4,7 @@
 
     ElectedConsumer("amqp://mq.example.com", "orders", ship, store="memcached://cache.example.com:11211").process()
 
-The lease guarantees that at most one process has a valid term, but it does not preserve message order by itself: while
+The lease guarantees that at most one process has a valid term, but that alone does not preserve message order: while
 the old leader has an unacknowledged message, RabbitMQ would deliver the following one to the new leader. The
 subscription is exclusive, so the new leader waits until the old connection closes and its message is requeued.
 """

@@ -120,14 +120,14 @@ class PeerDirectory:
     def remove(self, member: AnnouncedMember) -> None:
         """Stop announcing a member.
 
-        This only waits for the goodbye in the store if the application owns the register and may close it next, since a
-        later write would reopen it. If a goodbye is lost, peers expire the member after three heartbeats.
+        If the application owns the register, wait for the goodbye to be written: the application may close the register
+        next, and a later write would reopen it. If a goodbye is lost, peers expire the member after three heartbeats.
         """
         with self._lock:
             self.members = tuple(other for other in self.members if other is not member)
         self.wake.set()
-        if store_peers := self._participants.pop(member, None):
-            board, participant = store_peers
+        if joined := self._participants.pop(member, None):
+            board, participant = joined
             board.leave(participant, 0.0 if member.closes else GOODBYE_TIMEOUT_SECONDS)
 
     def peers_of(self, group: str, prefix: str = "") -> list[Peer]:
@@ -136,8 +136,8 @@ class PeerDirectory:
 
     def refresh(self, member: AnnouncedMember) -> None:
         """Read the announcements in a member's store, waiting up to a second."""
-        if store_peers := self._participants.get(member):
-            store_peers[0].settle(DISCOVERY_SECONDS)
+        if joined := self._participants.get(member):
+            joined[0].settle(DISCOVERY_SECONDS)
 
     def close(self) -> None:
         """Withdraw all members and wait briefly for the goodbyes. Runs at exit, and does nothing in a forked child."""
@@ -209,18 +209,18 @@ class PeerDirectory:
             self._serving = bool(self.members)
             return self.members
 
-    def _members_beside(self, peer: Peer) -> list[AnnouncedMember]:
+    def _members_in_group_of(self, peer: Peer) -> list[AnnouncedMember]:
         return [member for member in self.members if (member.group, member.prefix) == (peer.group, peer.prefix)]
 
     def _on_sighting(self, mdns_peers: DiscoveredPeers, change: Change, sighting: Sighting) -> None:
         """Record an announcement, and nudge some standbys if a lease may be free. Called on the beacon's thread."""
         before, after = record(mdns_peers, change, sighting)
         joined_or_left = None if before and after else before or after
-        if self.watchers and joined_or_left and self._members_beside(joined_or_left):
+        if self.watchers and joined_or_left and self._members_in_group_of(joined_or_left):
             for watcher in self.watchers.copy():
                 watcher.set()
         if before and may_be_free(before, after):
-            for member in self._members_beside(before):
+            for member in self._members_in_group_of(before):
                 if should_poll(mdns_peers.count(before.group, before.prefix), random.random()):
                     due = member.due
                     member.nudge()

@@ -36,9 +36,9 @@ _GENERATORS = (
 def check_misspellings(worker: object, base: type, methods: Sequence[str] = METHODS) -> None:
     """Reject a class attribute that is spelled almost like a setting or method, and would be ignored.
 
-    Names that start with `_` are accepted. So is a near miss whose class, or a subclass of it, also sets the correct
-    name. A parent class that sets it does not count, because the attribute may be meant as an override. An attribute
-    that may belong to the application only causes a warning.
+    Names that start with `_` are accepted. A near miss is also accepted if the same class or a subclass sets the
+    correct name, but not if only a parent class does: the attribute may be a misspelled override. An attribute that
+    may belong to the application only causes a warning.
 
     Args:
         worker: an instance of the application's class.
@@ -114,8 +114,8 @@ def signature(function: Callable[..., object], *, follow_wrapped: bool = True) -
 def check_call(function: Callable[..., object], *arguments: str) -> None:
     """Raise `TypeError` if `function` cannot accept these positional arguments.
 
-    A decorator may supply further arguments, so a wrapped function is only checked for accepting too few, and only if
-    its wrapper takes `*args`.
+    If a decorator's wrapper takes `*args`, the wrapped function is checked too. It may have extra parameters, because
+    the decorator may supply them.
     """
     with contextlib.suppress(ValueError):  # some C functions have no signature
         outer = signature(function, follow_wrapped=False)

@@ -31,6 +31,6 @@ has not assigned it at all. In the second case the consumer still trusted its pr
 after the election. So the previous leader had not reassigned the item (1), and no other consumer can claim it.
 
 This needs one assumption more than leases do: a clean connection close comes from the process at the other end.
-TCP guarantees that, but a proxy that closes connections by itself does not. Behind such a proxy, only the fencing token
+TCP guarantees that, but a proxy may close a connection itself. Behind such a proxy, only the fencing token
 protects the job's writes.
 """

@@ -1,8 +1,8 @@
 """The leader's side of item distribution, and the RPC endpoint that remote consumers call.
 
-Each assignment costs one RPC and one store write. Recording items before they are assigned would save writes, but every
-failover would then leave unheld items in doubt for two leases. An item would also run again if its consumer and the
-leader both died just after it finished.
+Each assignment costs one RPC and one store write. Recording batches of items in advance would save writes, but after a
+failover even the items that no consumer holds would be in doubt for two lease periods. An item would also run again if
+its consumer and the leader both died just after it finished.
 """
 
 from __future__ import annotations
@@ -223,7 +223,7 @@ class Coordinator:
                 self._waiting.pop(wakeup, None)
 
     def status(self) -> dict[str, Any]:
-        """Return the counts of `items` and `done` items, and in `hands` the items that each process holds."""
+        """Return `items` (the total), `done` (the number finished) and `hands` (the items held by each process)."""
         with self._lock:
             hands: dict[str, list[int]] = {}
             for session in self._table.sessions.values():  # a process may have several consumers
@@ -277,8 +277,8 @@ class Coordinator:
         with self._lock:
             returns, self._table.returns = self._table.returns, []
             complete = self._table.complete
-        if reasons := [item for item in returns if item.reason]:
-            self._on_returned(reasons)
+        if reportable := [item for item in returns if item.reason]:
+            self._on_returned(reportable)
         if returns or complete:
             self.wake()
             self._wakeup.set()

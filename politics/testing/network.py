@@ -20,7 +20,7 @@ class InProcessNetwork:
     """Replaces `Network` for workers that share one process. See `Network` for the remaining arguments.
 
     Args:
-        others: every worker's network, by address. This one adds itself.
+        peers: every worker's network, by address. This one adds itself.
         clock: the fake clock, which tracks paused workers.
     """
 

@@ -1,4 +1,4 @@
-"""`Preference` keeps a worker's standing for one lease and writes its bids. `priority.py` decides."""
+"""`Preference` tracks a worker's effective priority for one lease, and bids for it. The rules are in `priority.py`."""
 
 from election import Candidate, LeaseTerm
 from election.clock import Clock
@@ -7,12 +7,12 @@ from politics.worker.priority import BID, Standing, is_outbid, read_bid, should_
 
 
 class Preference:
-    """Applies `leader_priority` to one lease. With priority 0 it never writes, and only makes way. Not thread-safe."""
+    """Applies `leader_priority` to one lease. With priority 0 it never bids, and only yields. Not thread-safe."""
 
     def __init__(self, priority: int, clock: Clock) -> None:
         self._standing, self._clock = Standing(priority), clock
         self._bid_fence: int | None = None
-        """The term of the last bid. A full record drops its orders, so without this the bid could repeat forever."""
+        """The fencing token at the last bid. A full record drops bids, so without this one could repeat forever."""
 
     # While standing by.
 

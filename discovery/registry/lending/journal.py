@@ -70,7 +70,7 @@ class Journal:
             self.create(loan_id, record)
 
     def delete(self, loan_id: str) -> None:
-        """Delete a record. One that remains only delays the next owner."""
+        """Delete a record. Errors are ignored, because a leftover record only delays lending after a restart."""
         with contextlib.suppress(OSError, RuntimeError):
             (_directory() / loan_id).unlink()
 
@@ -102,7 +102,7 @@ def _digest(text: str) -> str:
 
 
 def _encode(record: LoanRecord) -> bytes:
-    """Encode a record. The expiry time is an integer, so a renewal is never shorter than what it overwrites."""
+    """Encode a record. The expiry is an integer, so a renewal has enough bytes to overwrite the old record."""
     fields = {"v": FORMAT_VERSION, **record._asdict(), "expires_ms": math.ceil(record.expires * 1000)}
     del fields["expires"]
     return json.dumps(fields).encode()

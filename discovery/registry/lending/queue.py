@@ -175,7 +175,7 @@ class LoanQueue:
         """Return (holder, wall-clock start, number of waiters) for each device that is on loan, by name."""
         with self._lock:
             return {
-                device.name: (holder.label, holder.since, sum(device.name in each.accepts for each in self.waiting))
+                device.name: (holder.label, holder.since, sum(device.name in waiter.accepts for waiter in self.waiting))
                 for device in self.devices.values()
                 if (holder := device.holder) is not None
             }

@@ -41,7 +41,8 @@ class LoanRecord(NamedTuple):
 
 def next_borrower(waiting: Iterable[W], device: str, registered_at: float, now: float) -> W | None:
     """Return the request that gets a free device, or None if the device stays free for now."""
-    oldest = min((each for each in waiting if device in each.accepts), key=lambda each: each.arrived_at, default=None)
+    interested = (waiter for waiter in waiting if device in waiter.accepts)
+    oldest = min(interested, key=lambda waiter: waiter.arrived_at, default=None)
     if oldest is not None and oldest.arrived_at < registered_at and now < registered_at + GATHER_SECONDS:
         return None
     return oldest

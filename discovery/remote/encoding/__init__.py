@@ -74,7 +74,7 @@ def _prepared_encoder() -> Callable[[Any], str]:
     """Return a reusable JSON encoder.
 
     `json.dumps` builds a new encoder per call, which costs more than encoding a short value. `_pack` detects cycles,
-    so the encoder does not.
+    so the encoder skips that check.
     """
     prepare = getattr(json.encoder, "c_make_encoder", None)
     if prepare is None:
@@ -199,8 +199,8 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
 def _pack_record(name: str, fields: dict[str, list[Any]], state: dict[str, Any]) -> Any:
     """Combine the packed fields and state of an instance.
 
-    Older releases pass every field to the constructor, so the state cannot be another field. It is sent as a duplicate
-    of the first key instead: they keep the last value of a key, and so ignore it.
+    Older releases pass every field to the constructor, so the state cannot be another field. It is sent first, under
+    a duplicate of the first field's key. Older releases keep only the last value of a key, and so ignore it.
     """
     items = fields["d"]
     if state:

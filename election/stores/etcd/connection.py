@@ -102,7 +102,7 @@ class EtcdConnection:
 
         Raises:
             StoreUnavailable: The request timed out or was rejected.
-            NotDone: The request definitely had no effect.
+            NotApplied: The request definitely had no effect.
         """
         with self.errors():
             url = self._client.get_url(path)

@@ -47,8 +47,8 @@ def was_restored(stored: Generation | None, first: MemberState, second: MemberSt
     """Return whether the cluster may have been rolled back since `stored` was written.
 
     Args:
-        kept: The stored generation. It must be read linearizably from the same member before the two samples, so that
-            the member is not behind it.
+        stored: The stored generation. It must be read linearizably from the same member before the two samples, so
+            that the member is not behind it.
         first, second: Two consecutive samples of that member's state.
         seen: The highest revision this process has seen in the generation, or infinity if it has seen a later one.
     """

@@ -67,7 +67,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         Args:
             operations: Builds the transaction's operations from the generation's name.
             parse: Builds the result from the connection and the response.
-            repeat: Whether to retry on another member when the outcome is unknown.
+            retry: Whether to retry on another member when the outcome is unknown.
         """
         if self._forked():
             # The connection belongs to the parent, and the inherited lock may never be released.

@@ -44,7 +44,7 @@ class MySQLSession:
 
     Args:
         settings: Credentials, database (`prefix`), timeout and TLS files.
-        place: Host and port.
+        endpoint: Host and port.
         path: A Unix socket to use instead of `endpoint`.
         tls: The `ssl-mode`.
 

@@ -28,7 +28,7 @@ def parse_state(info: bytes, db: int) -> RedisState:
     """Parse the response to `INFO all`.
 
     Raises:
-        UnfitRedis: The server cannot safely hold leases.
+        UnsuitableRedis: The server cannot safely hold leases.
     """
     fields = dict(FIELD.findall(info))
     if b"sentinel_masters" in fields:

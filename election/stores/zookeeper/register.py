@@ -71,10 +71,10 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                 connection = self._connection or self._connect()
                 try:
                     with connection.errors():
-                        done = work(connection)
+                        result = work(connection)
                     name = connection.generation
                     self._highest_seen[name] = max(self._highest_seen[name], connection.client.last_zxid)
-                    return done
+                    return result
                 except BaseException as exc:
                     self._disconnect()
                     self._endpoint_index += 1
@@ -112,9 +112,8 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                 break
         if name not in self._highest_seen:
             self._last_mzxid.clear()
-            self._highest_seen = dict.fromkeys(
-                self._highest_seen, math.inf
-            )  # seeing one of these again means a restore
+            # If an earlier generation reappears, the ensemble was restored.
+            self._highest_seen = dict.fromkeys(self._highest_seen, math.inf)
         self._highest_seen.setdefault(name, client.last_zxid)
         connection.generation, connection.connected_at = name, SystemClock().now()
 
@@ -168,9 +167,9 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
         def work(connection: ZooKeeperConnection) -> list[Cell | None]:
             synced = connection.client.sync_async(self._cells)
-            request = [connection.client.get_async(self._path(item)) for item in names]
+            requests = [connection.client.get_async(self._path(name)) for name in names]
             list(connection.wait([synced]))
-            return [cell(connection, *item) for item in zip(names, request, strict=True)]
+            return [cell(connection, *item) for item in zip(names, requests, strict=True)]
 
         return self._execute(work)
 
@@ -231,7 +230,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         return self._execute(work, retry=False)
 
     def remembers(self, seconds: float) -> bool:
-        """Return whether the connection is `seconds` old."""
+        """Return whether the connection is at least `seconds` old."""
         now = SystemClock().now()
 
         def work(connection: ZooKeeperConnection) -> float:

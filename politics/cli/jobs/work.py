@@ -110,7 +110,7 @@ def work(
         raise typer.BadParameter(str(exc)) from exc
     metrics = None if metrics_port is None else _new_metrics()
     if metrics:
-        worker.on_end = lambda ended: metrics.see(*ended)
+        worker.on_end = lambda result: metrics.see(*result)
     begin: RunFactory = worker.begin
     healthy: Callable[[], bool] = lambda: worker.running  # noqa: E731
     with contextlib.ExitStack() as stack:
@@ -128,10 +128,10 @@ def work(
         process([begin])
 
 
-def _describe_current_job(jobs: Jobs, process: int) -> str:
+def _describe_current_job(jobs: Jobs, pid: int) -> str:
     """Describe the job that a dead child was running. Another process reruns it when its lease expires."""
     with contextlib.suppress(ElectionError):  # this only adds detail to a log line
-        for job in JobAdmin(jobs.database).held_by(process):
+        for job in JobAdmin(jobs.database).held_by(pid):
             data = to_display_json(job.data)
             return f" in job {job.id} ({data.get('task') if isinstance(data, dict) else job.queue})"
     return ""
@@ -142,7 +142,7 @@ def _renew_child_leases(jobs: Jobs, queues: Sequence[str], children: WorkerProce
     while True:
         time.sleep(jobs.lease / 3)
         with contextlib.suppress(ElectionError):  # the children report outages themselves
-            JobAdmin(jobs.database).renew(children.numbers, queues)
+            JobAdmin(jobs.database).renew(children.pids, queues)
 
 
 def _child_pool(
@@ -191,8 +191,8 @@ def work_alone(
     configure(LogLevel(level), as_json=as_json)
     # Stdin is a pipe that closes when the parent exits. Move it so that jobs cannot read from it.
     parent = os.dup(0)
-    with open(os.devnull) as nothing:
-        os.dup2(nothing.fileno(), 0)
+    with open(os.devnull) as devnull:
+        os.dup2(devnull.fileno(), 0)
     jobs = load(target)
     jobs.database.crew = crew
     worker = JobWorker(jobs, queues, concurrency=1, grace=grace, alone=True)
@@ -209,20 +209,20 @@ def work_alone(
     worker.run()
 
 
-def _send_result(result_fd: int, ended: JobResult) -> None:
+def _send_result(result_fd: int, result: JobResult) -> None:
     with contextlib.suppress(OSError):  # if the pipe is full or closed, this job is not counted
-        os.write(result_fd, json.dumps(ended).encode() + b"\n")
+        os.write(result_fd, json.dumps(result).encode() + b"\n")
 
 
 @contextlib.contextmanager
-def _result_pipe(see: Callable[[JobResult], object]) -> Iterator[int]:
-    """Yield the write end of a pipe, and call `see` with each result that the children write to it."""
+def _result_pipe(on_result: Callable[[JobResult], object]) -> Iterator[int]:
+    """Yield the write end of a pipe, and call `on_result` with each result that the children write to it."""
     reader, writer = os.pipe()
 
     def listen() -> None:
         with open(reader) as lines:
             for line in lines:
-                see(JobResult(*json.loads(line)))
+                on_result(JobResult(*json.loads(line)))
 
     threading.Thread(target=listen, daemon=True).start()
     try:
@@ -246,9 +246,9 @@ def _serve_metrics(metrics: JobMetrics, host: str, port: int, healthy: Callable[
 
     with contextlib.ExitStack() as stack:
         try:
-            found = stack.enter_context(serve([metrics], host, port, healthy))
+            bound_port = stack.enter_context(serve([metrics], host, port, healthy))
         except OSError as exc:
             where = f"--metrics-host {host} --metrics-port {port}"
             raise typer.BadParameter(f"Cannot listen on {where}: {exc.strerror}") from exc
-        log.info("metrics on port %d of %s", found, host)
+        log.info("metrics on port %d of %s", bound_port, host)
         yield

@@ -37,8 +37,8 @@ class WorkerProcesses(Run):
         command: the command line.
         count: the number of processes.
         grace: seconds that each process gives its job after SIGTERM.
-        passed: file descriptors for the processes to inherit.
-        doing: takes the pid of a dead process and describes the job that it was running, for the log.
+        pass_fds: file descriptors for the processes to inherit.
+        describe_job: takes the pid of a dead process and describes the job that it was running, for the log.
     """
 
     manages_children = True
@@ -48,16 +48,16 @@ class WorkerProcesses(Run):
         command: Sequence[str],
         count: int,
         grace: float,
-        passed: Sequence[int] = (),
-        doing: Callable[[int], str] = lambda _: "",
+        pass_fds: Sequence[int] = (),
+        describe_job: Callable[[int], str] = lambda _: "",
     ) -> None:
         super().__init__("worker processes", grace + RELEASE_SECONDS, SystemClock())
-        self._command, self._count, self._passed, self._doing = command, count, passed, doing
+        self._command, self._count, self._pass_fds, self._describe_job = command, count, pass_fds, describe_job
         self._lock, self._timed_out = threading.Lock(), False
         self._children = set[subprocess.Popen[bytes]]()
 
     @property
-    def numbers(self) -> list[int]:
+    def pids(self) -> list[int]:
         """The pids of the live processes."""
         with self._lock:
             return [child.pid for child in self._children]
@@ -74,10 +74,10 @@ class WorkerProcesses(Run):
         self._send(signal.SIGKILL)
         return self.alive
 
-    def _send(self, number: int) -> None:
+    def _send(self, signum: int) -> None:
         with self._lock:
             for child in self._children:
-                os.kill(child.pid, number)
+                os.kill(child.pid, signum)
 
     def _main(self) -> None:
         for _ in range(self._count):
@@ -96,12 +96,12 @@ class WorkerProcesses(Run):
         now, failures = self._clock.now, 0
         while not self._stop.is_set():
             started_at = now()
-            how, status = self._run_one()
+            outcome, status = self._run_one()
             if self._stop.is_set():
                 if status == EXIT_TIMED_OUT:
                     self._timed_out = True
                 return
-            log.warning("%s: starting another one", how)
+            log.warning("%s: starting another one", outcome)
             failures = 0 if status == EXIT_TIMED_OUT or now() - started_at > STARTUP_SECONDS else failures + 1
             if failures > 1:
                 self._stop.wait(backoff(failures - 1, random.random(), first=0.2, longest=5.0))
@@ -112,13 +112,13 @@ class WorkerProcesses(Run):
             if self._stop.is_set():
                 return "", 0
             try:
-                child = subprocess.Popen(self._command, stdin=subprocess.PIPE, pass_fds=self._passed, process_group=0)
+                child = subprocess.Popen(self._command, stdin=subprocess.PIPE, pass_fds=self._pass_fds, process_group=0)
             except OSError as error:  # e.g. out of memory
                 return f"cannot start a process: {error}", 1
             self._children.add(child)
         status = self._wait_for_exit(child)
-        how = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"exited with status {status}"
-        return f"process {child.pid} {how}{'' if self._stop.is_set() else self._doing(child.pid)}", status
+        outcome = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"exited with status {status}"
+        return f"process {child.pid} {outcome}{'' if self._stop.is_set() else self._describe_job(child.pid)}", status
 
     def _wait_for_exit(self, child: subprocess.Popen[bytes]) -> int:
         """Wait for a process to exit and return its status. If it failed, its process group is killed too."""

@@ -49,7 +49,7 @@ def put_once(database: Database, term: Term, call: object, put: Callable[[Connec
     Args:
         database: the job database.
         term: the term that the scheduler passed to the running function.
-        call: identifies this job among those of the same tick.
+        call: distinguishes the jobs that one tick enqueues.
         put: enqueues the job in the given connection's transaction and returns its id.
 
     Raises:

@@ -18,7 +18,7 @@ from politics.runtime.daemon import EXIT_TIMED_OUT
 log = logging.getLogger("politics")
 
 KILL_DELAY_SECONDS = 5.0
-"""How long after the timeout SIGALRM kills a process that has failed to exit by itself."""
+"""How long after the timeout SIGALRM kills a process that is still running."""
 
 
 class JobTimedOut(TimeoutError):

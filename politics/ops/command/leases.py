@@ -133,7 +133,7 @@ def metadata_after_success(
     Args:
         before: The result of `last_run_metadata`.
         once_per: The period in seconds.
-        began: When the run started, as Unix time in milliseconds.
+        started_ms: When the run started, as Unix time in milliseconds.
         waited: How many seconds the process waited for the lock.
     """
     requested_ms = started_ms - round(1000 * waited)

@@ -246,7 +246,7 @@ def _start(command: Sequence[str], environment: Mapping[str, str], mask: Iterabl
 def explain_start_error(program: str, exc: OSError) -> str:
     """Explain why the command named `program` could not be started.
 
-    The usual causes are shell syntax, and cron's `PATH` being shorter than that of a login shell.
+    The usual causes are shell syntax, and cron's `PATH` being shorter than a login shell's.
     """
     if program in _SHELL_BUILTINS or re.search(r"^\w+=|\s", program):
         return f"{exc.strerror}. To run it in a shell, use: -- sh -c 'COMMAND'"

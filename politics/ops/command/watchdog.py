@@ -15,7 +15,7 @@ import struct
 import sys
 import time
 
-# A process group ID, and a deadline in seconds on the system-wide clock `election.clock.CLOCK`.
+# A process group ID, and a deadline in seconds on the system-wide clock that `election.clock.CLOCK_NAME` names.
 MESSAGE = struct.Struct("=qd")
 
 

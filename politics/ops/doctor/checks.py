@@ -25,7 +25,7 @@ Check = Callable[[Any, bool, float, Sequence[Peer]], Iterator[Finding]]
 """Takes the register, whether the store was configured explicitly, the lease TTL and the discovered peers."""
 
 
-def check_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+def check_store(register: Register, explicit: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
     """Measure a store and yield its findings. `Check` describes the arguments."""
     if path := ignored_path_of(register):
         yield findings.advice(
@@ -33,36 +33,36 @@ def check_store(register: Register, named: bool, ttl: float, peers: Sequence[Pee
             f"the path {path} in its URL is ignored, so all clients of this memcached share the same groups",
             "remove the path, and separate environments with ?prefix=NAME",
         )
-    yield from CHECKS.get(store_kind(register), _check_any_store)(adapter_of(register), named, ttl, peers)
+    yield from CHECKS.get(store_kind(register), _check_any_store)(adapter_of(register), explicit, ttl, peers)
 
 
-def _check_any_store(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+def _check_any_store(register: Register, explicit: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
     yield from check_generic_store(probe.measure_store(register), ttl)
 
 
-def _check_kubernetes(register: Register, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
-    yield from _check_any_store(register, named, ttl, peers)
+def _check_kubernetes(register: Register, explicit: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from _check_any_store(register, explicit, ttl, peers)
     held = {read.group: read.record.ttl for read in probe.read_held_leases(register, peers)}
     yield from check_lease_lengths(ttl, held)
 
 
-def _check_memory(register: MemoryRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
-    yield from findings.check_store_choice("memory", named)
+def _check_memory(register: MemoryRegister, explicit: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from findings.check_store_choice("memory", explicit)
 
 
-def _check_sqlite(register: SQLiteRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
-    yield from findings.check_store_choice("sqlite", named)
+def _check_sqlite(register: SQLiteRegister, explicit: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+    yield from findings.check_store_choice("sqlite", explicit)
     yield from findings.check_sqlite_file(probe.measure_sqlite(register, ttl), ttl)
 
 
 def _check_memcached(
-    register: MemcachedRegister | ShardedRegister, named: bool, ttl: float, peers: Sequence[Peer]
+    register: MemcachedRegister | ShardedRegister, explicit: bool, ttl: float, peers: Sequence[Peer]
 ) -> Iterator[Finding]:
     for server in _measure_all(register.servers):
         yield from findings.check_memcached_server(server, ttl)
 
 
-def _check_quorum(register: QuorumRegister, named: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
+def _check_quorum(register: QuorumRegister, explicit: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:
     yield from quorums.check_quorum(probe.measure_quorum(register, peers))
     for server in _measure_all([MemcachedRegister(*address, register.timeout) for address in register.addresses]):
         yield from findings.check_memcached_server(server, ttl, standalone=False) if server.reached else ()

@@ -9,7 +9,7 @@ MAX_SAFE_TTL_SECONDS = 30.0
 
 
 def check_lease_lengths(ttl: float, held: Mapping[str, float]) -> Iterator[Finding]:
-    """Warn about leases that could outlast an etcd restore, given the configured TTL and those of the held leases."""
+    """Warn about leases that could outlast an etcd restore, given the configured TTL and each held lease's TTL."""
     long = [name for name, seconds in held.items() if seconds > MAX_SAFE_TTL_SECONDS]
     longest = max([ttl, *held.values()])
     if longest > MAX_SAFE_TTL_SECONDS:

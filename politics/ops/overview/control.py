@@ -1,8 +1,8 @@
 """Operator commands for a group: pause, resume and run now.
 
 Commands are stored in the `orders` field of the group's record, and each leader inherits them. Writing one does not
-disturb the lease. They are lost only if the record and its holder are lost together, and a pause survives even that
-while any worker remembers it.
+disturb the lease. They are lost only if the store loses the record while the leader is down. A pause survives even
+that, because any worker that has seen it restores it.
 """
 
 import contextlib
@@ -51,10 +51,10 @@ def send_commands(
     def change(record: Record) -> Mapping[str, Any]:
         nonlocal before
         orders = commands(record) if callable(commands) else commands
-        other = read_slot(record.note, 0.0, math.inf)
-        if record.state is State.HELD and read_note(record.note) is None and not other:
+        slot = read_slot(record.note, 0.0, math.inf)
+        if record.state is State.HELD and read_note(record.note) is None and not slot:
             raise CommandRejected(f"{group!r} is held by {record}, which is not a worker and would ignore the command")
-        if record.state is State.OPEN and read_note(record.note) is None and not other and any(orders.values()):
+        if record.state is State.OPEN and read_note(record.note) is None and not slot and any(orders.values()):
             raise CommandRejected(
                 f"{group!r} is a lock, not a worker group, and ignores commands. To block its runs, hold it: "
                 f"politics lock {shlex.quote(group)} -- sleep 1d"
@@ -64,17 +64,17 @@ def send_commands(
                 f"{group!r} has had no leader yet, because its store is new or lost the record. Try again in "
                 f"{record.ttl:g} s"
             )
-        if (scheduled or (TRIGGER in orders and not other)) and read_note(record.note) is None:
+        if (scheduled or (TRIGGER in orders and not slot)) and read_note(record.note) is None:
             raise CommandRejected(
                 f"{group!r} has no schedule: its workers run every iteration_length, and have no ticks"
-                if other
+                if slot
                 else f"{group!r} has no schedule in its record: its workers have none, or it has had no leader "
                 "yet. See `politics status`"
             )
         before = record.orders
         ordered = {name: order for name, order in {**before, **orders}.items() if order is not None}
         if PAUSED in orders and record.state is State.VACANT:
-            ordered.setdefault(PAUSED, False)  # or a worker that remembers the pause would restore it
+            ordered.setdefault(PAUSED, False)  # otherwise a worker that remembers the pause would restore it
         if orders.get(PAUSED):  # store the Unix time of the pause, which older versions treat as true
             ordered[PAUSED] = before.get(PAUSED) or round(time.time())
         return ordered

@@ -27,7 +27,7 @@ DAY, WEEK = 86400.0, 7 * 86400.0
 that it is still there after a weekend."""
 INTERNAL_KEYS = ("written", "ttl", "ends", "due", "succeeded", "continuous")
 """Row keys that `politics status --json` omits. `written` (the last write), `ends` (the end of the slot) and `due` (the
-next tick) are Unix times on the writer's clock. `describe_runs` documents the last two."""
+next tick) are Unix times on the writer's clock. For `succeeded` and `continuous`, see `describe_runs`."""
 
 
 def describe(
@@ -95,8 +95,8 @@ def importance(row: Mapping[str, Any]) -> int:
         return 2
     feed = row.get("feed", {"items": 0, "done": 0})
     if row["slot"] is not None or "tick" in row or feed["items"] != feed["done"]:  # a worker group, not a lock
-        idle_limit = min(row["renewed"], row["written"] + row["renewed"] - next_tick(row))
-        return 2 if row["members"] or idle_limit < DAY else int(idle_limit < WEEK)
+        overdue = min(row["renewed"], row["written"] + row["renewed"] - next_tick(row))
+        return 2 if row["members"] or overdue < DAY else int(overdue < WEEK)
     # A released lease stays visible for as long as it was held: days for a service, but only a moment for a per-payment
     # lock, of which there may be thousands an hour. An abandoned lease stays for at least a day.
     held = row["written"] - row["fence"] / 1000 if row["fence"] else 0.0  # the token approximates the election time

@@ -23,17 +23,17 @@ MAX_MISSING_RECORDS = 3
 """A scan stops after this many consecutive missing records, rather than one, because the store may have lost some."""
 
 
-def failure_record_name(feed: str, number: int) -> str:
-    name = f"{feed}{NAME_SEPARATOR}{number}"
+def failure_record_name(feed: str, index: int) -> str:
+    name = f"{feed}{NAME_SEPARATOR}{index}"
     if len(name.encode()) > MAX_NAME_BYTES:
-        name = f"{hashlib.sha256(feed.encode()).hexdigest()[:32]}{NAME_SEPARATOR}{number}"
+        name = f"{hashlib.sha256(feed.encode()).hexdigest()[:32]}{NAME_SEPARATOR}{index}"
     return name
 
 
 def is_failure_record(name: str) -> bool:
     """Return whether `name` belongs to a failure record rather than a lease."""
-    feed, index, number = name.rpartition(NAME_SEPARATOR)
-    return bool(feed and index) and number.isdecimal()
+    feed, separator, index = name.rpartition(NAME_SEPARATOR)
+    return bool(feed and separator) and index.isdecimal()
 
 
 class FailureStore:

@@ -80,7 +80,7 @@ class CountedSource(Source):
         another index, the shift shows how many items were inserted or removed before it.
 
         Raises:
-            Changed: items were inserted or removed among those that may be unfinished.
+            SourceChanged: items were inserted or removed among those that may be unfinished.
             CannotTravel: this is a different source.
         """
         if newest is None:

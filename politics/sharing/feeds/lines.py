@@ -92,7 +92,7 @@ class LineSource(Source):
 
         Raises:
             CannotTravel: a line is too long.
-            AnotherFile: the file was replaced or truncated.
+            FileChanged: the file was replaced or truncated.
         """
         offset, last_checksum = position or 0, getattr(position, "checksum", None)
         while True:

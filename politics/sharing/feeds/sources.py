@@ -43,14 +43,14 @@ class Source(abc.ABC):
         """
 
     def joined(self, position: Any) -> SourceItems:
-        """Like `begin`, but may yield lists of lines as `Joined`, which is faster. The feeder calls this."""
+        """Like `begin`, but may yield lists of lines as `JoinedLines`, which is faster. The feeder calls this."""
         return self.begin(position)
 
     def resumed(self, position: Any, newest: Any) -> SourceItems:
         """Like `joined`, after a previous feeder had read up to `newest` (None if unknown).
 
         Raises:
-            Changed: the items differ from the previous read. Raised before the first item.
+            SourceChanged: the items differ from the previous read. Raised before the first item.
         """
         return self.joined(position)
 
@@ -58,7 +58,7 @@ class Source(abc.ABC):
         """Reread the item that lies `skip` items after `position`. See `resumed` for `newest`.
 
         Raises:
-            Changed, LookupError: the item is no longer there.
+            SourceChanged, LookupError: the item is no longer there.
         """
         found = self.resumed(position, newest) if skip else self.joined(position)
         return first_item(itertools.islice(filter(None, found), skip, None))

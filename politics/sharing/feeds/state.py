@@ -52,7 +52,7 @@ class FeedState:
     newest: Any = None
     """The source position after the last item read. If a reread does not reach it, the source has changed."""
     local_items: tuple[int, ...] = ()
-    """Items held in the feeder's own process. They are free one lease after its own ends; see `local_connection`."""
+    """Items held in the feeder's own process. They are free one TTL after its lease ends; see `local_connection`."""
 
     @classmethod
     def of(cls, record: Record | None) -> FeedState:

@@ -131,7 +131,7 @@ class TextFile:
             last_checksum: the `checksum` of the preceding bytes, if known.
 
         Raises:
-            AnotherFile: no line ends at the offset, or a different line does.
+            FileChanged: no line ends at the offset, or a different line does.
         """
         self.offset, self._last = offset, b""
         if offset:
@@ -152,7 +152,7 @@ class TextFile:
         """Return the next block, which is empty at the current end of the file.
 
         Raises:
-            AnotherFile: the file was truncated, even if it has grown again.
+            FileChanged: the file was truncated, even if it has grown again.
         """
         if self._text is self.file:
             self.file.seek(self.offset - len(self._last))

@@ -131,7 +131,7 @@ class CronList:
         for expression in expressions:
             if not isinstance(expression, str):
                 raise BadPolicy(f"schedule contains {expression!r}. Use only cron expressions, such as '0 3 * * *'")
-        self._crons = [Cron(each, timezone) for each in expressions if each.strip().lower() != AT_START]
+        self._crons = [Cron(text, timezone) for text in expressions if text.strip().lower() != AT_START]
         if not self._crons:
             raise BadPolicy(f"schedule {expressions!r} needs a cron expression, such as '0 3 * * *'")
         self.zone, self.at_start = self._crons[0].zone, len(self._crons) < len(expressions)
