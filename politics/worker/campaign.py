@@ -258,7 +258,7 @@ class TokenRun(LeaseRun):
             # Only a failure in this term counts: a worker that is re-elected immediately has not run anything yet.
             if executor.failures > earlier_failures and self._should_yield():
                 return True
-            if not executor.wait_for_next(lease) or not self._stays_leader(lease):
+            if not executor.wait_for_next(lease, unless=self._preference.is_outbid) or not self._stays_leader(lease):
                 break
             assignment = executor.next(lease)
         return False
@@ -400,9 +400,9 @@ class TokenRun(LeaseRun):
             return "the work failed"
         if yielded:
             return f"its work has failed {self._executor.failures} times in a row, and others may try"
-        if not self._agenda.keeps_lease:
-            return "the slot is over"
-        return "a preferred worker is available" if self._preference.is_outbid(lease) else "not eligible any more"
+        if self._preference.is_outbid(lease):
+            return "a preferred worker is available"
+        return "not eligible any more" if self._agenda.keeps_lease else "the slot is over"
 
     def _log_leader(self, record: Record | None) -> None:
         """Log the first leader that we see. Warn once if a leader uses slots and we use a schedule, or vice versa."""

@@ -226,9 +226,9 @@ class AgendaExecutor(WorkExecutor):
         self._agenda.begin(ended)
         return True
 
-    def wait_for_next(self, lease: LeaseTerm) -> bool:
-        """Wait until the next assignment may be due, or is triggered. Return False if leadership ended first."""
-        while not self._agenda.is_triggered(lease.orders):
+    def wait_for_next(self, lease: LeaseTerm, *, unless: Callable[[LeaseTerm], bool] = lambda _lease: False) -> bool:
+        """Wait until the next assignment is due or triggered, or `unless` holds. Return False if leadership ended."""
+        while not (self._agenda.is_triggered(lease.orders) or unless(lease)):
             seconds = self._agenda.seconds_until_next()
             if lease.lost.wait(min(seconds, COMMAND_CHECK_SECONDS)) or seconds <= COMMAND_CHECK_SECONDS:
                 break

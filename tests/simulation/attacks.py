@@ -18,6 +18,8 @@ from tests.simulation.batches import BatchWorld
 from tests.simulation.crashes import HANDOVERS, WIPES, CrashWorld, PauseWorld
 from tests.simulation.hints import CALM, HINTS, HintWorld
 from tests.simulation.network import NETWORK
+from tests.simulation.priorities import CAUGHT as BROKEN_PRIORITIES
+from tests.simulation.priorities import RankedWorld
 from tests.simulation.proxy import PROXIED, ProxyWorld
 from tests.simulation.quorum import QUORUM, RESTARTS, QuorumWorld
 from tests.simulation.shared import SHARED, SharedWorld
@@ -27,6 +29,7 @@ from tests.simulation.world import EDITS, KINDS, World
 
 CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
 CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT
+CAUGHT += BROKEN_PRIORITIES
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 SPOILT_TICKS = (*TICKS, *["spoil"] * 4)
@@ -43,6 +46,7 @@ ATTACKS: list[tuple[str, Sequence[str], type[World]]] = [
     ("the promise, with schedules and records that nobody can read", SPOILT_TICKS, TickWorld),
     ("ticks that kill their process", HANDOVERS, CrashWorld),
     ("pauses, with records that are lost", WIPES, PauseWorld),
+    ("workers with priorities", KINDS, RankedWorld),
     ("the promise, with a lease that several share", SHARED, SharedWorld),
     ("the promise, above a quorum", QUORUM, QuorumWorld),
     ("the promise, above a quorum that restarts", RESTARTS, QuorumWorld),

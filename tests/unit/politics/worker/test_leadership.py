@@ -86,7 +86,7 @@ def test_failing_preferred_worker_makes_way_and_returns_when_fixed(start, fake_c
     assert runs[-2:] == ["preferred"] * 2
 
 
-def test_resign_moves_the_lease_off_a_preferred_worker(fake_clock, fake_store):
+def test_resign_moves_the_lease_off_a_preferred_worker_for_one_ttl(fake_clock, fake_store):
     preferred, plain = TokenWorker(group="a", leader_priority=1), TokenWorker(group="a")
     for worker in (preferred, plain):
         worker.start(lambda _term: None)
@@ -95,6 +95,8 @@ def test_resign_moves_the_lease_off_a_preferred_worker(fake_clock, fake_store):
     ask_to_resign(fake_store.link(), "a")
     fake_clock.advance(5)
     assert plain.is_leader
+    fake_clock.advance(10)
+    assert preferred.is_leader  # long before the slot ends
 
 
 @pytest.mark.parametrize("bid", [None, 5, "57", [5], [5, 8], [101, 7], [-1, 7], ["5", 7], {"5": 7}], ids=repr)
