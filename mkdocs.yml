@@ -17,6 +17,7 @@ nav:
       - TokenWorker: docs/token-worker.md
       - Schedules: docs/schedules.md
       - Scheduler: docs/scheduler.md
+      - Preferred leader: docs/preferred-leader.md
       - Cron jobs: docs/cron.md
       - Locks: docs/locks.md
       - asyncio: docs/asyncio.md

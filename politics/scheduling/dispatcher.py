@@ -300,7 +300,8 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
                 with self._running_job(lease):
                     served = watch.recorder.record(watch.executor.serve, lease, watch.assignment)
                 if watch.assignment.run:
-                    watch.preference.end_term(lease, watch.executor.failures, again=served)
+                    watch.preference.count_run(watch.executor.failures)
+                watch.preference.end_term(lease, again=served)
                 if not served:
                     # A tick that was interrupted, or will be retried, may succeed in another process.
                     failures = max(1, watch.executor.failures)

@@ -236,23 +236,23 @@ class TokenRun(LeaseRun):
             self._announce(lease)
             self._log_elected(term)
             self._executor.hook_error = self._call_hook(self._worker.on_elected, term)
+            if self._executor.hook_error:
+                self._preference.count_run(self._failures())
             yielded = not self._releases_to_standby(assignment) and self._run_iterations(lease, assignment)
             was_asked = bool(lease.reason)  # e.g. by `politics resign`
             reason = lease.reason or self._end_reason(lease, yielded)
-            self._preference.end_term(lease, self._failures(), again=not self._agenda.keeps_lease)
+            has_bid = self._preference.end_term(lease, again=not self._agenda.keeps_lease)
         self._announce(None)
         self._log_ended(term, self._clock.now() - elected_at, reason)
         self._call_hook(self._worker.on_lost, term)  # after the release, because it may be slow
-        return self._pause_after_term(was_asked)
+        pause = self._pause_after_term(was_asked)
+        return 0.0 if has_bid else pause
 
     def _run_iterations(self, lease: LeaseTerm, assignment: Assignment | None) -> bool:
         """Run one iteration, or several if the agenda keeps the lease. Return whether failures made us yield."""
         executor, agenda = self._executor, self._agenda
         earlier_failures = executor.failures
-        while assignment:
-            with self._running_job(lease):
-                if not self._recorder.record(executor.serve, lease, assignment):
-                    break
+        while assignment and self._run_iteration(lease, assignment):
             if executor.hook_error and assignment.run and agenda.keeps_lease:
                 break
             # Only a failure in this term counts: a worker that is re-elected immediately has not run anything yet.
@@ -262,6 +262,14 @@ class TokenRun(LeaseRun):
                 break
             assignment = executor.next(lease)
         return False
+
+    def _run_iteration(self, lease: LeaseTerm, assignment: Assignment) -> bool:
+        """Serve one assignment. Return False if leadership ended first, or it is left to the next leader."""
+        with self._running_job(lease):
+            served = self._recorder.record(self._executor.serve, lease, assignment)
+        if assignment.run:
+            self._preference.count_run(self._failures())
+        return served
 
     def _pause_after_term(self, was_asked: bool) -> float:
         """Return the seconds to wait before campaigning again, and update `_yield_seconds`."""

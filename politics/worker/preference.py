@@ -50,10 +50,15 @@ class Preference:
         """Return whether to hand over to a worker with a higher priority."""
         return is_outbid(self._standing, lease.orders, lease.fence)
 
-    def end_term(self, lease: LeaseTerm, failures: int, *, again: bool) -> None:
-        """Update the standing just before the release. If `again`, the release also bids for the next term."""
-        self._standing = self._standing.after_term(failures)
+    def count_run(self, failures: int) -> None:
+        """Update the standing after a run, given this worker's consecutive failures."""
+        self._standing = self._standing.after_run(failures)
+
+    def end_term(self, lease: LeaseTerm, *, again: bool) -> bool:
+        """Call this just before the release. If `again`, the release bids for the next term. Return whether it does."""
         if self._standing.priority and lease.reason:  # e.g. `politics resign`, which an immediate bid would undo
             self._standing = self._standing.after_absence()
         elif again and self._standing.rank > read_bid(lease.orders, lease.fence):
             lease.add_order(BID, [self._standing.rank, lease.fence])
+            return True
+        return False

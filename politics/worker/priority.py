@@ -56,8 +56,8 @@ class Standing:
         succeeded = self.last_success not in (None, success)
         return Standing(self.priority, min(self.available_since, now), max(0, self.penalty_runs - succeeded), success)
 
-    def after_term(self, failures: int) -> "Standing":
-        """Return the standing after a term that left this worker with this many consecutive failures."""
+    def after_run(self, failures: int) -> "Standing":
+        """Return the standing after a run that left this worker with this many consecutive failures."""
         penalty_runs = min(2**failures, MAX_PENALTY_RUNS) if failures else 0
         return replace(self, penalty_runs=penalty_runs, last_success=None)
 

@@ -140,6 +140,7 @@ PURE = {
         "politics/worker/cron/ticks.py",
         "politics/worker/history/crashes.py",
         "politics/worker/history/runs.py",
+        "politics/worker/priority.py",
         "politics/worker/slots.py",
         "politics/worker/triggers.py",
     )

@@ -78,8 +78,8 @@ def test_failing_preferred_worker_makes_way_and_returns_when_fixed(start, fake_c
     runs, broken = [], [True]
     start(recorder(runs, "preferred", fails=lambda: broken), leader_priority=1, lease_ttl=40)
     start(recorder(runs, "plain"), lease_ttl=40)
-    fake_clock.advance(20 * 60)
-    assert len(runs) >= 19
+    fake_clock.advance(12 * 60)
+    assert len(runs) >= 11
     assert 1 <= runs.count("preferred") <= 5
     broken.clear()
     fake_clock.advance(20 * 60)
