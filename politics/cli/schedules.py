@@ -32,7 +32,9 @@ from politics.worker.agenda import PAUSED, format_instant
 from politics.worker.cron.schedule import YEAR_9999_MS, Cron, to_datetime
 from politics.worker.cron.ticks import TickPolicy
 
-GroupArgument = Annotated[str, typer.Argument(metavar="GROUP", help="The name of a group or scheduler.")]
+GroupArgument = Annotated[
+    str, typer.Argument(metavar="GROUP", help="The name of a group, or of a scheduler for all its jobs.")
+]
 
 
 def next(  # noqa: A001 - the command's name
@@ -153,7 +155,7 @@ def _row(tick: int, rules: TickPolicy, *, named: bool) -> tuple[str, ...]:
 
 
 def pause(group: GroupArgument, store: StoreOption = None, servers: ServersOption = None) -> None:
-    """Pause a group or scheduler.
+    """Pause a group.
 
     GROUP skips its ticks or iterations until `politics resume`. The leader notices within a second or two. Skipped runs
     are logged and not caught up. A running job continues, but is not rerun if it is interrupted. `politics trigger`
@@ -171,7 +173,7 @@ def pause(group: GroupArgument, store: StoreOption = None, servers: ServersOptio
 
 
 def resume(group: GroupArgument, store: StoreOption = None, servers: ServersOption = None) -> None:
-    """Resume a paused group or scheduler.
+    """Resume a paused group.
 
     The leader notices within a second or two. Skipped runs are not caught up.
     """

@@ -14,7 +14,6 @@ from typing import Any
 
 from election.durations import YEAR_SECONDS, Duration, to_seconds
 from election.record import MAX_NUMBER, Record, State
-from election.retries import backoff
 from election.validation import check_number
 
 MAX_CRASHES = 5
@@ -51,11 +50,9 @@ class Retry:
         seconds = to_seconds(self.backoff, "backoff", maximum=YEAR_SECONDS)
         check_number(seconds, "backoff")  # `to_seconds` accepts None
 
-    def delay(self, attempt: int, jitter: float) -> float | None:
-        """Return the seconds to wait after this attempt has failed, or None to give up. `jitter` is in [0, 1)."""
-        if attempt > self.retries:
-            return None
-        return backoff(attempt, jitter, first=to_seconds(self.backoff, "backoff"), longest=YEAR_SECONDS)
+    def allows_retry(self, attempt: int) -> bool:
+        """Return whether another run may follow if this attempt fails."""
+        return attempt <= self.retries
 
 
 Retry.__module__ = "politics"  # the path that pickles use

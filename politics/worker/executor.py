@@ -13,9 +13,10 @@ from tenacity import RetryCallState, retry_if_exception_type
 
 from election import Event, LeadershipLost, LeaseTerm, StoreUnavailable
 from election.clock import Clock
+from election.durations import YEAR_SECONDS, to_seconds
 from election.errors import BadRecord
 from election.events import EventKind, OnEvent, emit_event
-from election.retries import LogThrottle, retrying
+from election.retries import LogThrottle, backoff, retrying
 from election.term import Note
 from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED, TimeLimitExceeded, WorkAbandoned
 from politics.runtime.user_code import MainThreadEnded, WorkNeverRan, failed_due_to_shutdown, is_success_exit, run_work
@@ -210,8 +211,10 @@ class AgendaExecutor(WorkExecutor):
         """
         assert self._serving
         lease, assignment = self._serving
-        policy = self._retry_policy if self.error else None
-        retry_in = policy.delay(assignment.attempt, self._rng()) if policy else None
+        policy, retry_in = self._retry_policy if self.error else None, None
+        if policy and policy.allows_retry(assignment.attempt):
+            first = to_seconds(policy.backoff, "backoff")
+            retry_in = backoff(assignment.attempt, self._rng(), first=first, longest=YEAR_SECONDS)
         ended = self._agenda.end(assignment, self.error or self.hook_error, retry_in)
         if not self.record(lease, ended):
             return False
