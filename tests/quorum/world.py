@@ -157,13 +157,15 @@ def play(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any
         found = next(
             (x for x in (end.value if isinstance(end.value, tuple) else [end.value]) if isinstance(x, Version)), 0
         )
-        source = next(((*place, n) for n, each in enumerate(lists) if found and each is found.responses), None)
+        source = next(
+            ((*place, n) for n, responses in enumerate(lists) if found and responses is found.responses), None
+        )
         if found and known is not None and found.responses is known:
             source = arg.source
         return Step(None, end.value, source, tuple(version.promised) if version else ())
 
 
-def keep(version: Version, source: Place | None) -> StoredVersion:
+def freeze_version(version: Version, source: Place | None) -> StoredVersion:
     return StoredVersion(
         source, version.lineage, version.ballot, version.requests, tuple(version.responses), tuple(version.promised)
     )
@@ -279,10 +281,10 @@ class World:
         memory = self.memory[process]
         gone = set(used.promised) - set(left)
         versions = tuple(
-            kept._replace(promised=tuple(b for b in kept.promised if b not in gone))
-            if (kept.lineage, kept.ballot) == (used.lineage, used.ballot)
-            else kept
-            for kept in memory.versions
+            stored._replace(promised=tuple(b for b in stored.promised if b not in gone))
+            if (stored.lineage, stored.ballot) == (used.lineage, used.ballot)
+            else stored
+            for stored in memory.versions
         )
         spent = memory.spent | {(used.lineage, ballot) for ballot in gone}
         self.memory[process] = memory._replace(versions=versions, spent=spent)
@@ -328,9 +330,9 @@ class World:
         self.outcomes[name] = self.outcomes.get(name, 0) + 1 if not self.eager else 1
         if found:
             self._verify_result(place, job, found)
-            kept = keep(found, step.source)
-            left = tuple(ballot for ballot in kept.promised if (kept.lineage, ballot) not in memory.spent)
-            memory = memory._replace(versions=(*memory.versions, kept._replace(promised=left))[-2:])
+            stored = freeze_version(found, step.source)
+            left = tuple(ballot for ballot in stored.promised if (stored.lineage, ballot) not in memory.spent)
+            memory = memory._replace(versions=(*memory.versions, stored._replace(promised=left))[-2:])
         self.memory[thread.process] = memory
         self.threads[number] = thread._replace(job=None, done=thread.done + 1)
         if self.eager:
@@ -384,14 +386,14 @@ class World:
         if snapshots and snapshots[0] == reply.place:
             snapshots = (snapshots[0], _with(snapshots[1], reply))
         versions = tuple(
-            kept._replace(answers=_with(kept.answers, reply)) if kept.source == reply.place else kept
-            for kept in memory.versions
+            stored._replace(answers=_with(stored.answers, reply)) if stored.source == reply.place else stored
+            for stored in memory.versions
         )
         self.memory[thread.process] = memory._replace(versions=versions, snapshots=snapshots)
-        for other, each in enumerate(self.threads):
-            if each.job and each.process == thread.process and _source(each.job.arg) == reply.place:
-                log = (*each.job.log, ("known", reply.server, reply.answer))
-                self.threads[other] = each._replace(job=each.job._replace(log=log))
+        for other, sibling in enumerate(self.threads):
+            if sibling.job and sibling.process == thread.process and _source(sibling.job.arg) == reply.place:
+                log = (*sibling.job.log, ("known", reply.server, reply.answer))
+                self.threads[other] = sibling._replace(job=sibling.job._replace(log=log))
 
     def _as_of_now(self, reply: Reply) -> Reply:
         """Return the reply as it would be if the write's version were only read now."""
@@ -532,7 +534,7 @@ class World:
         self.eager = eager
         memory = self.memory[process]
         # The helper thread is finished, so no late response can update these versions.
-        versions = tuple(kept._replace(source=None) for kept in memory.versions)
+        versions = tuple(stored._replace(source=None) for stored in memory.versions)
         self.memory[process] = memory._replace(versions=versions, snapshots=None)
 
     def moves(

@@ -1,4 +1,4 @@
-"""The store of the simulated world, and the connection of each process to it: a model of what the adapters promise."""
+"""The simulated store and each process's connection to it. They model the guarantees of the real adapters."""
 
 import itertools
 import random
@@ -15,7 +15,7 @@ TTL, DRIFT, TIMEOUT = 1.0, 0.01, 0.5
 
 @dataclass
 class Store:
-    """One memcached: its cells, and what it can say of its past."""
+    """One memcached server: its cells, and whether it has restarted or lost data."""
 
     cells: dict[str, tuple[bytes, int]] = field(default_factory=dict)
     cas: Iterator[int] = field(default_factory=lambda: itertools.count(1))
@@ -25,12 +25,12 @@ class Store:
     down_until: float = 0.0
     losses: int = 0
     generation: str = ""
-    """Of a store that may bring back what it held; "" for one that brings nothing back."""
+    """The current generation, or "" for a store that is never restored from a backup."""
     landed: Callable[[str, bytes | None, bytes], None] = lambda _name, _before, _data: None
-    """Called with each write that lands: the cell's name, and what was in it before and is now."""
+    """Called after each successful write with the cell's name, its old data and its new data."""
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
-        """The compare-and-swap itself, at the moment when the request lands."""
+        """Apply a compare-and-swap as the request reaches the server."""
         cell = self.cells.get(name)
         if expected != (cell[1] if cell else None):
             return None
@@ -39,7 +39,7 @@ class Store:
         return self.cells[name][1]
 
     def lose(self, kind: str, now: float, rng: random.Random) -> None:
-        """Lose all cells, or one that is evicted."""
+        """Lose one cell if `kind` is "evict", or else all cells."""
         for name in [rng.choice(list(self.cells))] if kind == "evict" and self.cells else list(self.cells):
             del self.cells[name]
         self.losses += 1
@@ -49,7 +49,7 @@ class Store:
             self.lossy = True
 
     def bring_back(self, cells: dict[str, tuple[bytes, int]], generation: str, now: float) -> None:
-        """Go on with what it held earlier. It counts its versions as it would have done then."""
+        """Restore a backup. The version counter is rolled back too."""
         self.cells, self.generation = dict(cells), generation
         self.losses += 1
         self.incarnation, self.started, self.lossy = self.incarnation + 1, now, False
@@ -57,7 +57,7 @@ class Store:
 
 
 class Hand(Register):
-    """A Register: somebody's hand on the store, which nothing delays."""
+    """A register with direct access to the store, without latency or faults. It models an operator."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -77,11 +77,11 @@ class Hand(Register):
 
 
 Tag = int | str
-"""What a version is tagged with: the connection, or the generation of a store that has some."""
+"""A version's tag: the store's generation if it has one, or else the connection's number."""
 
 
 class Link(Register):
-    """A Register: one process's connection to a store, as its adapter makes it."""
+    """A register that models one process's connection to the store."""
 
     connections = itertools.count(1)
 
@@ -119,7 +119,7 @@ class Link(Register):
         return version[0] if isinstance(version[0], str) else ""
 
     def swap_many(self, swaps: Sequence[Swap]) -> list[Any]:
-        """All in one request. An answer that is lost takes those after it along, and so does a swap that was lost."""
+        """Send the swaps in one request. If a swap or its response is lost, so are all later ones."""
         self._connect()
         known = [s.expected is None or self.world.comparable(s.expected[0], self.tag) for s in swaps]
         sent = [swap for swap, comparable in zip(swaps, known, strict=True) if comparable]
@@ -133,18 +133,18 @@ class Link(Register):
         try:
             answers = list(self._ask(work)) if sent else []
         except StoreUnavailable as exc:
-            answers, silence = [], exc
+            answers, error = [], exc
         else:
-            silence = StoreUnavailable("simulated: cut in the middle")
+            error = StoreUnavailable("simulated: cut in the middle")
         if len(answers) < len(sent):
             self.incarnation = -1
         answered = iter(answers)
         outcomes: list[Any] = []
         for comparable in known:
-            got = next(answered, silence) if comparable else None
+            got = next(answered, error) if comparable else None
             outcomes.append((self.tag, got) if isinstance(got, int) else got)
-        first = next((n for n, got in enumerate(outcomes) if got is silence), len(outcomes))
-        return outcomes[:first] + [silence] * (len(outcomes) - first)
+        first = next((n for n, got in enumerate(outcomes) if got is error), len(outcomes))
+        return outcomes[:first] + [error] * (len(outcomes) - first)
 
     def remembers(self, seconds: float) -> bool:
         return bool(
@@ -153,18 +153,18 @@ class Link(Register):
 
     def _connect(self) -> None:
         stale = self.store.generation and self.incarnation != self.store.incarnation
-        # A connection that the server has closed is noticed before a request, or by its answer.
+        # The client may notice a closed connection before sending, or only when the request fails.
         if self.incarnation < 0 or (stale and self.world.rng.random() < 0.5):
             self.store = self.home()
             self.incarnation = self.store.incarnation
             self.tag = self.store.generation or next(Link.connections)
 
     def home(self) -> Store:
-        """The server that keeps the name, and the only one (rule 9)."""
+        """Return the one server that stores the lease (rule 9)."""
         return self.world.stores[0]
 
     def _ask(self, work: Callable[[Store], Any]) -> Any:
-        """Send a request; wait for the answer, or for the timeout. The request may still land after that."""
+        """Send a request and wait for the response. A request that times out may still be applied later."""
         self._connect()
         world, thread, incarnation = self.world, self.world.here(), self.incarnation
         store = self.store
@@ -172,7 +172,7 @@ class Link(Register):
 
         def land() -> None:
             if world.now < self.process.cut_until or world.now < store.down_until:
-                # The sender's kernel goes on sending, even for a socket that was closed.
+                # The sender's kernel keeps retransmitting, even after the socket is closed.
                 if world.rng.random() < 0.5:
                     world.after(max(self.process.cut_until, store.down_until) - world.now + 0.01, land)
             elif incarnation != store.incarnation:

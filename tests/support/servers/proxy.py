@@ -77,11 +77,11 @@ class Proxy:
 
     def hang_up(self) -> None:
         """Close all connections as a server closes idle ones, and wait until the peers have received the FIN."""
-        ours = []
+        copies = []
         for connection in tuple(self._open):
             with contextlib.suppress(OSError):  # already being closed
-                ours.append(connection.dup())
-        for connection in ours:
+                copies.append(connection.dup())
+        for connection in copies:
             with connection:
                 with contextlib.suppress(OSError):  # both sides have closed it
                     connection.shutdown(socket.SHUT_WR)
@@ -191,14 +191,14 @@ def forms(data: bytes) -> list[bytes]:
     return found
 
 
-def certificate(folder: Path) -> tuple[Path, ssl.SSLContext]:
+def certificate(directory: Path) -> tuple[Path, ssl.SSLContext]:
     """Create a self-signed certificate for 127.0.0.1. Return its path and a server context that requires mTLS."""
-    ours, key = folder / "cert.pem", folder / "key.pem"
+    cert, key = directory / "cert.pem", directory / "key.pem"
     command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
-    command += ["-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1", "-out", str(ours), "-keyout", str(key)]
+    command += ["-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1", "-out", str(cert), "-keyout", str(key)]
     subprocess.run(command, check=True, capture_output=True, timeout=DEADLINE)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(ours, key)
-    context.load_verify_locations(ours)
+    context.load_cert_chain(cert, key)
+    context.load_verify_locations(cert)
     context.verify_mode = ssl.CERT_REQUIRED
-    return ours, context
+    return cert, context

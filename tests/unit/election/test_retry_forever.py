@@ -18,7 +18,7 @@ def ignore(error: BaseException, attempt: int) -> None:
 
 
 def attempt_times() -> list[float]:
-    """Retry retryst a server that is down until `OUTAGE`, and return the attempt times."""
+    """Retry against a server that is down until `OUTAGE`, and return the attempt times."""
     clock = FakeClock(0.0)
     tried: list[float] = []
 

@@ -78,15 +78,15 @@ def make(make_stage: MakeStage, store: str, **options: Any) -> Stage:
 
 def check_each_second(stage: Stage) -> None:
     """Assert that every tick ran or was skipped, and that reruns were takeovers."""
-    told = stage.events("tick")  # one snapshot, because events keep arriving
-    begun = [event for event in told if event["kind"] == "slot_started"]
+    events = stage.events("tick")  # one snapshot, because events keep arriving
+    begun = [event for event in events if event["kind"] == "slot_started"]
     fresh = [event["tick"] for event in begun if not event["takeover"]]
     assert len(fresh) == len(set(fresh)), f"a tick was begun twice: {fresh}"
     assert [instant(tick) for tick in fresh] == sorted(map(instant, fresh))
     killed = {name for name, process in stage.processes.items() if process.popen.poll() == -signal.SIGKILL}
-    assert {len(ends(stage, each)) for each in begun[:-1] if each["who"] not in killed} <= {1}
+    assert {len(ends(stage, start)) for start in begun[:-1] if start["who"] not in killed} <= {1}
     seen = {instant(event["tick"]) for event in begun}
-    for event in told:
+    for event in events:
         if event["kind"] == "slots_skipped":
             seen |= {instant(event["tick"]) - number * SECOND for number in range(event["count"])}
     first, last = min(seen), max(seen)
@@ -153,7 +153,7 @@ class Clock:
 
 @pytest.fixture
 def clock(tmp_path: Path) -> Clock:
-    """A clock that shows 12:30."""
+    """A clock that shows 00:30."""
     clock = Clock(tmp_path / "clock")
     clock.set("2030-01-01T00:30:00Z")
     return clock
@@ -165,7 +165,7 @@ def hourly(make_stage: MakeStage, store: str, clock: Clock, **options: Any) -> S
 
 
 def start_before_one(stage: Stage, clock: Clock, count: int = 1, **options: Any) -> Process:
-    """Start workers, advance the clock to 13:00 once there is a leader, and return the leader."""
+    """Start workers, advance the clock to 01:00 once there is a leader, and return the leader."""
     stage.start(count, **options)
     leader, _ = stage.elected()
     clock.set("2030-01-01T00:59:59.800Z")
@@ -252,8 +252,8 @@ def test_forget_recovers_from_a_clock_years_ahead(make_stage: MakeStage, old_sto
     clock.set(now.isoformat())
     stage.log(leader.name, f"politics forget {shlex.quote(stage.options['group'])} --store ")
     assert politics(stage, "forget").status == 2, "there is no terminal"
-    told = politics(stage, "forget", "--yes")
-    assert (told.status, "the last tick of" in told.out, "discard" in told.out) == (0, True, True)
+    result = politics(stage, "forget", "--yes")
+    assert (result.status, "the last tick of" in result.out, "discard" in result.out) == (0, True, True)
     until(lambda: stage.record().note["work"] == "none", "the group has forgotten it")
     assert "Cannot forget" in politics(stage, "forget", "--yes").err
     celebrate(now.year + 1, 2)
@@ -290,8 +290,8 @@ def test_failed_tick_is_retried_by_another_worker(make_stage: MakeStage, old_sto
 def politics(stage: Stage, command: str, *options: object) -> commands.Result:
     """Run a CLI command for the stage's group, with a generous store timeout."""
     store: str = stage.options["store"]
-    patient = f"{store}?timeout={SOON}" if store.startswith("memcached:") else store
-    return commands.politics(command, stage.options["group"], *options, "--store", patient)
+    url = f"{store}?timeout={SOON}" if store.startswith("memcached:") else store
+    return commands.politics(command, stage.options["group"], *options, "--store", url)
 
 
 def test_trigger_runs_the_job_once(make_stage: MakeStage, old_store: str) -> None:
@@ -348,8 +348,8 @@ def test_ctrl_c_stops_waiting_but_keeps_the_trigger(make_stage: MakeStage, old_s
     with running(sys.executable, *words) as command:
         command.line("no leader")
         command.popen.send_signal(signal.SIGINT)
-        status, said = command.result()
-    assert (status, "Traceback" in said) == (130, False)
+        status, output = command.result()
+    assert (status, "Traceback" in output) == (130, False)
     stage.start()
     stage.wait("tick", kind="slot_done")
 
@@ -374,17 +374,17 @@ def test_trigger_waits_out_a_store_outage(make_stage: MakeStage, own_memcached: 
         command.line("Waiting for the store")
         own_memcached.thaw()
         stage.start()
-        status, said = command.result()
-    silent = ["Waiting for the store" in line for line in said.splitlines()]
-    assert status == 0, said
-    assert (True, True) not in itertools.pairwise(silent), said  # a busy host may have caused an earlier outage too
+        status, output = command.result()
+    silent = ["Waiting for the store" in line for line in output.splitlines()]
+    assert status == 0, output
+    assert (True, True) not in itertools.pairwise(silent), output  # a busy host may have caused an earlier outage too
 
 
 def test_trigger_lost_by_the_store_is_reported(make_stage: MakeStage, own_memcached: Memcached) -> None:
     with trigger_without_leader(make_stage, own_memcached) as (_, command):
         own_memcached.restart()
-        status, said = command.result()
-    assert (status, "store lost" in said) == (1, True), said
+        status, output = command.result()
+    assert (status, "store lost" in output) == (1, True), output
 
 
 def test_trigger_rejects_unsuitable_groups(make_stage: MakeStage, old_store: str) -> None:
@@ -495,18 +495,18 @@ def test_next_prints_pitfalls_to_stderr() -> None:
     assert ended.err.startswith("politics: */90 * * * *: */90 ")
 
 
-@pytest.mark.parametrize("folder", ["flat_shop", "deep_shop/night"])
-def test_target_file_may_use_relative_imports(tmp_path: Path, folder: str) -> None:
-    (tmp_path / folder).mkdir(parents=True)
-    for place in (tmp_path / folder, tmp_path / folder / ".."):
+@pytest.mark.parametrize("directory", ["flat_shop", "deep_shop/night"])
+def test_target_file_may_use_relative_imports(tmp_path: Path, directory: str) -> None:
+    (tmp_path / directory).mkdir(parents=True)
+    for place in (tmp_path / directory, tmp_path / directory / ".."):
         (place / "__init__.py").touch()
     (tmp_path / "__init__.py").unlink(missing_ok=True)
-    (tmp_path / folder / "times.py").write_text("NIGHT = '0 3 * * *'\n")
-    (tmp_path / folder / "nightly.py").write_text(
+    (tmp_path / directory / "times.py").write_text("NIGHT = '0 3 * * *'\n")
+    (tmp_path / directory / "nightly.py").write_text(
         "from politics import Scheduler\nfrom .times import NIGHT\n"
         "jobs = Scheduler('shop')\njobs.cron(NIGHT, name='bill')(lambda term: None)\n"
     )
-    ended = commands.politics("next", f"{folder}/nightly.py:jobs", "-n", 1, cwd=tmp_path)
+    ended = commands.politics("next", f"{directory}/nightly.py:jobs", "-n", 1, cwd=tmp_path)
     assert (ended.status, "03:00:00 UTC" in ended.out) == (0, True), ended
 
 
