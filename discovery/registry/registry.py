@@ -165,7 +165,8 @@ class Registry(ServiceConsumer):
             self._transport = MulticastTransport(interfaces, self._on_announcement, heartbeat)
         self._server.toward = self._transport.hosts
         self._finder = Finder(self._view, self._transport, self._client, max(1.0, heartbeat), interfaces, self.start)
-        self._borrowing = Borrowing(self._view, self._transport, self._client, Client(tls=tls_context))
+        status_client = Client(tls=tls_context, shared_key=protection.key or "")
+        self._borrowing = Borrowing(self._view, self._transport, self._client, status_client)
         self._publisher = Publisher(
             self._view, self._server, self._transport, protection.signing_key, self._closed, heartbeat
         )

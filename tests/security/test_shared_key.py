@@ -58,6 +58,7 @@ def test_outsider_cannot_register_call_or_borrow(app, transport):
         with Registry(shared_key=KEY, **transport) as insider:
             with insider.borrow(url, timeout=DEADLINE) as borrowed:
                 assert borrowed.add() == 1
+                assert until(lambda: insider.providers(url, loans=True)[0].holder)
             until(lambda: insider.refused)
             with pytest.raises(ServiceNotFound):
                 insider.lookup(forged, timeout=0)
