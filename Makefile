@@ -22,7 +22,7 @@ MINIMUM_TESTS := tests/unit tests/contract tests/jobs/test_queue.py \
 	tests/security/test_dashboard.py tests/security/test_announcements.py \
 	tests/hosts/test_browsers.py tests/hosts/test_address_changes.py $(addprefix tests/integration/, \
 	politics/cli/test_cli.py politics/cli/test_terminal.py politics/cli/test_services.py politics/cli/test_metrics.py \
-	politics/integrations/test_apscheduler.py discovery/test_beacon.py discovery/test_dnssd.py)
+	politics/integrations/test_apscheduler.py discovery/test_beacon.py discovery/test_dnssd.py discovery/test_http.py)
 
 .PHONY: help demo test test-all check docs mysql kubernetes minimum pythons release repeat bench simulate chaos clean memcached tools
 help:  ## list the targets

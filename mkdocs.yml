@@ -27,6 +27,7 @@ nav:
   - Service discovery:
       - Peer discovery: docs/peers.md
       - Service registry: docs/registry.md
+      - HTTP clients: docs/http.md
       - Borrowing: docs/borrowing.md
       - Networks without multicast: docs/no-multicast.md
       - mDNS and DNS-SD: docs/mdns.md
@@ -72,6 +73,7 @@ nav:
       - docs/reference/discovery.remote.md
       - docs/reference/discovery.rings.md
       - docs/reference/discovery.registry.md
+      - docs/reference/discovery.http.md
       - docs/reference/discovery.beacon.md
       - docs/reference/discovery.errors.md
       - Command line: docs/cli.md

@@ -12,6 +12,7 @@ Start at `discovery.registry`. Each package builds on the ones listed before it:
 - `discovery.remote`: remote method calls, modelled on DRb.
 - `discovery.rings`: tuple spaces shared over the network, modelled on Rinda's ring and RingyDingy.
 - `discovery.registry`: look up, call and borrow services by URL, modelled on Distribunaut.
+- `discovery.http`: load balancing and failover for `distributed://` URLs in httpx and requests.
 
 The common names can be imported from `discovery`, and load on first use. All exceptions are in `discovery.errors`.
 """

@@ -78,6 +78,14 @@ class ServiceConsumer:
             timeout = positional_duration("timeout", interface)
         return self.start()._finder.find(ServiceQuery.from_name(name), name, timeout)
 
+    async def alookup(self, url: str, *, timeout: Duration | None = 1.0) -> Any:
+        """Like `lookup`, without blocking the event loop. Returns an `AsyncProxy`, whose calls are awaited."""
+        return await self._finder.afind(ServiceQuery.from_url(url), url, timeout)
+
+    async def afind(self, name: str, *, timeout: Duration | None = 1.0) -> Any:
+        """Like `find`, without blocking the event loop. Returns an `AsyncProxy`, whose calls are awaited."""
+        return await self._finder.afind(ServiceQuery.from_name(name), name, timeout)
+
     def services(self, template: Fields = (None, None, None, None)) -> list[Service]:
         """Return the known services in alphabetical order, including those on loan but not unhealthy ones.
 
@@ -149,7 +157,7 @@ class ServiceConsumer:
         timeout: Duration | None = 0.0,
         holder: str = "",
     ) -> Loan[Any]:
-        """Return a context manager that gives you exclusive use of a service.
+        """Return a context manager that gives you exclusive use of a service. It also supports `async with`.
 
             with registry.borrow("distributed://lab/Phone", timeout=60) as phone:
                 phone.reboot()

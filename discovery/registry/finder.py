@@ -6,7 +6,7 @@ import contextlib
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from discovery.addresses import local_interfaces, with_specific_route
 from discovery.errors import (
@@ -17,14 +17,21 @@ from discovery.errors import (
     RequestCanceled,
     RequestExpired,
 )
+from discovery.registry.lending.waiter import Wakeup
 from discovery.registry.offer import Offer, remote_address
-from discovery.registry.transport import Transport
+from discovery.registry.transport import OfferTransport
 from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
+from discovery.remote.async_proxy import for_asyncio
+from discovery.remote.cancellation import on_cancel
 from discovery.remote.client import Call, Client
 from discovery.remote.proxy import Proxy
+from discovery.remote.threads import BlockingOperation
+from discovery.tuples.entry import seconds_or_forever
+from election.clock import uptime
 from election.durations import Duration
 
+T = TypeVar("T")
 Server = tuple[str, int]
 log = logging.getLogger("discovery")
 RESTART_WAIT_SECONDS = 1.0
@@ -44,7 +51,7 @@ class Finder:
     def __init__(
         self,
         view: ServiceView,
-        transport: Transport,
+        transport: OfferTransport,
         client: Client,
         probe_timeout: float,
         interfaces: Sequence[str] | None = None,
@@ -84,6 +91,31 @@ class Finder:
             raise self.view.not_found_error(wanted, asked, self.transport.where) from None
         address = remote_address(url)
         return url if address is None else ServiceProxy(self, wanted, address)
+
+    async def afind(self, wanted: Wanted, asked: str, timeout: Duration | None) -> Any:
+        """Like `find`, but wait on a thread, and return an `AsyncProxy`."""
+        seconds = seconds_or_forever(timeout)
+        if self.view.closed or not self.view.available(wanted):
+            await BlockingOperation(lambda: self.wait_for(lambda: self.view.available(wanted), seconds)).result()
+        return for_asyncio(self.find(wanted, asked, 0))
+
+    def wait_for(self, select: Callable[[], T], seconds: float) -> T:
+        """Start the registry, and call `select` after each change of the view until it is true or the time is up.
+
+        Raises:
+            RequestCanceled: the registry was closed, or the task that awaits this thread was canceled.
+        """
+        self._start()
+        wakeup, deadline = Wakeup(), uptime() + seconds
+        on_cancel(wakeup.cancel)
+        with self.view.notifying(wakeup):
+            while True:
+                wakeup.clear()
+                if wakeup.canceled or self.view.closed:
+                    raise RequestCanceled("The lookup was canceled" if wakeup.canceled else "The registry was closed")
+                if (found := select()) or (remaining := deadline - uptime()) <= 0:
+                    return found
+                wakeup.wait(min(remaining, threading.TIMEOUT_MAX))
 
     def call(self, proxy: ServiceProxy, method: str, args: Any, kwargs: Any) -> Any:
         """Call a method, and fail over to another provider if the call definitely did not run.

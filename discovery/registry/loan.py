@@ -5,14 +5,17 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, cast
 
 from discovery.errors import LoanLost, RequestCanceled
 from discovery.registry.lending.rules import guaranteed_until
 from discovery.registry.lending.waiter import Wakeup
 from discovery.registry.offer import Provider
+from discovery.remote.async_proxy import for_asyncio
 from discovery.remote.client import RemoteStream
 from discovery.remote.proxy import Proxy, address_of
+from discovery.remote.threads import BlockingOperation
 from election.clock import uptime
 from election.runtime.forks import fork_detector
 
@@ -48,6 +51,7 @@ class Loan(Generic[T]):
     """A context manager for exclusive use of a service. Created by `Registry.borrow`.
 
     Entering it returns a proxy, or the URL of a `url=` service. A thread renews the loan every third of its `ttl`.
+    `async with` returns an `AsyncProxy` instead of a proxy. A canceled task leaves the queue or returns the loan.
 
     Attributes:
         address: the service's address during the loan.
@@ -79,8 +83,7 @@ class Loan(Generic[T]):
 
         A loan that has already started is not affected.
         """
-        self._wakeup.canceled = True
-        self._wakeup.set()
+        self._wakeup.cancel()
 
     def __enter__(self) -> T:
         target, self.provider, self._stream, requested_at, self._give_back = self._acquire(self._wakeup)
@@ -108,6 +111,30 @@ class Loan(Generic[T]):
         self._stream.drop()
         if ended and kind is None:
             raise LoanLost(f"The loan ended before the block did: {self.reason or 'not renewed in time'}")
+
+    async def __aenter__(self) -> Any:
+        entering = BlockingOperation(self.__enter__)
+        try:
+            return for_asyncio(await entering.result())
+        except BaseException as exc:
+            if not isinstance(exc, Exception):  # canceled, perhaps just as the loan was granted
+                self.cancel()
+                await self._return_async(entering.outcome, type(exc))
+            raise
+
+    async def __aexit__(self, kind: object, *exc: object) -> None:
+        await self._return_async(None, kind)
+
+    async def _return_async(self, entering: Future[T] | None, kind: object) -> None:
+        """Return the loan, unless `entering` fails. Cancellation is deferred until the owner has it back."""
+
+        def give_back() -> None:
+            if entering is None or entering.exception() is None:
+                self.__exit__(kind)
+
+        returning = BlockingOperation(give_back)
+        if kind is not GeneratorExit:  # a coroutine that is being closed cannot wait
+            await returning.shielded_result()
 
     def _renew_until_returned(self) -> None:
         try:

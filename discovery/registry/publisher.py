@@ -27,7 +27,7 @@ from discovery.registry.offer import (
     Service,
     offer_key,
 )
-from discovery.registry.transport import Transport
+from discovery.registry.transport import OfferTransport
 from discovery.registry.url import Metadata, ServiceURL
 from discovery.registry.view import ServiceView
 from discovery.remote.address import Address
@@ -66,7 +66,7 @@ class Publisher:
         self,
         view: ServiceView,
         server: Server,
-        transport: Transport,
+        transport: OfferTransport,
         secret: bytes,
         closed: threading.Event,
         heartbeat: float = inf,

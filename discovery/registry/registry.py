@@ -7,7 +7,7 @@
 | `ServiceView` | caches the services of all processes |
 | `Finder` | calls services, with failover |
 | `Borrowing` | borrows services |
-| `Transport` | carries announcements over mDNS, a store or a ring |
+| `OfferTransport` | carries announcements over mDNS, a store or a ring |
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from discovery.registry.publisher import Publisher
 from discovery.registry.ring_transport import RingTransport
 from discovery.registry.settings import check_endpoint, reject_unexpanded
 from discovery.registry.shutdown import close_at_exit, drain_calls
-from discovery.registry.transport import MulticastTransport, Properties, Transport
+from discovery.registry.transport import MulticastTransport, OfferTransport, Properties
 from discovery.registry.upkeep import keep_up
 from discovery.registry.url import ServiceURL, check_metadata, check_name
 from discovery.registry.view import ServiceView
@@ -48,6 +48,7 @@ from discovery.remote.client import Client
 from discovery.remote.proxy import validate_timeout
 from discovery.remote.security import TLS, Access, client_tls
 from discovery.remote.server import Server
+from discovery.remote.threads import BlockingOperation
 from discovery.signals import SignalQueue
 from discovery.tuples.entry import Expiry
 from election.durations import Duration, to_seconds, total_seconds
@@ -149,7 +150,7 @@ class Registry(ServiceConsumer):
             client=self._client,
             keep=keep,
         )
-        self._transport: Transport
+        self._transport: OfferTransport
         if store is not None:
             from discovery.registry.store_transport import StoreTransport  # most registries need no store
 
@@ -347,6 +348,16 @@ class Registry(ServiceConsumer):
 
     def __exit__(self, *exc: object) -> None:
         self.close()
+
+    async def __aenter__(self) -> Registry:
+        try:
+            return await BlockingOperation(self.start).shielded_result()
+        except BaseException:
+            await self.__aexit__()
+            raise
+
+    async def __aexit__(self, *exc: object) -> None:
+        await BlockingOperation(self.close).shielded_result()
 
     def __repr__(self) -> str:
         return f"<Registry of {self.app} on {self._transport.where}, offering {len(self._publisher.offers)}>"

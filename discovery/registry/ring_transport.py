@@ -26,7 +26,7 @@ log = logging.getLogger("discovery")
 
 
 class RingTransport:
-    """A `Transport` that stores offers as `("service", name, properties)` tuples in a ring.
+    """An `OfferTransport` that stores offers as `("service", name, properties)` tuples in a ring.
 
     A provider renews its tuples every heartbeat, each time for three heartbeats. `_Writer` and `_Listener` do all
     network I/O on their own threads, so callers never block. A single writer ensures that no tuple is written twice.

@@ -15,7 +15,7 @@ STORE_TIMEOUT_SECONDS = 2.0
 
 
 class StoreTransport:
-    """A `Transport` over a board. `store` is a URL, or a `Register` that the caller closes."""
+    """An `OfferTransport` over a board. `store` is a URL, or a `Register` that the caller closes."""
 
     announcement_count = 0  # a store's response time does not depend on the number of offers
 

@@ -1,4 +1,4 @@
-"""The `Transport` port, which carries offers between processes, and its mDNS adapter.
+"""The `OfferTransport` port, which carries offers between processes, and its mDNS adapter.
 
 The other adapters are in `ring_transport.py` and `store_transport.py`.
 """
@@ -43,7 +43,7 @@ def is_loopback(host: str) -> bool:
     return ip_address(host).is_loopback if is_ip_address(host) else host == "localhost"
 
 
-class Transport(Protocol):
+class OfferTransport(Protocol):
     """Publishes offers and delivers received ones, between `start` and `close`. Thread-safe."""
 
     @property
@@ -78,7 +78,7 @@ class Transport(Protocol):
 
 
 class MulticastTransport:
-    """A `Transport` over mDNS."""
+    """An `OfferTransport` over mDNS."""
 
     hosts = ()
 

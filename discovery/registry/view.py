@@ -178,6 +178,10 @@ class ServiceView:
                 raise RequestCanceled("The registry was closed") if self._closed else RequestExpired(f"no {wanted}")
         return found[self._index.next_turn(wanted) % len(found)].service
 
+    def next_turn(self, wanted: Wanted) -> int:
+        """Advance the round-robin counter that `pick` uses, and return it."""
+        return self._index.next_turn(wanted)
+
     def get(self, name: str) -> Offer | None:
         """Return the offer with this announcement name, or None."""
         return self._offers.get(name)

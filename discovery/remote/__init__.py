@@ -14,6 +14,7 @@ Start with `client.py` and `server.py`. `protocol.py` defines the messages, and 
 """
 
 from discovery.remote.address import Address
+from discovery.remote.async_proxy import AsyncProxy
 from discovery.remote.auth import SharedKey
 from discovery.remote.client import Client, RemoteStream
 from discovery.remote.defaults import connect, default_client, default_server, serve
@@ -28,6 +29,7 @@ __all__ = [
     "TLS",
     "Access",
     "Address",
+    "AsyncProxy",
     "Client",
     "Pending",
     "Proxy",

@@ -13,6 +13,7 @@ from discovery.errors import BadMessage, CallTimeout, CannotTravel, ConnectionLo
 from discovery.remote import objects
 from discovery.remote.address import Address
 from discovery.remote.auth import KeySetting, configured_key
+from discovery.remote.cancellation import on_cancel
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
 from discovery.remote.listener import own_side
@@ -214,6 +215,7 @@ class Call:
         except BaseException:
             client._pool.release(address, self._connection)
             raise
+        on_cancel(self.cancel)
         try:
             self._connection.send(Kind.CALL, request, self._within)
             self._sent = True

@@ -16,7 +16,7 @@ from discovery.registry.lending.lender import check_ttl, printable_holder
 from discovery.registry.lending.waiter import RETRY_SECONDS, LoanWaiter, Reservation, Terms, Wakeup
 from discovery.registry.loan import Grant
 from discovery.registry.offer import Offer, Provider, remote_address
-from discovery.registry.transport import Transport
+from discovery.registry.transport import OfferTransport
 from discovery.registry.view import ServiceView
 from discovery.remote.address import Address
 from discovery.remote.client import RESPONSE_GRACE_SECONDS, Client
@@ -38,7 +38,7 @@ class Borrowing:
         status_client: a client whose failures do not evict offers, because listing services must not change the list.
     """
 
-    def __init__(self, view: ServiceView, transport: Transport, client: Client, status_client: Client) -> None:
+    def __init__(self, view: ServiceView, transport: OfferTransport, client: Client, status_client: Client) -> None:
         self._view, self._transport, self._client, self._status_client = view, transport, client, status_client
         self._listening_since = 0.0
 

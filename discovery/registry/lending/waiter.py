@@ -44,6 +44,11 @@ class Wakeup(threading.Event):
 
     canceled = False
 
+    def cancel(self) -> None:
+        """Make the waiter give up."""
+        self.canceled = True
+        self.set()
+
 
 @dataclass(frozen=True)
 class Terms:

@@ -216,6 +216,14 @@ def test_servers_are_found_by_url_or_in_rotation() -> None:
 
 
 @pytest.mark.usefixtures("network")
+def test_http_client_uses_both_servers_and_then_the_survivor() -> None:
+    servers = [line.rpartition(" ")[2] for line in example("services/http_api")]
+    before, killed, after = servers[:4], servers[4], servers[5:]
+    (survivor,) = set(before) - {killed}
+    assert (before.count(killed), after) == (2, [survivor] * 4)
+
+
+@pytest.mark.usefixtures("network")
 def test_each_new_user_server_takes_the_next_number() -> None:
     with contextlib.ExitStack() as stack:
         for number in (1, 2, 3):

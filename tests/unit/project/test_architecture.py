@@ -51,6 +51,7 @@ LAYERS = {
         "remote": "_compat errors addresses safe_regex",
         "rings": "errors addresses safe_regex beacon tuples remote",
         "registry": "_compat errors addresses signals beacon board tuples remote rings",
+        "http": "errors remote registry",
     },
     "politics": {
         "__init__": f"name_clash {CORE} {ADD_ONS}",
@@ -89,6 +90,7 @@ CROSS_PACKAGE = {
         "election/register.py",
         "election/retries.py",
         "election/stores/__init__.py",
+        "election/stores/install_hints.py",
     ),
 }
 PURE = {
@@ -97,6 +99,7 @@ PURE = {
         "discovery/beacon/format.py",
         "discovery/beacon/timing.py",
         "discovery/board/cells.py",
+        "discovery/http/urls.py",
         "discovery/registry/lending/rules.py",
         "discovery/registry/url.py",
         "discovery/remote/address.py",
@@ -161,6 +164,7 @@ ADAPTER_OF = {
     "etcd3gw": "election/stores/etcd/connection.py",
     "kazoo": "election/stores/zookeeper/connection.py",
     "kubernetes": "election/stores/kubernetes/connection.py",
+    "httpx": "discovery/http/for_httpx.py",
     "starlette": "politics/ops/dashboard/app.py",
     "uvicorn": "politics/ops/dashboard/server.py",
 }

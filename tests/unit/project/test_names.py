@@ -24,7 +24,7 @@ PACKAGES = [
     for name in (
         *("election", "election.testing", "politics", "politics.leading", "politics.testing"),
         *("discovery", "discovery.tuples", "discovery.remote", "discovery.rings", "discovery.registry"),
-        "politics.jobs",
+        *("discovery.http", "politics.jobs"),
     )
     if list(ROOT.glob(f"{name.replace('.', '/')}*")) and hasattr(importlib.import_module(name), "__all__")
 ]

@@ -10,7 +10,7 @@ from discovery.errors import ServiceTaken
 from discovery.registry.lending.lender import LoanEndpoint
 from discovery.registry.offer import Offer, Service
 from discovery.registry.publisher import LISTEN_SECONDS, RIVAL_WAIT_SECONDS, SLOW_REPLY_ANNOUNCEMENTS, Publisher
-from discovery.registry.transport import Transport
+from discovery.registry.transport import OfferTransport
 from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceView
 from discovery.remote.server import Server
@@ -44,7 +44,11 @@ def test_large_network_waits_for_the_full_reply_window(
     view, waits, where = ServiceView(), Waits(), ServiceURL("app", "Taken")
     view.put(Offer("service-ffffffffffffffff", Service(*where, "http://x.example.com", ""), ""))
     publisher = Publisher(
-        view, Server("127.0.0.1"), cast(Transport, SimpleNamespace(announcement_count=others, settle=list)), b"", waits
+        view,
+        Server("127.0.0.1"),
+        cast(OfferTransport, SimpleNamespace(announcement_count=others, settle=list)),
+        b"",
+        waits,
     )
     publisher.start()
     with pytest.raises(ServiceTaken):
@@ -57,7 +61,7 @@ def test_sole_provider_of_an_app_waits_for_rivals_only_once() -> None:
     transport = SimpleNamespace(
         announcement_count=0, settle=list, publish=lambda name, _: published.append(name), withdraw=print
     )
-    publisher = Publisher(view, Server("127.0.0.1"), cast(Transport, transport), b"", waits)
+    publisher = Publisher(view, Server("127.0.0.1"), cast(OfferTransport, transport), b"", waits)
     publisher.start()
 
     def contests(name: str) -> int:
@@ -82,7 +86,7 @@ def test_service_can_be_borrowed_as_soon_as_it_is_announced() -> None:
 
     transport = SimpleNamespace(announcement_count=0, settle=list, publish=publish)
     with Server("127.0.0.1") as server:
-        publisher = Publisher(ServiceView(), server, cast(Transport, transport), b"", threading.Event())
+        publisher = Publisher(ServiceView(), server, cast(OfferTransport, transport), b"", threading.Event())
         publisher.add(ServiceURL("app", "Printer"), None, "http://x.example.com", "", None, shared=True)
     assert given
 
@@ -91,7 +95,7 @@ def test_second_provider_of_an_unshared_name_is_logged(caplog: pytest.LogCapture
     view, closed = ServiceView(), threading.Event()
     transport = SimpleNamespace(announcement_count=0, settle=list, publish=lambda *_: None, withdraw=print)
     with Server("127.0.0.1") as server:
-        publisher = Publisher(view, server, cast(Transport, transport), b"", closed, heartbeat=0.01, listen=0.0)
+        publisher = Publisher(view, server, cast(OfferTransport, transport), b"", closed, heartbeat=0.01, listen=0.0)
         publisher.start()
         for name in ("Shared", "Stock"):
             publisher.add(ServiceURL("app", name), None, "http://x.example.com", "", None, shared=name == "Shared")

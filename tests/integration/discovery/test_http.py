@@ -1,0 +1,196 @@
+"""`distributed://` URLs in httpx and requests, against real HTTP servers."""
+
+import asyncio
+import contextlib
+import socket
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
+
+import httpx
+import pytest
+import requests
+
+from discovery import Registry, RingServer
+from discovery.errors import BadTime, ServiceNotFound
+from discovery.http import AsyncTransport, ServiceSession, Transport
+from tests.integration.discovery.test_registry_providers import elect
+from tests.support.waiting import DEADLINE, until
+
+LOOPBACK = "127.0.0.1"
+API = "distributed://Shop/Api"
+CONNECT_ERRORS = (httpx.ConnectError, requests.ConnectionError)
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.received.append(SimpleNamespace(path=self.path, headers=self.headers, body=body))
+        if self.path.endswith("/crash"):
+            return
+        _, redirect, location = self.path.partition("/redirect?")
+        self.send_response(307 if redirect else 200)
+        self.send_header("Location", location)
+        self.send_header("Provider", self.server.url)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def do_POST(self):
+        self.do_GET()
+
+    def log_message(self, *args):
+        pass
+
+
+class Shop:
+    """Creates registries on one ring, and HTTP servers that they announce."""
+
+    def __init__(self, stack):
+        self.stack = stack
+        self.ring = stack.enter_context(RingServer(port=0, host=LOOPBACK, announce=False))
+        self.consumer = self.registry()
+
+    def registry(self):
+        registry = Registry("Shop", interfaces=[LOOPBACK], ring=f"{LOOPBACK}:{self.ring.port}")
+        registry._publisher.listen = 0  # no name conflicts here, so save 0.4 s per provider
+        self.stack.callback(registry.close)
+        return registry
+
+    def provider(self, path="", listening=True, **options):
+        """Return a registered server. Until its `listen()` is called, its port refuses connections."""
+        server = self.stack.enter_context(ThreadingHTTPServer((LOOPBACK, 0), Handler, bind_and_activate=False))
+        server.server_bind()
+        server.url, server.received = f"http://{LOOPBACK}:{server.server_port}{path}", []
+
+        def listen():
+            server.server_activate()
+            threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+            self.stack.callback(server.shutdown)
+
+        server.listen = listen
+        if listening:
+            listen()
+        self.registry().register("Api", url=server.url, shared=True, **options)
+        until(lambda: server.url in [provider.service.url for provider in self.consumer.providers()])
+        return server
+
+
+@pytest.fixture
+def shop():
+    with contextlib.ExitStack() as stack:
+        yield Shop(stack)
+
+
+@pytest.fixture(params=["httpx", "async", "requests"])
+def connect(request, shop):
+    """Return a function that creates a client, and returns its blocking `request` method."""
+
+    def connect(registry=shop.consumer, **options):
+        options = {"lookup_timeout": 0} | options
+        if request.param == "requests":
+            session = shop.stack.enter_context(ServiceSession(registry, **options))
+            session.trust_env = False
+            return session.request
+        if request.param == "httpx":
+            client = httpx.Client(transport=Transport(registry, **options), follow_redirects=True)
+            return shop.stack.enter_context(client).request
+        runner = shop.stack.enter_context(asyncio.Runner(loop_factory=asyncio.new_event_loop))
+        client = httpx.AsyncClient(transport=AsyncTransport(registry, **options), follow_redirects=True)
+        shop.stack.callback(lambda: runner.run(client.aclose()))
+        return lambda *args, **kwargs: runner.run(client.request(*args, **kwargs))
+
+    return connect
+
+
+def spread(send, url=f"{API}/orders", count=6):
+    return Counter(send("GET", url).headers["Provider"] for _ in range(count))
+
+
+def test_request_keeps_its_path_query_headers_and_body(shop, connect):
+    server, send = shop.provider("/v1/"), connect()
+    response = send("POST", f"{API}/a%2Fb c", params={"version": "9"}, json=7, headers={"Trace": "t"})
+    send("GET", API, headers={"Host": "api.example.com"})
+    send("GET", f"{server.url}plain")
+    first, second, third = server.received
+    assert (first.path, first.body, first.headers["Trace"]) == ("/v1/a%2Fb%20c?version=9", b"7", "t")
+    assert first.headers.get_all("Host") == [f"{LOOPBACK}:{server.server_port}"]
+    assert str(response.url).startswith("distributed://")
+    assert (second.path, second.headers["Host"], third.path) == ("/v1/", "api.example.com", "/v1/plain")
+
+
+def test_requests_rotate_among_healthy_providers_that_match(shop, connect):
+    old, new, send = shop.provider(metadata={"version": "1"}), shop.provider(metadata={"version": "2"}), connect()
+    shop.provider(metadata={"version": "2"}, check=lambda: False)
+    assert spread(send, f"{API}/orders?version=2") == {old.url: 3, new.url: 3}
+    assert spread(send, f"{API};version=2/orders?version=1") == {new.url: 6}
+    assert new.received[-1].path == "/orders?version=1"
+    assert spread(send, f"{API}?version=1") == {old.url: 6}
+
+
+def test_unreachable_provider_is_skipped_and_then_avoided(shop, connect):
+    up, down, send, forgiving = shop.provider(), shop.provider(listening=False), connect(), connect(cooldown=0)
+    assert spread(forgiving) == {up.url: 6}
+    for number in range(4):
+        send("POST", f"{API}/orders", json=number)
+    assert [request.body for request in up.received[6:]] == [b"0", b"1", b"2", b"3"]
+    down.listen()
+    assert spread(send) == {up.url: 6}
+    assert spread(forgiving) == {up.url: 3, down.url: 3}
+
+
+def test_request_that_was_received_is_not_repeated(shop, connect):
+    one, two = shop.provider(), shop.provider()
+    with pytest.raises((httpx.RemoteProtocolError, requests.ConnectionError)):
+        connect()("GET", f"{API}/crash")
+    assert len(one.received + two.received) == 1
+
+
+def test_avoided_leader_is_retried_and_a_former_leader_is_never_used(shop, connect):
+    stale, current = shop.stack.enter_context(elect()), shop.stack.enter_context(elect())
+    current.fence = stale.fence + 1
+    former, leader, send = shop.provider(term=stale), shop.provider(listening=False, term=current), connect()
+    with pytest.raises(CONNECT_ERRORS):
+        send("GET", API)
+    leader.listen()
+    assert spread(send) == {leader.url: 6}
+    assert former.received == []
+
+
+def test_redirect_stays_in_the_service_with_its_credentials(shop, connect):
+    server = shop.provider("/v1")
+    response = connect()("GET", f"{API}/redirect?/v1/orders/8", headers={"Authorization": "Bearer t"})
+    assert str(response.url).endswith("/Api/orders/8")
+    assert (server.received[1].path, server.received[1].headers["Authorization"]) == ("/v1/orders/8", "Bearer t")
+
+
+def test_request_starts_the_registry_and_waits_for_a_provider(shop, connect):
+    send = connect(shop.registry(), lookup_timeout=DEADLINE)
+    with ThreadPoolExecutor() as threads:
+        response = threads.submit(send, "GET", API)
+        assert shop.provider().url == response.result().headers["Provider"]
+
+
+def test_errors_belong_to_the_http_library(shop, connect):
+    send = connect()
+    shop.consumer.register("Phone", url="adb://phone.example.com")
+    with pytest.raises(CONNECT_ERRORS, match="Did you mean") as raised:
+        send("GET", "distributed://Shop/Phones/1")
+    assert isinstance(raised.value.__cause__, ServiceNotFound)
+    with pytest.raises(CONNECT_ERRORS, match="not an HTTP service"):
+        send("GET", "distributed://Shop/Phone/1")
+    for url in ("distributed://Shop", f"{API};version/orders"):
+        with pytest.raises((httpx.InvalidURL, requests.exceptions.InvalidURL)):
+            send("GET", url)
+    with pytest.raises(BadTime, match="cooldown"):
+        connect(cooldown=-1)
+
+
+def test_connect_timeout_fails_over(shop, connect):
+    up, full = shop.provider(), shop.provider(listening=False)
+    full.socket.listen(0)
+    with socket.create_connection(full.server_address):  # fills the backlog, so further connections hang
+        send = connect()
+        timeout = (0.2, DEADLINE) if "Session" in repr(send) else httpx.Timeout(DEADLINE, connect=0.2)
+        assert {send("GET", API, timeout=timeout).headers["Provider"] for _ in range(2)} == {up.url}
