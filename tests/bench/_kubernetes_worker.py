@@ -31,6 +31,7 @@ def run_politics(kubeconfig, name, path):
 
         def perform(self, term):
             work(path, lambda: term.valid and not term.lost.is_set())
+            term.check()  # raises, so that the successor reruns this iteration immediately
 
     Worker(store=f"kubernetes://default?kubeconfig={kubeconfig}", lease_ttl=TTL, announce=False).process()
 
