@@ -147,6 +147,7 @@ def test_schedulers_shards_locks_and_commands_work_under_a_prefix(cluster, names
             application.line(text)
         assert "shop/bill" in politics("status", *store).out
         until(lambda: "politics/kind=data" in cluster.api.kubectl("-n", namespace, "get", "lease", "--show-labels"))
+        until(lambda: "done" in politics("history", "shop/bill", "--json", *store).out)
         assert application.stop() == 0
     assert "shop/bill" not in politics("status", "--store", url).out
     assert "etcd restore" not in politics("doctor", *store).said

@@ -41,7 +41,7 @@ class ClusterSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class Cluster:
+class ClusterAccess:
     """The address of an API server, the credentials for it, and the namespace to use."""
 
     configuration: Any
@@ -49,7 +49,7 @@ class Cluster:
     namespace: str
 
 
-def load_cluster(settings: ClusterSettings) -> Cluster:
+def load_cluster(settings: ClusterSettings) -> ClusterAccess:
     """Load the pod's service account, or a kubeconfig if the URL selects one or this is not a pod.
 
     Raises:
@@ -59,7 +59,7 @@ def load_cluster(settings: ClusterSettings) -> Cluster:
     configuration = Configuration(retries=False)
     try:
         namespace = _load_service_account(configuration) if in_pod else _load_kubeconfig(configuration, settings)
-        return Cluster(configuration, _tls_context(configuration), settings.namespace or namespace)
+        return ClusterAccess(configuration, _tls_context(configuration), settings.namespace or namespace)
     except Exception as exc:  # the client and its YAML parser raise many classes
         source, advice = (
             ("the pod's service account", "Set automountServiceAccountToken: true")
@@ -98,7 +98,7 @@ def _tls_context(configuration: Any) -> ssl.SSLContext:
 class KubernetesConnection:
     """One HTTP connection, which opens on the first request. Not thread-safe."""
 
-    def __init__(self, cluster: Cluster, timeout: float) -> None:
+    def __init__(self, cluster: ClusterAccess, timeout: float) -> None:
         self.cluster, self._timeout = cluster, timeout
         self._client = ApiClient(cluster.configuration)
         self._client.user_agent = "politics"

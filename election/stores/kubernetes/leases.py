@@ -38,7 +38,7 @@ _MAX_TIME_MS = 253_402_300_799_000  # the end of the year 9999
 
 
 @dataclass(frozen=True, slots=True)
-class Version:
+class LeaseVersion:
     """Identifies one write to a Lease.
 
     Attributes:
@@ -68,11 +68,11 @@ def cell_name(lease: Json) -> str:
     return str(metadata.get("annotations", {}).get(NAME_ANNOTATION, metadata["name"]))
 
 
-def to_version(lease: Json) -> Version:
+def to_version(lease: Json) -> LeaseVersion:
     """Return the version of a Lease."""
     metadata = lease["metadata"]
     write_id = metadata.get("annotations", {}).get(WRITE_ANNOTATION)
-    return Version(metadata["uid"], metadata["resourceVersion"], write_id, lease)
+    return LeaseVersion(metadata["uid"], metadata["resourceVersion"], write_id, lease)
 
 
 def to_cell(lease: Json) -> Cell:
@@ -86,7 +86,7 @@ def new_lease(name: str, data: bytes, write_id: str) -> Json:
     return {"metadata": {"name": object_name(name), **_metadata(name, data, spec, write_id)}, "spec": spec}
 
 
-def swap_patch(name: str, data: bytes, expected: Version, write_id: str) -> list[Json]:
+def swap_patch(name: str, data: bytes, expected: LeaseVersion, write_id: str) -> list[Json]:
     """Return the JSON patch that writes `data` if the Lease still has the version `expected`.
 
     A PUT cannot do this: it would recreate a deleted Lease, and it cannot compare an annotation.

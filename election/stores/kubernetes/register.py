@@ -16,7 +16,7 @@ from election.stores.kubernetes.connection import ClusterSettings, KubernetesCon
 from election.stores.kubernetes.leases import (
     KIND_LABEL,
     Json,
-    Version,
+    LeaseVersion,
     cell_name,
     new_lease,
     object_name,
@@ -24,7 +24,7 @@ from election.stores.kubernetes.leases import (
     to_cell,
     to_version,
 )
-from election.stores.kubernetes.session import Session, parse_body, permission_advice
+from election.stores.kubernetes.session import KubernetesSession, parse_body, permission_advice
 from election.stores.notifications import HintListener, HintStream
 from election.stores.placeholders import warn_once
 
@@ -58,7 +58,7 @@ class KubernetesRegister(FullRegister):
 
     def __init__(self, settings: ClusterSettings, *, announces_peers: bool = False) -> None:
         self.announces_peers = announces_peers
-        self._session = ProcessLocal(functools.partial(Session, settings))
+        self._session = ProcessLocal(functools.partial(KubernetesSession, settings))
         self._hints, self._watch_denials = HintListener(self._open_watch), 0
 
     def identity(self) -> str:
@@ -85,7 +85,7 @@ class KubernetesRegister(FullRegister):
         cells = self._list(selector)
         return [cells.get(name) for name in names]
 
-    def versions(self, names: Sequence[str]) -> list[Version | None]:
+    def versions(self, names: Sequence[str]) -> list[LeaseVersion | None]:
         """Poll the cells, and warn if there are too many for an API server."""
         if sum(map(is_lease_key, names)) > MAX_LEASES:
             warn_once(
@@ -110,7 +110,7 @@ class KubernetesRegister(FullRegister):
             if not token:
                 return cells
 
-    def swap(self, name: str, data: bytes, expected: Version | None) -> Version | None:
+    def swap(self, name: str, data: bytes, expected: LeaseVersion | None) -> LeaseVersion | None:
         """Create or patch the Lease."""
         session, write_id = self._session.get(), secrets.token_hex(8)
         if expected is None:
@@ -118,7 +118,7 @@ class KubernetesRegister(FullRegister):
         patch = swap_patch(name, data, expected, write_id)
         return session.request("PATCH", object_name(name), body=patch, parse=to_version)
 
-    def remove(self, cells: Sequence[tuple[str, Version]]) -> int:
+    def remove(self, cells: Sequence[tuple[str, LeaseVersion]]) -> int:
         """Delete the Leases that are unchanged."""
         deleted = 0
         for name, version in cells:
@@ -126,7 +126,7 @@ class KubernetesRegister(FullRegister):
             deleted += bool(self._session.get().request("DELETE", object_name(name), body=options, parse=bool))
         return deleted
 
-    def generation(self, version: Version) -> str:
+    def generation(self, version: LeaseVersion) -> str:
         """Return the `uid` of the Lease."""
         return version.uid
 

@@ -10,7 +10,7 @@ from typing import TypeVar
 from election.clock import uptime
 from election.errors import StoreUnavailable
 from election.stores.idle_connection import LastUse
-from election.stores.kubernetes.connection import Cluster, ClusterSettings, KubernetesConnection, load_cluster
+from election.stores.kubernetes.connection import ClusterAccess, ClusterSettings, KubernetesConnection, load_cluster
 from election.stores.kubernetes.leases import Json
 
 T = TypeVar("T")
@@ -22,13 +22,13 @@ THROTTLE_SECONDS = 1.0
 """How long no request is sent after a 429. `Retry-After` can be longer, but leases are expiring meanwhile."""
 
 
-class Session:
+class KubernetesSession:
     """Sends one request at a time, which also bounds the load that a process can put on the API server."""
 
     def __init__(self, settings: ClusterSettings) -> None:
         self._settings = settings
         self._lock, self._last_use = threading.Lock(), LastUse()
-        self._cluster: Cluster | None = None
+        self._cluster: ClusterAccess | None = None
         self._connection: KubernetesConnection | None = None
         self._throttled_until = 0.0
         self._denied_since: float | None = None
