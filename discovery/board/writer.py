@@ -1,7 +1,7 @@
 """Writes this process's part of a board: its sheet, its pulse and its roster entry.
 
 The roster is the only index of these keys. So a process is listed before its keys are written, and unlisted after they
-are deleted. Wherever it is killed, the other processes can find and delete what it left.
+are deleted. If it is killed at any point, other processes can still find and delete its keys.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class BoardWriter:
 
     def __init__(self, period: float) -> None:
         self.id, self.sheet = secrets.token_hex(8), Sheet(0, period, {})
-        self._sheet: Any = None  # key versions, or None if not written
-        self._pulse: Any = None
+        self._sheet_version: Any = None  # None if not written
+        self._pulse_version: Any = None
         self.may_have_keys = False
         """Whether any of the keys may exist. A write can succeed although its response is lost."""
 
@@ -53,12 +53,12 @@ class BoardWriter:
         self.may_have_keys = True
         if self.id not in roster.revisions and store.remove([]) is not None:  # None: keys expire in this store
             enroll(store, {self.id: 0})  # no sheet has revision 0, so readers fetch ours after the next roster write
-        if due or self._pulse is None:
+        if due or self._pulse_version is None:
             pulse = f"{time.time():.3f} {secrets.token_hex(4)}"
-            self._pulse = _put(store, pulse_key(self.id), pulse.encode(), self._pulse)
-        if version is None or version != self._sheet or notices != self.sheet.notices:
+            self._pulse_version = _put(store, pulse_key(self.id), pulse.encode(), self._pulse_version)
+        if version is None or version != self._sheet_version or notices != self.sheet.notices:
             self.sheet = self.sheet._replace(revision=self.sheet.revision + 1, notices=notices)
-            self._sheet = _put(store, sheet_key(self.id), self.sheet.encode(), self._sheet)
+            self._sheet_version = _put(store, sheet_key(self.id), self.sheet.encode(), self._sheet_version)
         if roster.revisions.get(self.id) != self.sheet.revision:
             enroll(store, {self.id: self.sheet.revision})
 
@@ -66,7 +66,7 @@ class BoardWriter:
         """Delete this process's keys and roster entry."""
         if self.may_have_keys:
             remove(store, {self.id})
-            self._sheet, self._pulse, self.may_have_keys = None, None, False
+            self._sheet_version, self._pulse_version, self.may_have_keys = None, None, False
 
 
 def enroll(store: FullRegister, new: Mapping[str, int], gone: AbstractSet[str] = frozenset()) -> None:

@@ -44,7 +44,7 @@ class HintStream(Protocol):
 class _ListenerState:
     def __init__(self) -> None:
         self.lock = threading.Lock()
-        self.run: _ListenerThread | None = None
+        self.listener: _ListenerThread | None = None
 
 
 class HintListener:
@@ -62,44 +62,44 @@ class HintListener:
         """Call `news` when the cell may have changed. Starts the thread if needed."""
         state = self._state.get()
         with state.lock:
-            if state.run and not state.run.stop.is_set():
-                return CellWatch(state.run, name, news)
-            state.run = _ListenerThread(self._connect)
+            if state.listener and not state.listener.stop.is_set():
+                return CellWatch(state.listener, name, news)
+            state.listener = _ListenerThread(self._connect)
             # Register the watch first, so that it is notified when the stream comes up.
-            watch = CellWatch(state.run, name, news)
+            watch = CellWatch(state.listener, name, news)
             try:
-                threading.Thread(target=state.run.listen, name="store hints", daemon=True).start()
+                threading.Thread(target=state.listener.listen, name="store hints", daemon=True).start()
             except RuntimeError as exc:  # out of threads, or the interpreter is exiting; polling still works
                 log.debug("change notifications are unavailable: %s", exc)
-                state.run = None
+                state.listener = None
             return watch
 
     def close(self) -> None:
         """Stop the thread, if this process started it. No watch is live afterwards."""
         if state := self._state.peek():
             with state.lock:
-                run, state.run = state.run, None
-            if run:
-                run.end()
+                listener, state.listener = state.listener, None
+            if listener:
+                listener.end()
 
 
 class CellWatch:
     """A subscription to one cell, as returned by `Register.watch`."""
 
-    def __init__(self, run: "_ListenerThread", name: str, news: Callable[[], object]) -> None:
-        self.name, self.news, self._run, self._closed = name, news, run, False
-        run.add(self)
+    def __init__(self, listener: "_ListenerThread", name: str, news: Callable[[], object]) -> None:
+        self.name, self.news, self._listener, self._closed = name, news, listener, False
+        listener.add(self)
 
     @property
     def live(self) -> bool:
         """Whether the stream is believed to be connected."""
-        return self._run.live and not self._closed and not self._run.forked()
+        return self._listener.live and not self._closed and not self._listener.forked()
 
     def close(self) -> None:
         """Stop the notifications. Closing the last watch stops the thread."""
         self._closed = True
-        if not self._run.forked():
-            self._run.remove(self)
+        if not self._listener.forked():
+            self._listener.remove(self)
 
 
 class _ListenerThread:

@@ -74,21 +74,21 @@ def trigger(
     if instant is not None and instant > wall_ms():
         raise typer.BadParameter(f"--tick {tick!r} is in the future. Only past ticks can be backfilled")
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
-        sent = send_trigger(register, group, instant)
+        trigger_id = send_trigger(register, group, instant)
         print_wrapped(f"triggered {group}")
         if wait != 0:
             raise typer.Exit(
-                _TriggeredRun(register, group, sent, signals, is_backfill=instant is not None).follow(wait)
+                _TriggeredRun(register, group, trigger_id, signals, is_backfill=instant is not None).follow(wait)
             )
 
 
 class _TriggeredRun:
-    """Follows a triggered run through the group's record. `identity` is the result of `send_trigger`."""
+    """Follows a triggered run through the group's record. `trigger_id` is the result of `send_trigger`."""
 
     def __init__(
-        self, register: Register, group: str, identity: str | int, signals: SignalQueue, *, is_backfill: bool
+        self, register: Register, group: str, trigger_id: str | int, signals: SignalQueue, *, is_backfill: bool
     ) -> None:
-        self._register, self._group, self._identity, self._signals = register, group, identity, signals
+        self._register, self._group, self._trigger_id, self._signals = register, group, trigger_id, signals
         self._is_backfill, self._last_message = is_backfill, ""
         self._run: int | None = None
         """The tick or slot number of the run, once it has started."""
@@ -111,8 +111,8 @@ class _TriggeredRun:
 
     def _check_progress(self, record: Record | None) -> int | None:
         """Report any progress, and return the exit code if the run has finished."""
-        if record and isinstance(self._identity, int) and (slot := slots.read_note(record.note, 0.0, math.inf)):
-            return self._check_slot(record, slot, self._identity)
+        if record and isinstance(self._trigger_id, int) and (slot := slots.read_note(record.note, 0.0, math.inf)):
+            return self._check_slot(record, slot, self._trigger_id)
         if record and (tick := read_note(record.note)):
             return self._check_tick(record, tick)
         return _fail(LOST_TRIGGER)
@@ -130,7 +130,7 @@ class _TriggeredRun:
         return self._check_run(record, slot.number, f"slot {slot.number}", work, slot.attempts)
 
     def _check_tick(self, record: Record, tick: Tick) -> int | None:
-        if tick.trigger == self._identity:
+        if tick.trigger == self._trigger_id:
             if self._run is None and tick.at % 1000:
                 self._run = tick.at
             return self._check_run(record, tick.at, format_instant(tick.term_tick), tick.work, tick.attempts)
@@ -139,11 +139,11 @@ class _TriggeredRun:
             return self._check_run(record, tick.at, "", tick.work, tick.attempts)
         if not other:
             return _fail(LOST_TRIGGER)
-        if other != self._identity:
+        if other != self._trigger_id:
             if self._is_backfill or backfill is not None:
                 return _fail("Another trigger has replaced this one. See the worker's log for whether it ran")
             self._report("another trigger was sent since: the job runs once for both")
-            self._identity = other
+            self._trigger_id = other
         return self._check_pending(record)
 
     def _check_pending(self, record: Record) -> int | None:

@@ -73,8 +73,8 @@ _TYPES: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[
 
 
 def _pack(value: Any) -> Any:
-    for name, (kinds, pack, _) in _TYPES.items():
-        if isinstance(value, kinds):
+    for name, (types, pack, _) in _TYPES.items():
+        if isinstance(value, types):
             return {f"${name}": pack(value)}
     if isinstance(value, dict):
         packed = {key: _pack(item) for key, item in value.items()}

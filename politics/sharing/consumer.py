@@ -2,7 +2,7 @@
 
 A consumer keeps working while there is no leader. It tells the next coordinator what it holds and what it has finished,
 and forgets a finished item only once that is recorded. So an item runs again only if its consumer died, was
-unresponsive for two leases, failed, was asked to stop, or belonged to a leader whose lease ended.
+unresponsive for two lease periods, failed, was asked to stop, or belonged to a leader whose lease ended.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ log = logging.getLogger("politics")
 FINAL_REPORT_SECONDS = 1.0
 """How long a stopping consumer waits for a coordinator to accept its last report."""
 WARN_AFTER_LEASES = 3
-"""Warn when no coordinator has been reachable for this long. An election takes much less."""
+"""Warn when no coordinator has been reachable for this many lease periods. An election takes much less."""
 
 
 class CoordinatorInfo(NamedTuple):
@@ -245,9 +245,9 @@ class Consumer:
             item.outcome = ItemOutcome.UNTOUCHED
         return waiting
 
-    def _forget(self, known: Iterable[ItemTerm]) -> None:
+    def _forget(self, items: Iterable[ItemTerm]) -> None:
         """Forget items whose outcome was acknowledged. The caller holds the lock."""
-        for item in known:
+        for item in items:
             if self._items.get(item.assignment.number) is item:
                 del self._items[item.assignment.number]
 
@@ -307,7 +307,7 @@ class Consumer:
         connection = self._connect(info)
         with self._lock:
             held = [item for item in self._items.values() if item.held]
-        if connection.own:  # before the response: the next leader does not wait for this process's items
+        if connection.own:  # switch before joining, because the next leader does not wait for this process's items
             for item in held:
                 item.proof = connection.proof
         claims = {item.assignment.number: item.fence for item in held if item.round == self._round}
@@ -358,9 +358,9 @@ class Consumer:
             if self._connection is not connection:
                 return
             self._connection, self._previous = None, connection or self._previous
-            now, max_batch = self._clock.now(), self._policy.renew_every
+            now, longest = self._clock.now(), self._policy.renew_every
             if self._failures:
-                pause = backoff(self._failures, self._rng(), first=self._policy.poll, longest=max_batch)
+                pause = backoff(self._failures, self._rng(), first=self._policy.poll, longest=longest)
                 self._retry_at = now + pause
             else:
                 self._failing_since = now

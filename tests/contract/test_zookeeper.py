@@ -172,7 +172,7 @@ def test_repeated_watches_of_a_cell_share_one_server_watch(zookeeper: ZooKeeper)
 
 def watched(register: Any) -> Any:
     """Return kazoo's watches for the register's stream."""
-    return register._listener._state.get().run._stream._connection.client._data_watchers
+    return register._listener._state.get().listener._stream._connection.client._data_watchers
 
 
 def test_each_client_uses_one_connection_and_the_limit_is_a_transient_error() -> None:

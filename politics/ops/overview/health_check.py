@@ -59,7 +59,7 @@ def check_recent_runs(rows: Sequence[Mapping[str, Any]], within: float, now: flo
         status, text = _last_run(row, now - within)
         running = row["leader"] and (row.get("work") == "running" or not (row.get("work") or _is_continuous(row)))
         messages[status].append(f"{row['group']}: {text}{'. A run is in progress' if running else ''}.")
-    worst = next(status for status, texts in messages.items() if texts)
+    worst = next(status for status, lines in messages.items() if lines)
     return worst, " ".join(messages[worst])
 
 
@@ -89,9 +89,9 @@ def _is_continuous(row: Mapping[str, Any]) -> bool:
     return "written" in row and not row.get("work") and bool(row["members"] or row.get("continuous"))
 
 
-def _join_sentences(*texts: str) -> str:
+def _join_sentences(*sentences: str) -> str:
     """Join sentences, adding the full stop that a job's error message may lack."""
-    return " ".join([*(text if text.endswith(".") else f"{text}." for text in texts[:-1]), texts[-1]])
+    return " ".join([*(text if text.endswith(".") else f"{text}." for text in sentences[:-1]), sentences[-1]])
 
 
 def _describe(incident: Incident) -> str:

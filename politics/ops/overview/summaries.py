@@ -52,22 +52,22 @@ def detail_lines(row: dict[str, Any], wide: bool) -> Iterator[str]:
         yield f"{'items' if what == 'feed' else what}: {assigned['done']}{count} done{dead_letters}"
     owners = {(normalize_hostname(owner["host"]), owner["pid"]) for owner in shards["owners"]}
     for member in sorted(row["members"], key=lambda member: not member["leads"]):
-        bucket = assignments.pop(f"{member['host']}:{member['pid']}", None)
+        assignment = assignments.pop(f"{member['host']}:{member['pid']}", None)
         owns = (member["host"], member["pid"]) in owners
         if owns and not (wide or row["split"] or row["elsewhere"]):
             continue  # already listed as a shard owner
         leads = "led last" if row["state"] == "silent" else "leads"
         idle = "is running" if row["state"] == "running" else "stands by"  # announcements do not mention shards
-        activity = leads if member["leads"] else "owns shards" if owns else "works" if bucket else idle
+        activity = leads if member["leads"] else "owns shards" if owns else "works" if assignment else idle
         if wide and member["leads"]:
             activity += f" (fence {member['fence']})"
-        if bucket:
-            activity += f", on {bucket}"
+        if assignment:
+            activity += f", on {assignment}"
         if wide or row["split"] or row["elsewhere"]:
             activity += f", {member.get('store_url') or member['store'] or 'store unknown'}"
         yield f"{member['host']}:{member['pid']} {activity}"
-    for who, bucket in assignments.items():
-        yield f"{who} works, on {bucket}"
+    for who, assignment in assignments.items():
+        yield f"{who} works, on {assignment}"
 
 
 def last_success(row: Mapping[str, Any]) -> str | None:

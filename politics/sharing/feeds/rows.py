@@ -115,7 +115,7 @@ class RowSource(Source):
             yield pending, _position(count + len(pending), _key(pending[-1]))
 
     def resumed(self, position: Any, newest: Any) -> SourceItems:
-        """See `Source.resumed`. The query may omit rows that are done."""
+        """See `Source.resumed`. Finished rows may be missing when the query is rerun."""
         found = self.begin(position)
         if isinstance(position, dict) and isinstance(newest, dict) and position != newest:
             size, reread = int(*newest), list[tuple[Any, Any]]()
@@ -185,7 +185,7 @@ def collation_key(key: Any) -> Any:
     if type(key) is not str:
         return key
     if not key.isascii():
-        key = "".join(entry for entry in unicodedata.normalize("NFKD", key) if not unicodedata.combining(entry))
+        key = "".join(char for char in unicodedata.normalize("NFKD", key) if not unicodedata.combining(char))
         key = key.casefold().translate(_BASE_LETTERS)
     return key.lower().rstrip()
 
@@ -194,14 +194,14 @@ def _trim_window(found: list[Any], window: int) -> list[Any]:
     """Trim trailing rows whose key continues past the window. They are fetched with the next one."""
     if len(found) != window + 1:
         return found
-    more = _key(found.pop())
+    next_key = _key(found.pop())
     for normalize in (collation_key, lambda key: key):  # a small window may hold only `A` and `a`
         kept = [*found]
-        while kept and normalize(_key(kept[-1])) == normalize(more):
+        while kept and normalize(_key(kept[-1])) == normalize(next_key):
             kept.pop()
         if kept:
             return kept
-    raise CannotTravel(f"More than {window} rows have {more!r} in the first column. Use a unique column")
+    raise CannotTravel(f"More than {window} rows have {next_key!r} in the first column. Use a unique column")
 
 
 def _check_order(last: Any, found: Sequence[Any]) -> None:
