@@ -354,8 +354,15 @@ def test_listener_recovers_after_a_failed_thread_start(monkeypatch: pytest.Monke
 def test_stream_that_ends_right_after_it_starts_is_reopened_with_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
     """A Kubernetes watch can respond with 200 and then an error."""
     failures: list[int] = []
+    earlier_threads = set(threading.enumerate())  # a closed listener of another test may still be exiting
+
+    def backoff(count: int, *_: object, **__: object) -> float:
+        if threading.current_thread() not in earlier_threads:
+            failures.append(count)
+        return 0.001
+
     monkeypatch.setattr(notifications, "STABLE_SECONDS", SOON)
-    monkeypatch.setattr(notifications, "backoff", lambda count, *_, **__: failures.append(count) or 0.001)
+    monkeypatch.setattr(notifications, "backoff", backoff)
     stream = RecordingStream()
     stream.close()
     listener = HintListener(lambda: stream)
