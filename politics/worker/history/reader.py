@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Sequence
 
-from election import Register, look
+from election import Register, StoreUnavailable, look
 from election.clock import wall_ms
 from election.errors import BadRecord
 from election.record import check_name
@@ -58,7 +58,7 @@ def has_history(register: Register, name: str) -> bool:
 
 
 def delete_histories(register: Register, names: Sequence[str]) -> None:
-    """Delete the histories of these names. In a store that cannot delete, such as memcached, they are emptied."""
+    """Delete the histories of these names. Where that is unsupported (memcached) or not permitted, empty them."""
     by_server: dict[int, tuple[Register, list[str]]] = {}
     for name in names:
         server = register.shard(name)
@@ -67,6 +67,8 @@ def delete_histories(register: Register, names: Sequence[str]) -> None:
         found = [
             (key, version) for key, version in zip(keys, server.versions(keys), strict=True) if version is not None
         ]
-        if with_default_methods(server).remove(found) is None:
-            for key, version in found:
-                server.swap(key, b"-", version)
+        with contextlib.suppress(StoreUnavailable):  # e.g. no DELETE privilege; in an outage, the swaps raise too
+            if with_default_methods(server).remove(found) is not None:
+                continue
+        for key, version in found:
+            server.swap(key, b"-", version)

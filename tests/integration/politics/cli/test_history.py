@@ -1,12 +1,15 @@
 """`politics history`, with real processes that fail, crash and are stopped."""
 
+import contextlib
 import json
 import signal
 import socket
 import sys
 
-from election import Lock
+from election import Lock, open_register
+from election.record import Record, State
 from politics import run_history
+from tests.released import run_released
 from tests.support.commands import politics
 from tests.support.processes import python, running
 from tests.support.waiting import until
@@ -58,7 +61,8 @@ def test_lock_records_each_command(old_store):
         process.popen.send_signal(signal.SIGKILL)
     assert politics(*lock, "--", "true").status == 0
     assert politics(*lock, "--", "sh", "-c", "exit 3").status == 3
-    assert politics(*lock, "--time-limit", "0.1", "--", "sleep", "60").status == 124
+    with running(sys.executable, "-m", "politics", *lock, "--time-limit", "0.1", "--", "sleep", "60") as process:
+        assert process.result()[0] == 124
     runs = history(name, old_store)
     assert [run["outcome"] for run in runs] == ["failed", "failed", "done", "interrupted"]
     assert "exit status 3" in politics("history", name, "--store", old_store).out
@@ -66,6 +70,20 @@ def test_lock_records_each_command(old_store):
     assert row["last_success"][:19] == runs[2]["started"][:19]
     assert politics("forget", name, "--yes", "--store", old_store).status == 0
     assert history(name, old_store) == []
+
+
+def test_history_is_hidden_from_the_last_release_and_removed_with_an_old_lock(old_store, tmp_path):
+    assert politics("lock", "report", "--store", old_store, "--", "true").status == 0
+    words = ("status", "--json", "--store", old_store)
+    rows = json.loads(run_released("5d01fb4", "from politics.cli import main; main()", *words, folder=tmp_path))
+    assert [row["group"] for row in rows if row["state"] != "unknown"] == ["report"]
+    with contextlib.closing(open_register(old_store)) as register:
+        version = register.version("report")
+        unused = Record(1, "old", 1, 1, State.OPEN, at_ms=1, store=register.generation(version))
+        assert register.swap("report", unused.encode(), version)
+    assert len(history("report", old_store)) == 1
+    assert politics("forget", "--unused-for", "30d", "--yes", "--store", old_store).status == 0
+    assert history("report", old_store) == []
 
 
 def test_python_lock_has_no_history_and_an_unknown_name_is_an_error(old_store):

@@ -169,6 +169,18 @@ def test_failover_is_shown_with_the_real_pids_tokens_and_gap(
     assert following["since"] - silent["until"] > 0.7 * stage.options["lease_ttl"]
 
 
+def test_run_history_comes_from_the_store_and_updates(old_store: str, visit: Visit) -> None:
+    lock = ("lock", "a&b/c", "--store", old_store, "--")
+    assert commands.politics(*lock, "true").status == 0  # before the dashboard starts
+    with dashboard("a&b/c", "--store", old_store, "--port", 0, **NO_DISCOVERY) as (_, url):
+        group = group_of(visit(url), "a&b/c")
+        group.locator("summary").click()
+        expect(group.locator(".durations rect.done")).to_have_count(1)
+        assert commands.politics(*lock, "false").status == 1
+        expect(group.locator(".durations rect.failed")).to_have_count(1)
+        expect(group.locator(".runs tbody tr")).to_have_text([re.compile("failed.*exit status 1"), re.compile("done")])
+
+
 def test_unreachable_store_is_reported_until_it_recovers(own_memcached: Memcached, visit: Visit) -> None:
     with dashboard("mailer", "--store", own_memcached.url, "--port", 0, **NO_DISCOVERY) as (_, url):
         page = visit(url)
