@@ -1,4 +1,4 @@
-"""A machine whose network comes late and changes: where another one on its cable hears and calls it, in JSON."""
+"""A host whose network appears late and keeps changing. Prints the addresses at which a neighbour reaches it."""
 
 import json
 import subprocess
@@ -31,13 +31,13 @@ from discovery import Registry
 from discovery.errors import DiscoveryError
 from discovery.remote import address_of
 with Registry(timeout=2.0) as registry:
-    for line in sys.stdin:  # the address at which it is to be called
+    for line in sys.stdin:  # the expected address
         while True:
             try:
                 stock = registry.lookup("distributed://one/Stock")
                 if stock.count() == 7 and address_of(stock).host == line.strip():
                     break
-            except DiscoveryError:  # it is still known at its address of before
+            except DiscoveryError:  # the old address is still cached
                 pass
         print(flush=True)
 """
@@ -62,8 +62,8 @@ STEPS = (
         "route add 10.2.0.0/24 dev eth0",
     ],
 )
-"""What happens to the network of the one host: DHCP, IPv6 alone, a network of its own, and an interface made anew."""
-OTHER = [
+"""The changes on host `one`: DHCP, IPv6 only, a separate subnet, and a recreated interface."""
+NEIGHBOUR_SETUP = [
     "link set eth0 up",
     "address add 10.2.0.1/24 dev eth0",
     "address add fd00::2/64 dev eth0 nodad",
@@ -72,18 +72,18 @@ OTHER = [
 
 
 def ip(host: str, *commands: str) -> None:
-    """Run these commands of `ip` on a host."""
+    """Run `ip` commands on a host."""
     subprocess.run(["ip", "-n", host, "-batch", "-"], input="\n".join(commands), text=True, check=True)
 
 
 def start(host: str, code: str = BEACON) -> subprocess.Popen[str]:
-    """A program on a host, until its input ends: a beacon, which announces the name of the host, or another one."""
+    """Run a script on a host until its stdin closes. By default it is a beacon that announces the host's name."""
     command = ["ip", "netns", "exec", host, sys.executable, "-u", "-c", code, host]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT)
 
 
-def heard(listener: subprocess.Popen[str], name: str) -> Iterator[list[str]]:
-    """The source and the addresses of that host, whenever the listener is told of it."""
+def sightings(listener: subprocess.Popen[str], name: str) -> Iterator[list[str]]:
+    """Yield the source and advertised addresses from each sighting of a host."""
     assert listener.stdout
     for line in listener.stdout:
         host, *rest = line.rstrip("\n").split(" ")
@@ -92,27 +92,24 @@ def heard(listener: subprocess.Popen[str], name: str) -> Iterator[list[str]]:
 
 
 def main() -> None:
-    """Print from which address the one host is heard after each step, and what it tells as its own.
-
-    After each step its service is called there, too.
-    """
+    """After each step, call the service on `one` and record its source and advertised addresses. Print them as JSON."""
     subprocess.run("mount -t tmpfs none /run && mkdir /run/netns", shell=True, check=True)
     for host in ("one", "two"):
         subprocess.run(["ip", "netns", "add", host], check=True)
         ip(host, "link set lo up")
     ip("one", "link add eth0 type veth peer name eth0 netns two", "link set eth0 up")
-    ip("two", *OTHER)
+    ip("two", *NEIGHBOUR_SETUP)
     one, two = start("one"), start("two")
     provider, caller = start("one", PROVIDER), start("two", CALLER)
     assert caller.stdin
     assert caller.stdout
-    told, found = heard(two, "one"), list[list[str]]()
-    next(heard(one, "one"))  # it began before its network
+    seen, found = sightings(two, "one"), list[list[str]]()
+    next(sightings(one, "one"))  # the beacon has started without a network
     for step in STEPS:
         ip("one", *step)
         if "link delete eth0" in step:
-            ip("two", *OTHER)
-        found.append(next(each for each in told if each[0].startswith(("10.", "fd")) and each not in found))
+            ip("two", *NEIGHBOUR_SETUP)
+        found.append(next(each for each in seen if each[0].startswith(("10.", "fd")) and each not in found))
         print(found[-1][0], file=caller.stdin, flush=True)
         assert caller.stdout.readline() == "\n"
     for process in (one, two, provider, caller):

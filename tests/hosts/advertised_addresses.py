@@ -1,7 +1,6 @@
-"""A machine with three networks: what it tells others of its addresses, in JSON.
+"""A host with three networks. Prints the addresses that it advertises, as JSON.
 
-It has the Internet behind a virtual router, whose numbers are the same on each machine; a network with the others, in
-which there is a store; and a bridge to its containers.
+The networks are a NAT to the Internet with the same address on every host, a LAN with the store, and a Docker bridge.
 """
 
 import os
@@ -11,7 +10,7 @@ import sys
 from tests.hosts.address_changes import ip
 from tests.support.processes import ROOT
 
-TOLD = """
+SCRIPT = """
 import json
 from discovery.addresses import advertised_hosts
 print(json.dumps([advertised_hosts(), advertised_hosts(toward=["192.168.56.10"]),
@@ -20,7 +19,7 @@ advertised_hosts(toward=["172.17.0.2"])]))
 
 
 def main() -> None:
-    """Print what is told without a store, with one that others reach, and with one in a container."""
+    """Print the addresses with no store, with a store on the LAN, and with a store in a container."""
     subprocess.run("mount -t tmpfs none /run && mkdir /run/netns && ip netns add one", shell=True, check=True)
     for name, address in (("eth0", "10.0.2.15/24"), ("eth1", "192.168.56.11/24")):
         ip("one", f"link add {name} type veth peer name {name}x", f"link set {name} up", f"link set {name}x up")
@@ -33,7 +32,7 @@ def main() -> None:
         "address add 172.17.0.1/16 dev docker0",
         "route add default via 10.0.2.2",
     )
-    command = ["ip", "netns", "exec", "one", sys.executable, "-c", TOLD]
+    command = ["ip", "netns", "exec", "one", sys.executable, "-c", SCRIPT]
     print(subprocess.run(command, cwd=ROOT, env=os.environ, capture_output=True, text=True, check=True).stdout)
 
 

@@ -1,4 +1,4 @@
-"""A service on one host; Avahi's tools and zeroconf's browser on the other: what they see and how long, in JSON."""
+"""A service on one host, and the Avahi and zeroconf browsers on another. Prints what they see, as JSON."""
 
 import json
 import os
@@ -21,12 +21,12 @@ PROVIDER = """
 import os, sys
 from discovery import Registry
 class Stock: pass
-with Registry("shop", heartbeat=20) as registry:  # which is believed for a minute
+with Registry("shop", heartbeat=20) as registry:  # the announcement expires after a minute
     registry.register("Stock", Stock())
     print(os.getpid(), registry.services()[0].url.split("/")[2].split(":")[1], flush=True)
     sys.stdin.readline()
 """
-PLAIN = """
+ZEROCONF_BROWSER = """
 import threading
 from zeroconf import ServiceBrowser, ServiceStateChange, Zeroconf
 def told(zeroconf, service_type, name, state_change):
@@ -38,7 +38,7 @@ threading.Event().wait()
 
 
 def start(host: Host, *command: str) -> subprocess.Popen[str]:
-    """A program on that host, whose output is read and which is told on its input when to end."""
+    """Start a command on a host, with pipes for stdin and stdout."""
     return subprocess.Popen(
         [*host.within, *command],
         stdin=subprocess.PIPE,
@@ -49,42 +49,42 @@ def start(host: Host, *command: str) -> subprocess.Popen[str]:
     )
 
 
-def line(process: subprocess.Popen[str], beginning: str = "") -> str:
-    """The next that it says and that begins like this."""
+def line(process: subprocess.Popen[str], prefix: str = "") -> str:
+    """Return the next output line that has this prefix."""
     assert process.stdout
-    for said in process.stdout:
-        if said.startswith(beginning):
-            return said.strip()
-    raise AssertionError(f"{process.args!r} ended before it said {beginning!r}")
+    for output in process.stdout:
+        if output.startswith(prefix):
+            return output.strip()
+    raise AssertionError(f"{process.args!r} exited before printing {prefix!r}")
 
 
 def start_avahi(host: Host) -> None:
-    """Avahi's daemon, and the bus on which its tools ask it."""
+    """Start avahi-daemon and the D-Bus daemon that its tools need."""
     for name, text in (("bus.conf", BUS), ("avahi.conf", AVAHI)):
         Path("/run", name).write_text(text)
     start(host, "dbus-daemon", "--config-file=/run/bus.conf", "--nofork", "--nopidfile")
     until(Path("/run/bus").exists, "the bus")
     as_root = ["--no-drop-root", "--no-chroot", "--no-rlimits"]
     start(host, "avahi-daemon", *as_root, "-f", "/run/avahi.conf")
-    asked = [*host.within, "avahi-browse", "-t", "_politics._tcp"]
-    until(lambda: not subprocess.run(asked, env=ENVIRONMENT, capture_output=True).returncode, "the daemon")
+    probe = [*host.within, "avahi-browse", "-t", "_politics._tcp"]
+    until(lambda: not subprocess.run(probe, env=ENVIRONMENT, capture_output=True).returncode, "the daemon")
 
 
 def main() -> None:
-    """Print what was seen, and the seconds after which it was seen to have gone."""
+    """Print what the browsers saw, and how many seconds they took to notice that the service stopped."""
     network = Network(random.Random(1))
     one, two = network.add("one"), network.add("two")
     network.start()
     start_avahi(two)
     avahi = start(two, "avahi-browse", "--resolve", "--parsable", "_politics._tcp")
-    plain = start(two, sys.executable, "-u", "-c", PLAIN)
+    plain = start(two, sys.executable, "-u", "-c", ZEROCONF_BROWSER)
     provider = start(one, sys.executable, "-u", "-c", PROVIDER)
     pid, port = line(provider).split()
     resolved = line(avahi, "=").split(";")
     name, host, address, seen = resolved[3], resolved[6], resolved[7], resolved[8]
     added = line(plain, "Added").partition(" ")[2]
     late = start(two, "avahi-browse", "--resolve", "--parsable", "--terminate", "_politics._tcp")
-    listed = [each for each in late.communicate()[0].splitlines() if each.startswith("=")]
+    listed = [entry for entry in late.communicate()[0].splitlines() if entry.startswith("=")]
     assert provider.stdin
     print(file=provider.stdin, flush=True)
     ended = now()

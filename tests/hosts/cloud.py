@@ -1,6 +1,6 @@
-"""Two machines in a cloud, and what each finds through the memcached of the leases, in JSON.
+"""Two hosts without multicast that discover each other through memcached. Prints the results as JSON.
 
-We route between their networks, so no multicast passes, and we have the memcached.
+This process routes between their subnets and runs the memcached.
 """
 
 import json
@@ -37,25 +37,25 @@ with Registry(store=sys.argv[1]) as registry:
 
 
 def ip(host: str, *commands: str) -> None:
-    """Run these commands of `ip` on a machine; "": on ours."""
+    """Run `ip` commands on a host, or in this namespace if `host` is empty."""
     subprocess.run(
         ["ip", *(["-n", host] if host else []), "-batch", "-"], input="\n".join(commands), text=True, check=True
     )
 
 
 def python(host: str, *arguments: str) -> subprocess.Popen[str]:
-    """Python on that machine."""
+    """Start Python on a host."""
     command = ["ip", "netns", "exec", host, "env", f"POLITICS_HEARTBEAT={HEARTBEAT}", sys.executable, *arguments]
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT)
 
 
 def politics(*arguments: str) -> Any:
-    """What a command of ours prints on the second machine."""
+    """Run a `politics` command on the second host and return its JSON output."""
     return json.loads(python("two", "-m", "politics", *arguments, "--json").communicate()[0])
 
 
 def main() -> None:
-    """Print what the second machine finds while the first one lives, and what is left when it was killed."""
+    """Print what the second host discovers, and wait for the service to expire after its provider is killed."""
     subprocess.run("mount -t tmpfs none /run && mkdir /run/netns", shell=True, check=True)
     Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
     ip("", "link set lo up")
@@ -73,7 +73,7 @@ def main() -> None:
         leaders = until(lambda: [each["pid"] for row in groups() for each in row["members"] if each["leads"]])
         by_multicast = politics("services")
         provider.kill()
-        until(lambda: not politics("services", *store), "the end of the dead")
+        until(lambda: not politics("services", *store), "the service to expire")
         found = {"called": called, "services": services, "leader": leaders == [provider.pid]}
         print(json.dumps(found | {"by_multicast": by_multicast}))
 

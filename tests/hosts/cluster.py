@@ -1,4 +1,4 @@
-"""A store on hosts of its own, a worker on each of three others, and what their diary says."""
+"""A store on dedicated hosts, three worker hosts, and their shared event log (`diary`)."""
 
 import contextlib
 import functools
@@ -24,24 +24,24 @@ from tests.support.programs.token_worker import now
 from tests.support.waiting import DEADLINE, until
 
 GROUP = "pork"
-RECENT = 0.15
-"""Seconds since a claim during which its maker is taken for the leader; claims are made every 20 ms."""
+CLAIM_FRESH_SECONDS = 0.15
+"""A worker counts as the leader for this many seconds after a claim. Leaders log a claim every 20 ms."""
 
 
 class Cluster:
-    """The hosts with their processes. Leaving it stops the workers politely; `left` then names what still runs."""
+    """The hosts and their processes. On exit, workers stop gracefully and `left` lists any surviving processes."""
 
     def __init__(self, folder: Path, rng: random.Random, kind: Kind, nursery: Nursery, **options: Any) -> None:
         self.rng, self.kind, self._nursery = rng, kind, nursery
-        # It has random numbers of its own, one for each frame. So the same seed always gives the same faults.
+        # The switch draws a random number per frame, so it needs a separate generator to keep the faults reproducible.
         self.network = Network(random.Random(rng.random()))
         hosts = [self.network.add(f"store{number or ''}") for number in range(kind.servers)]
         self.stores = [host.name for host in hosts]
         self.workers = [self.network.add(f"host{number}").name for number in (1, 2, 3)]
-        ways = [self.network.connect(name) for name in self.stores]
+        direct_addresses = [self.network.connect(name) for name in self.stores]
         self.network.start()
         self.servers: list[Any] = []
-        for host, outside in zip(hosts, ways, strict=True):
+        for host, outside in zip(hosts, direct_addresses, strict=True):
             (place := folder / host.name).mkdir()
             self.servers.append(kind.make(host.within, host.address, outside, place))
         self.diary = folder / "diary"
@@ -78,28 +78,27 @@ class Cluster:
         self._file.close()
         others = (int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdecimal())
         commands = (read_proc(Path(f"/proc/{pid}/cmdline")).replace("\0", " ") for pid in others if pid != os.getpid())
-        self.left = list(filter(None, commands))  # what has ended, and is not collected yet, has no command any more
+        self.left = list(filter(None, commands))  # zombies have an empty command line
 
     def start(self, *hosts: str) -> None:
-        """Start a worker on each of the hosts that have none, and wait until all of them race."""
-        begun = []
+        """Start a worker on each of these hosts that has none, and wait until all of them campaign."""
+        started = []
         for host in hosts:
             if self.alive(host):
                 continue
             self._started += 1
-            begun.append(name := f"{host}/{self._started}")
+            started.append(name := f"{host}/{self._started}")
             worker = [sys.executable, "-m", "tests.hosts.worker", str(self.diary), name, json.dumps(self._options)]
             environment = os.environ | {"POLITICS_INTERFACES": self.network.hosts[host].address}
             there = functools.partial(enter, host)
             self._processes[host] = warm.Popen(worker, cwd=ROOT, env=environment, preexec_fn=there)
-        until(lambda: all(self.seen("log", who=name) for name in begun), f"{begun} to race")
+        until(lambda: all(self.seen("log", who=name) for name in started), f"{started} to campaign")
 
     def alive(self, host: str) -> bool:
-        """Whether a worker runs there."""
         return host in self._processes and self._processes[host].poll() is None
 
     def signal(self, host: str, number: signal.Signals) -> "subprocess.Popen[bytes]":
-        """Send the worker there a signal, if it runs; returns its process."""
+        """Send a signal to the host's worker, and return its process."""
         process = self._processes[host]
         process.send_signal(number)
         if number == signal.SIGKILL:
@@ -107,50 +106,50 @@ class Cluster:
         return process
 
     def end(self, process: "subprocess.Popen[bytes]") -> None:
-        """Wait until that worker has ended, as it was told to."""
+        """Wait for a worker that was asked to stop, resuming it if it is paused."""
         process.send_signal(signal.SIGCONT)
         process.wait(DEADLINE)
 
     def leader(self) -> str | None:
-        """The host whose worker claims to lead now."""
+        """Return the host whose worker currently claims leadership."""
         self.read()
-        return self._last["who"].split("/")[0] if now() - self._last["t"] < RECENT else None
+        return self._last["who"].split("/")[0] if now() - self._last["t"] < CLAIM_FRESH_SECONDS else None
 
     def the_leader(self) -> str:
-        """The host that leads or led last."""
+        """Return the host of the current or most recent leader."""
         return self.leader() or str(self._last["who"].split("/")[0])
 
     def a_standby(self) -> str:
-        """One of the others."""
+        """Return a random host other than the leader's."""
         leader = self.the_leader()
         return self.rng.choice([host for host in self.workers if host != leader])
 
     def some_servers(self, number: int) -> list[Any]:
-        """So many of the store's servers."""
+        """Return a random sample of the store's servers."""
         return self.rng.sample(self.servers, number)
 
     @property
     def worker(self) -> str:
-        """The name of the worker that leads, or led last."""
+        """The name of the current or most recent leader."""
         return str(self._last["who"])
 
     @property
     def fence(self) -> int:
-        """Of the leader, or the one that led last."""
+        """The fencing token of the current or most recent leader."""
         return int(self._last["fence"])
 
     def led_since(self, t: float) -> bool:
-        """Whether somebody leads with a lease that was written after that time."""
+        """Return whether there is a leader whose lease was written after `t`."""
         return self.leader() is not None and self._last["until"] > t + TTL * (1 - DRIFT)
 
     def seen(self, event: str, **fields: Any) -> bool:
-        """Whether the diary has such an event."""
+        """Return whether the log has a matching event."""
         self.read()
         wanted = {"event": event} | fields
         return any(wanted.items() <= entry.items() for entry in self.events)
 
     def read(self) -> None:
-        """Read what is new in the diary."""
+        """Read new events from the log."""
         *lines, self._rest = (self._rest + self._file.read()).split(b"\n")
         for event in map(json.loads, lines):
             self.events.append(event)
@@ -159,7 +158,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def worse(self, some: Sequence[str], others: Sequence[str], back: bool = True, **how: Any) -> Iterator[None]:
-        """Make the wires from some hosts to others (and back) worse meanwhile."""
+        """Apply `Wire` settings to the links from `some` to `others`, and in reverse if `back` is set."""
         pairs = list(itertools.product(some, others))
         pairs += [(other, one) for one, other in pairs if back]
         for pair in pairs:

@@ -1,4 +1,4 @@
-"""Every fault that is injected, by name. Each is there while its context lasts, and mended when that is left."""
+"""The faults that `chaos` injects. Each is a context manager that repairs the fault on exit."""
 
 import contextlib
 import dataclasses
@@ -16,11 +16,15 @@ When = Callable[[Kind], bool]
 
 @dataclass(frozen=True)
 class Fault:
-    """What happens, and what it does to leadership if it lasts for longer than a lease.
+    """A fault, and its effect on leadership if it lasts longer than a lease.
 
-    `moves`: whether somebody else leads afterwards, None if either may be. `hides`: perhaps nobody reaches the store
-    while it lasts, so that nobody can lead. `store`: it strikes servers, or what they hold. `amnesia`: the record and
-    its leader may be lost together. `spares`: it strikes one of several servers, so that the leader must go on.
+    Attributes:
+        inject: Returns the context manager that applies the fault.
+        moves: Whether the leader changes, or None if either outcome is valid.
+        hides: The store may be unavailable to all workers, so there may be no leader.
+        store: It targets a server or its data.
+        amnesia: The record and its leader may be lost together.
+        spares: It targets one of several servers, so the leader must be unaffected.
     """
 
     inject: Inject
@@ -37,46 +41,43 @@ _ALL: dict[str, tuple[Fault, When]] = {}
 def fault(
     *, moves: bool | None, when: When = lambda _: True, **more: bool
 ) -> Callable[[Callable[[Cluster], Iterator[None]]], None]:
-    """Make a fault of the decorated function, under its name with spaces, for those kinds of stores."""
+    """Register a fault for the stores that match `when`. Its name is the function's, with spaces."""
 
-    def put(function: Callable[[Cluster], Iterator[None]]) -> None:
+    def register(function: Callable[[Cluster], Iterator[None]]) -> None:
         made = Fault(contextlib.contextmanager(function), moves, **more)
         _ALL[function.__name__.replace("_", " ")] = made, when
 
-    return put
+    return register
 
 
 def faults(kind: Kind) -> dict[str, Fault]:
-    """Return the faults of this kind of store by name; a server has the name that it has there.
+    """Return a store's faults by name, with "server" replaced by the name of its server.
 
-    A server that takes longer to come back than a lease lasts leaves nobody to lead meanwhile.
+    If a server takes longer than a lease to restart, its restart counts as an outage.
     """
     found = {}
-    for name, (each, when) in _ALL.items():
+    for name, (entry, when) in _ALL.items():
         if when(kind):
             if name == "server restarted" and not kind.quick:
-                each = dataclasses.replace(each, moves=None, hides=True)
-            found[name.replace("server", kind.server)] = each
+                entry = dataclasses.replace(entry, moves=None, hides=True)
+            found[name.replace("server", kind.server)] = entry
     return found
 
 
-def served(kind: Kind) -> bool:
-    """Whether there is a server that can be struck."""
+def has_server(kind: Kind) -> bool:
     return kind.servers > 0
 
 
-def single(kind: Kind) -> bool:
-    """Whether all depends on one server."""
+def has_one_server(kind: Kind) -> bool:
     return kind.servers == 1
 
 
-def forgetful(kind: Kind) -> bool:
-    """Whether all depends on one server, which forgets."""
+def has_one_volatile_server(kind: Kind) -> bool:
+    """Return whether the store is a single server without persistence."""
     return kind.servers == 1 and kind.forgets
 
 
-def several(kind: Kind) -> bool:
-    """Whether it stands the loss of one server."""
+def has_several_servers(kind: Kind) -> bool:
     return kind.servers > 1
 
 
@@ -97,7 +98,7 @@ def standby_killed(cluster: Cluster) -> Iterator[None]:
 
 
 @fault(moves=True)
-def leader_told_to_stop(cluster: Cluster) -> Iterator[None]:
+def leader_terminated(cluster: Cluster) -> Iterator[None]:
     host = cluster.the_leader()
     process = cluster.signal(host, signal.SIGTERM)
     yield
@@ -121,20 +122,20 @@ def standby_paused(cluster: Cluster) -> Iterator[None]:
     cluster.signal(host, signal.SIGCONT)
 
 
-@fault(moves=True, when=served)
+@fault(moves=True, when=has_server)
 def leader_cut_from_store(cluster: Cluster) -> Iterator[None]:
     with cluster.worse([cluster.the_leader()], cluster.stores, cut=True):
         yield
 
 
-@fault(moves=True, when=served)
+@fault(moves=True, when=has_server)
 def answers_to_the_leader_cut(cluster: Cluster) -> Iterator[None]:
-    """What it writes lands, and it never hears so."""
+    """The leader's writes are applied, but the responses are lost."""
     with cluster.worse(cluster.stores, [cluster.the_leader()], back=False, cut=True):
         yield
 
 
-@fault(moves=False, when=served)
+@fault(moves=False, when=has_server)
 def standby_cut_from_store(cluster: Cluster) -> Iterator[None]:
     with cluster.worse([cluster.a_standby()], cluster.stores, cut=True):
         yield
@@ -147,76 +148,76 @@ def leader_cut_from_standbys(cluster: Cluster) -> Iterator[None]:
         yield
 
 
-@fault(moves=None, hides=True, when=served)
+@fault(moves=None, hides=True, when=has_server)
 def everybody_cut_from_store(cluster: Cluster) -> Iterator[None]:
     with cluster.worse(cluster.stores, cluster.workers, cut=True):
         yield
 
 
-@fault(moves=False, when=served)
+@fault(moves=False, when=has_server)
 def packets_delayed(cluster: Cluster) -> Iterator[None]:
     """By 50 to 150 ms each way."""
     with cluster.worse(cluster.stores, cluster.workers, delay=0.1):
         yield
 
 
-@fault(moves=None, when=served)
+@fault(moves=None, when=has_server)
 def packets_lost(cluster: Cluster) -> Iterator[None]:
     """One in ten, each way."""
     with cluster.worse(cluster.stores, cluster.workers, loss=0.1):
         yield
 
 
-@fault(moves=None, hides=True, when=served)
+@fault(moves=None, hides=True, when=has_server)
 def packets_held_up(cluster: Cluster) -> Iterator[None]:
-    """By 200 to 600 ms each way: every answer comes when nobody waits for it any more."""
+    """By 200 to 600 ms each way, so every response arrives after its timeout."""
     with cluster.worse(cluster.stores, cluster.workers, delay=0.4):
         yield
 
 
-@fault(moves=None, hides=True, when=served)
+@fault(moves=None, hides=True, when=has_server)
 def most_packets_lost(cluster: Cluster) -> Iterator[None]:
-    """Half of them, each way: now and then a call succeeds."""
+    """Half of them, each way, so an occasional call succeeds."""
     with cluster.worse(cluster.stores, cluster.workers, loss=0.5):
         yield
 
 
-@fault(moves=False, when=single, store=True)
+@fault(moves=False, when=has_one_server, store=True)
 def server_restarted(cluster: Cluster) -> Iterator[None]:
     cluster.servers[0].restart()
     yield
 
 
-@fault(moves=None, when=single, hides=True, store=True)
+@fault(moves=None, when=has_one_server, hides=True, store=True)
 def server_down(cluster: Cluster) -> Iterator[None]:
     cluster.servers[0].stop()
     yield
     cluster.servers[0].start()
 
 
-@fault(moves=None, when=single, hides=True, store=True)
+@fault(moves=None, when=has_one_server, hides=True, store=True)
 def server_frozen(cluster: Cluster) -> Iterator[None]:
     cluster.servers[0].freeze()
     yield
     cluster.servers[0].thaw()
 
 
-@fault(moves=False, when=forgetful, store=True)
+@fault(moves=False, when=has_one_volatile_server, store=True)
 def server_flushed(cluster: Cluster) -> Iterator[None]:
     cluster.servers[0].ask("flush_all")
     yield
 
 
-@fault(moves=False, when=forgetful, store=True)
+@fault(moves=False, when=has_one_volatile_server, store=True)
 def server_filled(cluster: Cluster) -> Iterator[None]:
-    """Until it has evicted the record."""
+    """Fill the server until it evicts the record."""
     cluster.servers[0].evict(f"politics:{GROUP}")
     yield
 
 
-@fault(moves=True, when=forgetful, store=True, amnesia=True)
+@fault(moves=True, when=has_one_volatile_server, store=True, amnesia=True)
 def leader_and_record_lost(cluster: Cluster) -> Iterator[None]:
-    """Together, as where the server runs beside the leader."""
+    """Both are lost together, as when they share a host."""
     host = cluster.the_leader()
     cluster.signal(host, signal.SIGKILL)
     cluster.servers[0].restart()
@@ -224,25 +225,25 @@ def leader_and_record_lost(cluster: Cluster) -> Iterator[None]:
     cluster.start(host)
 
 
-# Of three servers one may be lost, in any way, and the leader does not even notice.
+# A quorum's leader must survive any failure of one of the three servers.
 
 
-@fault(moves=False, when=several, store=True, spares=True)
+@fault(moves=False, when=has_several_servers, store=True, spares=True)
 def one_server_restarted(cluster: Cluster) -> Iterator[None]:
     cluster.some_servers(1)[0].restart()
     yield
 
 
-@fault(moves=False, when=several, store=True, spares=True)
+@fault(moves=False, when=has_several_servers, store=True, spares=True)
 def one_server_replaced(cluster: Cluster) -> Iterator[None]:
-    """Killed for good, and an empty one takes its place later."""
+    """Kill one server, and later start an empty one in its place."""
     (server,) = cluster.some_servers(1)
     server.stop()
     yield
     server.start()
 
 
-@fault(moves=False, when=several, store=True, spares=True)
+@fault(moves=False, when=has_several_servers, store=True, spares=True)
 def one_server_frozen(cluster: Cluster) -> Iterator[None]:
     (server,) = cluster.some_servers(1)
     server.freeze()
@@ -250,21 +251,21 @@ def one_server_frozen(cluster: Cluster) -> Iterator[None]:
     server.thaw()
 
 
-@fault(moves=False, when=several, store=True, spares=True)
+@fault(moves=False, when=has_several_servers, store=True, spares=True)
 def one_server_flushed(cluster: Cluster) -> Iterator[None]:
     cluster.some_servers(1)[0].ask("flush_all")
     yield
 
 
-@fault(moves=False, when=several, store=True, spares=True)
+@fault(moves=False, when=has_several_servers, store=True, spares=True)
 def one_server_cut_off(cluster: Cluster) -> Iterator[None]:
     with cluster.worse([cluster.rng.choice(cluster.stores)], cluster.workers, cut=True):
         yield
 
 
-@fault(moves=True, when=several, store=True)
+@fault(moves=True, when=has_several_servers, store=True)
 def leader_and_one_server_lost(cluster: Cluster) -> Iterator[None]:
-    """Together, as where the server runs beside the leader."""
+    """Both are lost together, as when they share a host."""
     host, (server,) = cluster.the_leader(), cluster.some_servers(1)
     cluster.signal(host, signal.SIGKILL)
     server.stop()
@@ -273,13 +274,13 @@ def leader_and_one_server_lost(cluster: Cluster) -> Iterator[None]:
     cluster.start(host)
 
 
-@fault(moves=None, when=several, hides=True, store=True)
+@fault(moves=None, when=has_several_servers, hides=True, store=True)
 def two_servers_cut_off(cluster: Cluster) -> Iterator[None]:
     with cluster.worse(cluster.rng.sample(cluster.stores, 2), cluster.workers, cut=True):
         yield
 
 
-@fault(moves=None, when=several, hides=True, store=True)
+@fault(moves=None, when=has_several_servers, hides=True, store=True)
 def two_servers_frozen(cluster: Cluster) -> Iterator[None]:
     servers = cluster.some_servers(2)
     for server in servers:
@@ -289,15 +290,15 @@ def two_servers_frozen(cluster: Cluster) -> Iterator[None]:
         server.thaw()
 
 
-@fault(moves=None, when=several, hides=True, store=True, amnesia=True)
+@fault(moves=None, when=has_several_servers, hides=True, store=True, amnesia=True)
 def two_servers_restarted(cluster: Cluster) -> Iterator[None]:
-    """What most of them knew is lost."""
+    """A majority loses its data."""
     for server in cluster.some_servers(2):
         server.restart()
     yield
 
 
-@fault(moves=None, when=several, hides=True, store=True, amnesia=True)
+@fault(moves=None, when=has_several_servers, hides=True, store=True, amnesia=True)
 def two_servers_replaced(cluster: Cluster) -> Iterator[None]:
     servers = cluster.some_servers(2)
     for server in servers:

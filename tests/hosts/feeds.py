@@ -1,6 +1,6 @@
-"""A feed on three hosts, whose feeder is cut off from one of the others for a while: what became of the items, in JSON.
+"""A feed on three hosts, with a temporary partition between the feeder and one worker. Prints item counts as JSON.
 
-All reach the store, a file. So the feeder stays elected, and the one that is cut off knows where it is.
+The store is a shared file, so the feeder stays elected and the partitioned worker still knows its address.
 """
 
 import json
@@ -20,16 +20,15 @@ COUNT, PAUSE, TTL = 600, 0.01, 1.0
 
 
 def main() -> None:
-    """Cut and heal, and print what happened."""
     network = Network(random.Random(1))
     hosts = [network.add(name) for name in ("one", "two", "three")]
     network.start()
-    with tempfile.TemporaryDirectory() as folder:
-        diary = Path(folder, "diary")
+    with tempfile.TemporaryDirectory() as directory:
+        diary = Path(directory, "diary")
         diary.touch()
-        options = {"count": COUNT, "pause": PAUSE, "store": f"sqlite:///{folder}/store.db", "ttl": TTL}
+        options = {"count": COUNT, "pause": PAUSE, "store": f"sqlite:///{directory}/store.db", "ttl": TTL}
 
-        def begin(host: Host) -> "subprocess.Popen[bytes]":
+        def start(host: Host) -> "subprocess.Popen[bytes]":
             command = [
                 *host.within,
                 sys.executable,
@@ -44,20 +43,20 @@ def main() -> None:
             lines = (line[1:].split() for line in diary.read_text().split("\n")[:-1] if line[0] == letter)
             return [(int(number), int(pid)) for number, pid in lines]
 
-        eaters = {begin(host).pid: host.name for host in hosts}
-        until(lambda: {pid for _, pid in written("+")} == eaters.keys(), "all to work")
-        feeder = eaters[until(lambda: written("="), "a result")[-1][1]]
-        lonely = next(name for name in eaters.values() if name != feeder)
-        wires = [network.wire(feeder, lonely), network.wire(lonely, feeder)]
+        workers = {start(host).pid: host.name for host in hosts}
+        until(lambda: {pid for _, pid in written("+")} == workers.keys(), "all to work")
+        feeder = workers[until(lambda: written("="), "a result")[-1][1]]
+        partitioned = next(name for name in workers.values() if name != feeder)
+        wires = [network.wire(feeder, partitioned), network.wire(partitioned, feeder)]
         for wire in wires:
             wire.cut = True
         cut = len(written("+"))
-        until(lambda: len(written("+")) > cut + 80, "the others to go on")
+        until(lambda: len(written("+")) > cut + 80, "the other workers to continue")
         for wire in wires:
             wire.cut = False
-        until(lambda: len(written("!")) == len(eaters), "all to see the end")
+        until(lambda: len(written("!")) == len(workers), "all to see the end")
         done, reduced = (Counter(number for number, _ in written(letter)) for letter in "+=")
-        feeders = len({pid for _, pid in written("=")})  # on a busy machine there may be another one
+        feeders = len({pid for _, pid in written("=")})  # an overloaded host may cause a failover
     twice = sum(done.values()) - len(done)
     again = sum(reduced.values()) - len(reduced)
     print(json.dumps({"done": len(done), "reduced": len(reduced), "twice": twice, "again": again, "feeders": feeders}))

@@ -1,4 +1,4 @@
-"""A stranger on one host who forges announcements; what beacons on the other host hear of them, in JSON."""
+"""One host forges announcements. Prints which of them the beacons on another host accept, as JSON."""
 
 import random
 import subprocess
@@ -8,8 +8,8 @@ from tests.hosts.network import Network
 from tests.hosts.services import line
 from tests.support.harness import ROOT
 
-FAR = "10.99.0.1"
-"""An address behind a router, as far as the other host knows."""
+ROUTED_ADDRESS = "10.99.0.1"
+"""An address that the receiving host reaches only through a router."""
 VICTIM = """
 import json, sys
 from discovery import Beacon
@@ -25,7 +25,7 @@ print("listening", flush=True)
 sys.stdin.readline()
 beacons.append(Beacon(["127.0.0.1", "10.77.0.2"]).start())
 beacons[-1].announce("forged", {"by": "the last"})
-near = "10.77.0.1 to 224.0.0.251"  # comes by another way than the last, so it may come later
+near = "10.77.0.1 to 224.0.0.251"  # takes another path than the last announcement, so it may be slower
 until(lambda: all("the last" in seen for seen in heard.values()) and near in heard["all"] & heard["10.77.0.2"])
 print(json.dumps({name: sorted(seen) for name, seen in heard.items()}), flush=True)
 """
@@ -43,11 +43,14 @@ for number in range(10):
 
 
 def main() -> None:
-    """Print which announcements each beacon has heard, by the interfaces that it uses."""
+    """Print the announcements that each beacon accepted, keyed by the beacon's interfaces."""
     network = Network(random.Random(1))
     one, two = network.add("one"), network.add("two")
     network.start()
-    for command in (f"-n one address add {FAR}/32 dev lo", f"-n two route add {FAR}/32 via {one.address}"):
+    for command in (
+        f"-n one address add {ROUTED_ADDRESS}/32 dev lo",
+        f"-n two route add {ROUTED_ADDRESS}/32 via {one.address}",
+    ):
         subprocess.run(["ip", *command.split()], check=True)
     victim = subprocess.Popen(
         [*two.within, sys.executable, "-u", "-c", VICTIM],
@@ -57,7 +60,7 @@ def main() -> None:
         cwd=ROOT,
     )
     line(victim)
-    subprocess.run([*one.within, sys.executable, "-c", FORGER, FAR], cwd=ROOT, check=True)
+    subprocess.run([*one.within, sys.executable, "-c", FORGER, ROUTED_ADDRESS], cwd=ROOT, check=True)
     assert victim.stdin
     print(file=victim.stdin, flush=True)
     print(" ".join(line(victim)), flush=True)

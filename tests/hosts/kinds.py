@@ -1,4 +1,4 @@
-"""The kinds of stores that the hosts can use: how their servers are started on a host, and what they stand."""
+"""The stores that a cluster can use: how to start their servers, and which faults they tolerate."""
 
 import contextlib
 import functools
@@ -24,19 +24,19 @@ class Server(Protocol):
     port: int
 
     def start(self) -> object:
-        """Start it, and wait until it takes connections."""
+        """Start the server and wait until it accepts connections."""
 
     def stop(self) -> None:
-        """Kill it."""
+        """Kill the server."""
 
     def restart(self) -> None:
-        """Kill it, and start it again on the same port with what it has kept."""
+        """Kill the server, and start it again on the same port with its persisted data."""
 
     def freeze(self) -> None:
-        """Let it be silent, with open connections."""
+        """Make the server unresponsive without closing its connections."""
 
     def thaw(self) -> None:
-        """Let it go on."""
+        """Undo `freeze`."""
 
 
 @dataclass(frozen=True)
@@ -44,13 +44,13 @@ class Kind:
     """A kind of store.
 
     Args:
-        server: what one of its servers is called.
-        url: what workers are given; `{}` stands for the addresses of all servers, `{folder}` for the run's folder.
-        make: makes a server: the beginning of a command that runs on its host, its address there, its address on our
-            own wire to it, a folder of its own.
-        servers: on how many hosts one runs.
-        forgets: a server that was killed has lost its cells. It can also be flushed, and made to evict (memcached).
-        quick: it is back before a lease has ended, so that a leader survives its restart.
+        server: The server's name in fault names.
+        url: The store URL. `{}` is replaced by the server addresses, and `{folder}` by the run's directory.
+        make: Creates a server from its host's command prefix, its address for workers, its address for this process,
+            and a data directory.
+        servers: The number of servers, each on a separate host.
+        forgets: A server loses its data when killed, and can be flushed or forced to evict (memcached).
+        quick: A restart takes less than a lease, so the leader survives it.
     """
 
     server: str
@@ -62,19 +62,19 @@ class Kind:
 
     @property
     def several(self) -> bool:
-        """Whether it stands the loss of one of its servers."""
+        """Whether the store tolerates the loss of one server."""
         return self.servers > 1
 
 
 def memcached(within: Sequence[str], address: str, outside: str, folder: Path) -> Memcached:
-    """One that evicts the oldest item first, however often it is read."""
+    """Return a small memcached that evicts the oldest item first, regardless of reads."""
     small = ["-m", "2", "-o", "no_lru_maintainer,no_lru_crawler", "-u", "root"]
     both = ["-l", address] if address != outside else []
     return Memcached(*small, *both, host=outside, within=within)
 
 
 class Program:
-    """A server and all the processes that it starts. `prepare` are commands that are run before it, once."""
+    """A server and its child processes. The `prepare` commands run once, before the first start."""
 
     def __init__(self, within: Sequence[str], outside: str, port: int, command: list[str], *prepare: list[str]) -> None:
         self.port = port
@@ -82,14 +82,13 @@ class Program:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Start it, and wait until it takes connections."""
         while self._prepare:
             subprocess.run(self._prepare[0], check=True, stdout=subprocess.DEVNULL)
             self._prepare = self._prepare[1:]
-        until(self._runs, f"an answer of {' '.join(self._command)}")
+        until(self._runs, f"a response from {' '.join(self._command)}")
 
     def _runs(self) -> bool:
-        # One that finds traces of a process that was killed may have to be started again.
+        # A server may exit when it finds the leftovers of a killed one, so start it again if needed.
         if self._process is None or self._process.poll() is not None:
             quiet = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
             self._process = subprocess.Popen(self._command, cwd="/", **quiet)
@@ -99,23 +98,20 @@ class Program:
         return False
 
     def stop(self) -> None:
-        """Kill all of it, as a power cut does."""
+        """Kill all processes, as a power failure would."""
         self._signal(signal.SIGKILL)
         if self._process:
             self._process.wait(DEADLINE)
         self._process = None
 
     def restart(self) -> None:
-        """Kill it and start it again."""
         self.stop()
         self.start()
 
     def freeze(self) -> None:
-        """Stop all of its processes."""
         self._signal(signal.SIGSTOP)
 
     def thaw(self) -> None:
-        """Let them go on."""
         self._signal(signal.SIGCONT)
 
     def _signal(self, number: signal.Signals) -> None:
@@ -125,7 +121,7 @@ class Program:
 
 
 def family(pid: int) -> list[int]:
-    """Return this process and all that descend from it."""
+    """Return a process ID and those of its descendants."""
     parents: dict[int, list[int]] = {}
     for file in Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(OSError):
@@ -138,18 +134,14 @@ def family(pid: int) -> list[int]:
 
 
 def program(name: str, *folders: str | Path) -> str:
-    """Return the path of a program.
-
-    Raises:
-        AssertionError: it is not installed.
-    """
+    """Return the path of an executable. Raises `AssertionError` if it is not installed."""
     found = shutil.which(name, path=os.pathsep.join([os.environ["PATH"], *map(str, folders)]))
     assert found, f"{name} is not installed: sh tests/tools/install.sh"
     return found
 
 
 def redis(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
-    """One that writes each command to its disk before it answers."""
+    """Return a Redis that syncs every write to disk before responding."""
     port = free_port()
     kept = ["--save", "", "--appendonly", "yes", "--appendfsync", "always", "--dir", str(folder)]
     open_to_all = ["--bind", *{address, outside}, "--protected-mode", "no"]
@@ -157,7 +149,7 @@ def redis(within: Sequence[str], address: str, outside: str, folder: Path) -> Pr
 
 
 def postgresql(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
-    """One that trusts everybody; it does not run as root."""
+    """Return a PostgreSQL without authentication, run as an unprivileged user."""
     port, data = free_port(), str(folder / "data")
     binaries = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
     user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if os.getuid() == 0 else []
@@ -179,7 +171,7 @@ def postgresql(within: Sequence[str], address: str, outside: str, folder: Path) 
 
 
 def mysql(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
-    """A MariaDB that trusts everybody; it does not run as root."""
+    """Return a MariaDB without passwords, run as an unprivileged user."""
     port, data, first = free_port(), folder / "data", folder / "first.sql"
     user = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"] if os.getuid() == 0 else []
     if user:
@@ -196,7 +188,7 @@ def mysql(within: Sequence[str], address: str, outside: str, folder: Path) -> Pr
 
 
 def etcd(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
-    """One member."""
+    """Return a single-member etcd cluster."""
     port = free_port()
     client = ",".join({f"http://{address}:{port}", f"http://{outside}:{port}"})
     peer = f"http://127.0.0.1:{free_port()}"
@@ -207,7 +199,7 @@ def etcd(within: Sequence[str], address: str, outside: str, folder: Path) -> Pro
 
 
 def zookeeper(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
-    """One with a small heap."""
+    """Return a standalone ZooKeeper with a small heap."""
     port, settings = free_port(), folder / "zoo.cfg"
     lines = {"tickTime": 200, "dataDir": folder / "data", "clientPort": port, "admin.enableServer": "false"}
     settings.write_text("".join(f"{key}={value}\n" for key, value in lines.items()))
@@ -235,7 +227,6 @@ class Kubernetes(ApiServer):
 
 
 def no_server(within: Sequence[str], address: str, outside: str, folder: Path) -> Server:
-    """None is started."""
     raise AssertionError("this store has no server")
 
 
@@ -251,4 +242,4 @@ KINDS = {
     "zookeeper": Kind("zookeeper", "zookeeper://{}", zookeeper),
     "kubernetes": Kind("apiserver", "kubernetes://?kubeconfig={folder}/store/worker.kubeconfig&timeout=1", Kubernetes),
 }
-"""What `make chaos STORE=…` may name."""
+"""The valid values of `make chaos STORE=…`."""

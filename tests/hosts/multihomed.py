@@ -1,7 +1,7 @@
-"""A machine with three networks, and two others that reach it through one each: what they get from it, in JSON.
+"""A server with three networks, and two clients that each share one with it. Prints their call results as JSON.
 
-The third network has the same numbers on each machine, and leads nowhere, as Docker's swarms have one for each node.
-All reach the store, a file.
+The third network is a dead end with the same subnet on each host, like the per-node bridge of Docker Swarm. The store
+is a shared file.
 """
 
 import json
@@ -45,13 +45,12 @@ with Shared("stock", store=sys.argv[1], lease_ttl=1.0) as stock:
 
 
 def start(host: str, code: str, store: str) -> subprocess.Popen[str]:
-    """A program on a host."""
     command = ["ip", "netns", "exec", host, sys.executable, "-c", code, store]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT)
 
 
 def main() -> None:
-    """Print what each of the two has got, from a service and from a shared object."""
+    """Print each client's results from a service and from a shared object."""
     subprocess.run("mount -t tmpfs none /run && mkdir /run/netns", shell=True, check=True)
     for host in NETWORKS:
         subprocess.run(["ip", "netns", "add", host], check=True)

@@ -1,9 +1,8 @@
-"""Several hosts on one machine: network namespaces, and a switch between them that cuts, loses and delays on command.
+"""Several hosts on one machine: network namespaces, joined by a switch that can cut, drop and delay traffic.
 
-All of it lives in namespaces of one process, `python -m something` behind `INSIDE`: when that process ends, however it
-ends, the kernel ends every process that it started and takes the hosts, their wires and their mounts away. No name of
-a namespace is visible outside, so that any number of these worlds can exist at a time. An ordinary user can do it too,
-where the system lets users have namespaces.
+Everything lives in the namespaces of one process, started with the `INSIDE` prefix. When that process exits for any
+reason, the kernel kills its descendants and removes the hosts, links and mounts. The namespace names are private, so
+any number of networks can run concurrently. Root is not required where user namespaces are enabled.
 """
 
 import contextlib
@@ -26,36 +25,32 @@ INSIDE += ["--mount-proc", "--fork", "--kill-child"]
 _PRIVATE = "mount -t tmpfs none /run && mkdir /run/netns"
 _PROBE = f"{_PRIVATE} && ip netns add probe && ip link add name a type veth peer name b netns probe"
 ADVICE = (
-    "run the tests as root, or let users have namespaces (sysctl -w user.max_user_namespaces=10000, and where AppArmor "
-    "forbids it kernel.apparmor_restrict_unprivileged_userns=0), on Linux with iproute2 and util-linux"
+    "run the tests as root, or enable user namespaces (sysctl -w user.max_user_namespaces=10000, and under AppArmor "
+    "kernel.apparmor_restrict_unprivileged_userns=0), on Linux with iproute2 and util-linux"
 )
 
-# From linux/if_packet.h. With the first, a frame travels with what the kernel has not yet done to it (its checksum, its
-# division into packets); with the second, a socket does not hear itself.
+# From linux/if_packet.h. PACKET_VNET_HDR forwards a frame's pending checksum and segmentation offloads with it.
+# PACKET_IGNORE_OUTGOING stops a socket from receiving its own frames.
 _SOL_PACKET, _VNET_HEADER, _IGNORE_OUTGOING = 263, 15, 23
 _HEADER_BYTES = 10
 _EVERY_PROTOCOL = 3
 
 
 def require() -> None:
-    """Do nothing where hosts can be made.
-
-    Raises:
-        AssertionError: they cannot; the message says what to do.
-    """
+    """Raise `AssertionError` with advice if this system does not allow creating namespaces."""
     try:
         probe = subprocess.run([*INSIDE, "sh", "-c", _PROBE], capture_output=True, text=True)
         trouble = probe.stderr.strip().splitlines()[-1:] if probe.returncode else []
     except OSError as exc:
         trouble = [str(exc)]
-    assert not trouble, f"this system does not let us make several hosts ({trouble[0]}): {ADVICE}"
+    assert not trouble, f"Cannot create network namespaces ({trouble[0]}): {ADVICE}"
 
 
 def inside(module: str, *arguments: str) -> str:
-    """Run a module of ours in a world of its own, and return what it prints.
+    """Run a module in new namespaces and return its output.
 
     Raises:
-        AssertionError: it failed, or this system does not let us make hosts.
+        AssertionError: The module failed, or this system does not allow creating namespaces.
     """
     require()
     command = [*INSIDE, sys.executable, "-m", module, *arguments]
@@ -67,7 +62,7 @@ def inside(module: str, *arguments: str) -> str:
 
 @dataclass(frozen=True)
 class Host:
-    """A namespace with one wire to the switch. `within` goes before a command that is to run there."""
+    """A network namespace with one link to the switch."""
 
     name: str
     address: str
@@ -75,13 +70,13 @@ class Host:
 
     @property
     def within(self) -> list[str]:
-        """The beginning of a command that runs there, under the same process id."""
+        """The prefix that runs a command on this host, without changing its process ID."""
         return ["ip", "netns", "exec", self.name]
 
 
 @dataclass
 class Wire:
-    """What happens to frames on their way from one host to another; `delay` is in seconds, on average."""
+    """The link from one host to another. `delay` is the mean in seconds."""
 
     cut: bool = False
     loss: float = 0.0
@@ -89,18 +84,18 @@ class Wire:
 
 
 class Network:
-    """The switch, and the hosts that are plugged into it. Use it behind `INSIDE` only."""
+    """The switch and its hosts. Only a process started with `INSIDE` may create one."""
 
     def __init__(self, rng: random.Random) -> None:
         self.hosts: dict[str, Host] = {}
         self._rng = rng
         self._wires: dict[tuple[str, str], Wire] = {}
         self._ports = selectors.DefaultSelector()
-        assert os.getpid() == 1, "this is the machine's own network: start it behind INSIDE"
+        assert os.getpid() == 1, "Refusing to change the real network. Start this process with INSIDE"
         subprocess.run(["sh", "-c", _PRIVATE], check=True)
 
     def add(self, name: str) -> Host:
-        """A new host, 10.77.0.1 the first. All are added before `start`."""
+        """Add a host, with addresses counting from 10.77.0.1. Add all hosts before calling `start`."""
         number = len(self.hosts) + 1
         _ip(f"netns add {name}")
         _ip(f"link add name {name} type veth peer name eth0 address {_mac(number).hex(':')} netns {name}")
@@ -118,7 +113,7 @@ class Network:
         return self.hosts[name]
 
     def connect(self, name: str) -> str:
-        """A wire of our own to that host, past the switch; returns the host's address on it."""
+        """Link this process directly to a host, bypassing the switch. Return the host's address on that link."""
         number = list(self.hosts).index(name) + 1
         _ip(f"link add name own{number} type veth peer name own netns {name}")
         _ip(f"-n {name} address add 10.78.{number}.1/24 dev own")
@@ -128,11 +123,11 @@ class Network:
         return f"10.78.{number}.1"
 
     def wire(self, source: str, target: str) -> Wire:
-        """The wire in that direction, to be cut or made worse."""
+        """Return the link in one direction, whose attributes inject faults."""
         return self._wires[source, target]
 
     def start(self) -> None:
-        """Let frames pass, until this process ends."""
+        """Forward frames until this process exits."""
         threading.Thread(target=self._run, name="switch", daemon=True).start()
 
     def _run(self) -> None:
@@ -151,7 +146,7 @@ class Network:
                     heapq.heappush(late, (at, next(order), self.hosts[target].port, frame))
             while late and late[0][0] <= time.monotonic():
                 _, _, port, frame = heapq.heappop(late)
-                with contextlib.suppress(OSError):  # a buffer that is full: a switch would drop the frame too
+                with contextlib.suppress(OSError):  # a real switch also drops frames when its buffer is full
                     port.send(frame)
 
 

@@ -1,4 +1,4 @@
-"""Workers that are forked from one process which has imported what they need: most of a start is imports."""
+"""Fork workers from a process that has already done their imports, which dominate start-up time."""
 
 import ctypes
 import os
@@ -11,12 +11,12 @@ from tests.support import warm
 IMPORTED = (
     "asyncio discovery.beacon election.stores.memcached.register politics.peers.directory politics.peers.membership"
 )
-"""What a worker imports while it runs, and this process has not."""
+"""Modules that a worker imports lazily."""
 _NETWORK = 0x40000000  # CLONE_NEWNET
 
 
 class Nursery:
-    """From now on `warm.Popen` starts Python programs as forks of this process as it is. Make it before any thread."""
+    """Makes `warm.Popen` fork Python scripts from a snapshot of this process. Create it before starting any thread."""
 
     def __init__(self) -> None:
         self._line, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -30,14 +30,14 @@ class Nursery:
         warm.interpreter = lambda: self._line  # type: ignore[assignment]
 
     def end(self) -> None:
-        """Let nothing be left of it."""
+        """Stop the fork server and wait for it."""
         with self._line:
             self._line.send(b"")
         os.waitpid(self._pid, 0)
 
 
 def enter(host: str) -> None:
-    """Be on that host from now on."""
+    """Move this process into a host's network namespace."""
     with Path("/run/netns", host).open() as file:
         if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), _NETWORK):
             raise OSError(ctypes.get_errno(), f"cannot enter {host}")

@@ -1,4 +1,4 @@
-"""What a diary proves: that the promise was kept or broken, and how long nobody led. Pure."""
+"""Pure analysis of a chaos run's event log: violated guarantees, and time without a leader."""
 
 import itertools
 import re
@@ -10,13 +10,13 @@ from typing import Any
 from election.testing import Claim, Verifier
 
 TTL, DRIFT, POLL = 1.0, 0.01, 0.05
-"""The lease of all the workers, and how often a standby of such a lease looks."""
+"""The workers' lease duration, assumed clock drift and polling interval."""
 
 BOUND = TTL * (1 + DRIFT) + POLL + 1.0
-"""Seconds in which somebody leads after a single fault, if all that has to run for it runs within a second."""
-SPARED = TTL / 2
-"""Seconds without a claim, after the loss of one server of several, that are more than a busy machine's delays."""
-_SAID = re.compile(r"(?:skipping missed|not rerunning) slots? (\d+)(?: to (\d+))?")
+"""The maximum seconds without a leader after a single fault, allowing one second for scheduling delays."""
+SPARED_GAP_SECONDS = TTL / 2
+"""The maximum seconds between claims that host load can explain, after a quorum loses one server."""
+_SKIP_MESSAGE = re.compile(r"(?:skipping missed|not rerunning) slots? (\d+)(?: to (\d+))?")
 SEVERAL = "two at once"
 
 Event = dict[str, Any]
@@ -24,11 +24,7 @@ Event = dict[str, Any]
 
 @dataclass(frozen=True)
 class Injection:
-    """One fault, or several at once: when it began and when it was mended.
-
-    `hides`: nobody reached the store meanwhile. `amnesia`: the record and its leader may have been lost together.
-    `spares`: the leader was to go on.
-    """
+    """One fault or several overlapping ones, with start and end times. See `faults.Fault` for the flags."""
 
     kind: str
     began: float
@@ -40,7 +36,7 @@ class Injection:
 
 @dataclass
 class Report:
-    """What happened; `broken` are the lines that must not be there."""
+    """The findings of a run. It passed if `broken` is empty."""
 
     injections: list[Injection]
     late: list[str] = field(default_factory=list)
@@ -59,7 +55,7 @@ class Report:
 
     @property
     def broken(self) -> list[str]:
-        """One line for each thing that must never happen and did."""
+        """One line for each violation."""
         return self.overlaps + self.repeated + self.left_behind + self.trouble
 
     def __str__(self) -> str:
@@ -69,41 +65,41 @@ class Report:
             "terms": self.terms,
             "overlaps": len(self.overlaps),
             "slots run": self.slots["run"],
-            "slots run again, as a takeover": self.slots["run again"],
-            "slots run again, unannounced": len(self.repeated),
+            "slots rerun as a takeover": self.slots["run again"],
+            "slots rerun without takeover": len(self.repeated),
             "slots skipped": self.slots["skipped"],
-            "slots skipped without a word": self.slots["unsaid"],
-            "times that slots began at 1": self.slots["eras"],
-            "effects": self.effects,
-            "effects refused by the fence": self.fenced_off,
+            "slots skipped silently": self.slots["unsaid"],
+            "slot sequences started at 1": self.slots["eras"],
+            "writes": self.effects,
+            "writes fenced off": self.fenced_off,
             "processes left behind": len(self.left_behind),
             "longest time without a leader": f"{self.longest:.2f} s",
             f"single faults above {BOUND:.2f} s": len(self.late),
         }
         if any(injection.spares for injection in self.injections):
-            figures[f"losses of one server above {SPARED:.2f} s"] = len(self.noticed)
+            figures[f"losses of one server above {SPARED_GAP_SECONDS:.2f} s"] = len(self.noticed)
         lines = [f"{what:<31} {figure}" for what, figure in figures.items()]
         lines += self.late + self.noticed + [f"BROKEN: {line}" for line in self.broken]
-        lines.append(f"{'fault':<29} times   longest without a leader   longest wait for one after its end")
+        lines.append(f"{'fault':<29} times   longest without a leader     longest recovery after the fault")
         for kind, times in sorted(faults.items()):
             lines.append(f"{kind:<29} {times:5} {self.after[kind]:24.2f} s {self.recovery[kind]:34.2f} s")
         return "\n".join(lines)
 
 
 def study(events: Iterable[Event], injections: list[Injection], bound: float = BOUND) -> Report:
-    """The report on these events of a diary, in the order in which they were written.
+    """Analyse the events, given in log order.
 
-    `bound`: seconds without a leader after which a single fault counts as late.
+    A single fault counts as late if it leaves the group without a leader for more than `bound` seconds.
     """
     report, events = Report(injections), list(events)
     claims = [event for event in events if "until" in event]
     terms = list(_terms(events, claims))
     report.terms = len(terms)
-    report.overlaps += itertools.chain(_overlaps(terms), _usurped(events))
+    report.overlaps += itertools.chain(_overlaps(terms), _early_takeovers(events))
     for era in _eras(events, injections):
         report.repeated += _repeated(era)
         report.slots += _count(era, events) + Counter({"eras": 1})
-    # All workers use one store, whatever has become of it.
+    # All workers use one store, so any split-brain warning is false.
     report.trouble += [f"{e['who']}: {e['text']}" for e in events if "SPLIT" in e.get("text", "")]
     report.effects = sum(event["event"] == "effect" for event in events)
     report.fenced_off = sum(event["event"] == "fenced off" for event in events)
@@ -112,24 +108,24 @@ def study(events: Iterable[Event], injections: list[Injection], bound: float = B
     for this, following in _following(injections):
         gap = longest(times, this.began, following.began if following else float("inf"))
         wait = next((t for t in times if t > this.ended), this.ended) - this.ended
-        # While nobody reaches the store, nobody can lead: then the time counts from the end of the fault.
+        # There can be no leader while the store is unavailable, so count from the end of such a fault.
         if (wait if this.hides else gap) > bound and this.kind != SEVERAL:
-            report.late.append(f"LATE: {this} left nobody to lead for {gap:.2f} s, for {wait:.2f} s once it had ended")
-        if this.spares and gap > SPARED:
-            report.noticed.append(f"NOTICED: {this} left nobody to lead for {gap:.2f} s")
+            report.late.append(f"LATE: {this} left no leader for {gap:.2f} s, {wait:.2f} s of it after the fault")
+        if this.spares and gap > SPARED_GAP_SECONDS:
+            report.noticed.append(f"NOTICED: {this} left no leader for {gap:.2f} s")
         report.after[this.kind] = max(gap, report.after.get(this.kind, 0.0))
         report.recovery[this.kind] = max(wait, report.recovery.get(this.kind, 0.0))
     return report
 
 
 def longest(times: list[float], since: float = 0.0, until: float = float("inf")) -> float:
-    """The longest time between two claims, of those that began between these moments or a few claims before."""
+    """Return the longest gap between claims that starts in this interval, shifted earlier by a few claims."""
     since, until = since - 0.1, until - 0.1
     return max((b - a for a, b in itertools.pairwise(times) if since < a < until), default=0.0)
 
 
 def _terms(events: list[Event], claims: list[Event]) -> Iterable[Claim]:
-    """One claim for each fence and claimant: from the first moment to the last that it claimed."""
+    """Merge the claims of each worker and fencing token into one interval."""
     resigned = {(e["who"], e["fence"]): e["t"] for e in reversed(events) if e["event"] in ("lost", "over")}
     exited = {e["who"]: e["t"] for e in events if e["event"] == "exit"}
     by_term: dict[tuple[str, int], list[Event]] = {}
@@ -138,7 +134,7 @@ def _terms(events: list[Event], claims: list[Event]) -> Iterable[Claim]:
     for (who, fence), mine in by_term.items():
         until = max(claim["until"] for claim in mine)
         end = min(resigned.get((who, fence), until), exited.get(who, until))
-        # Whoever ended before the moment that it had claimed has resigned: then its last line is all that is known.
+        # A term that ended before its claimed deadline was resigned, so it is only known to last until its last claim.
         last = max(claim["t"] for claim in mine) if end < until else until
         yield Claim(min(claim["t"] for claim in mine), last, fence, who)
 
@@ -152,15 +148,15 @@ def _overlaps(terms: list[Claim]) -> Iterable[str]:
             yield str(exc).splitlines()[0]
 
 
-def _usurped(events: list[Event]) -> Iterable[str]:
-    """A holder says this if another has taken its lease before its own deadline: both have led."""
+def _early_takeovers(events: list[Event]) -> Iterable[str]:
+    """Find logs of a lease being taken before its holder's deadline, which means that there were two leaders."""
     return (f"{event['who']}: {event['text']}" for event in events if "taken over by" in event.get("text", ""))
 
 
 def _eras(events: list[Event], injections: list[Injection]) -> Iterable[list[Event]]:
-    """The slots that were begun, in the order of time, and divided where the numbers began again at 1.
+    """Split the started slots, in time order, wherever the numbering restarts at 1.
 
-    That may happen where the record and its leader were lost together: then a newcomer cannot know of earlier slots.
+    A restart is valid only after the record and its leader were lost together, since the history is then gone.
     """
     slots = sorted((event for event in events if event["event"] == "slot"), key=lambda event: event["t"])
     losses = [(i.began, after.began if after else float("inf")) for i, after in _following(injections) if i.amnesia]
@@ -174,24 +170,24 @@ def _eras(events: list[Event], injections: list[Injection]) -> Iterable[list[Eve
 
 
 def _repeated(era: list[Event]) -> Iterable[str]:
-    """Each slot whose work was started again, and the work was not told that it is a takeover.
+    """Find slots that started again without `takeover`.
 
-    In the order of the terms: a leader that was paused just before the work begins it late, and learns that it is over.
+    Events are ordered by term, because a leader that was paused just before a slot starts it after its successor did.
     """
-    begun: dict[int, Event] = {}
+    started: dict[int, Event] = {}
     for event in sorted(era, key=lambda event: (event["fence"], event["t"])):
-        if event["slot"] in begun and not event["takeover"]:
-            yield f"slot {event['slot']} was begun twice: {begun[event['slot']]} and {event}"
-        begun[event["slot"]] = event
+        if event["slot"] in started and not event["takeover"]:
+            yield f"slot {event['slot']} started twice: {started[event['slot']]} and {event}"
+        started[event["slot"]] = event
 
 
 def _count(era: list[Event], events: list[Event]) -> Counter[str]:
     again = sum(event["takeover"] for event in era)
     numbers = {event["slot"] for event in era}
     skipped = set(range(min(numbers, default=0), max(numbers, default=0))) - numbers
-    said = [_SAID.search(event.get("text", "")) for event in events]
-    unsaid = skipped.difference(*(range(int(m[1]), int(m[2] or m[1]) + 1) for m in said if m))
-    return Counter({"run": len(era) - again, "run again": again, "skipped": len(skipped), "unsaid": len(unsaid)})
+    logged = [_SKIP_MESSAGE.search(event.get("text", "")) for event in events]
+    silent = skipped.difference(*(range(int(m[1]), int(m[2] or m[1]) + 1) for m in logged if m))
+    return Counter({"run": len(era) - again, "run again": again, "skipped": len(skipped), "unsaid": len(silent)})
 
 
 def _following(injections: list[Injection]) -> Iterable[tuple[Injection, Injection | None]]:

@@ -1,4 +1,4 @@
-"""Two hosts, a service on one of them, and a network that is cut and healed: what the other one sees, in JSON."""
+"""A service on one host, observed from another across a partition and its repair. Prints the results as JSON."""
 
 import json
 import random
@@ -51,31 +51,30 @@ main()
 
 
 def run(host: Host, code: str) -> subprocess.Popen[str]:
-    """A program on that host."""
     command = [*host.within, sys.executable, "-u", "-c", code]
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT)
 
 
 def line(process: subprocess.Popen[str]) -> list[str]:
-    """The next that it says."""
+    """Return the words of the next output line."""
     assert process.stdout
     return process.stdout.readline().split()
 
 
-def said_of_multicast(doctor: subprocess.Popen[str]) -> str:
-    """What `politics doctor` says of it."""
+def multicast_finding(doctor: subprocess.Popen[str]) -> str:
+    """Return the multicast finding of `politics doctor`."""
     return str(next(each["text"] for each in json.loads(doctor.communicate()[0]) if each["subject"] == "multicast"))
 
 
-def heard_of(listener: subprocess.Popen[str], change: str) -> float:
-    """When the listener heard of this change; a loan before it is told in one change or two, or not at all."""
-    while (told := line(listener))[1] != change:
+def time_of(listener: subprocess.Popen[str], change: str) -> float:
+    """Return when the listener saw this change, skipping the zero to two changes that an earlier loan causes."""
+    while (words := line(listener))[1] != change:
         pass
-    return float(told[0])
+    return float(words[0])
 
 
 def main() -> None:
-    """Print the seconds that everything took, and what is said on both hosts while the service is there."""
+    """Print the duration of each step, and the doctor's finding on both hosts."""
     network = Network(random.Random(1))
     one, two = network.add("one"), network.add("two")
     network.start()
@@ -83,19 +82,19 @@ def main() -> None:
     line(listener)
     provider = run(one, PROVIDER)
     registered = float(line(provider)[0])
-    heard = heard_of(listener, "added")
+    discovered = time_of(listener, "added")
     cold = float(line(run(two, CALLER))[0])
-    doctors = [said_of_multicast(each) for each in [run(host, DOCTOR) for host in (one, two)]]
+    doctors = [multicast_finding(each) for each in [run(host, DOCTOR) for host in (one, two)]]
     wires = network.wire("one", "two"), network.wire("two", "one")
     cut = now()
     for wire in wires:
         wire.cut = True
-    gone = heard_of(listener, "removed")
+    gone = time_of(listener, "removed")
     for wire in wires:
         wire.cut = False
     healed = now()
-    back = heard_of(listener, "added")
-    took = {"warm": heard - registered, "cold": cold, "removed": gone - cut, "added": back - healed}
+    back = time_of(listener, "added")
+    took = {"warm": discovered - registered, "cold": cold, "removed": gone - cut, "added": back - healed}
     print(json.dumps({"seconds": took, "doctors": doctors}), flush=True)
 
 

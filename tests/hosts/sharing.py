@@ -1,6 +1,6 @@
-"""Four hosts: a store, and three workers that share buckets, while wires between them are cut. Prints what came of it.
+"""A store and three workers that share buckets across partitions. Prints the outcome as JSON.
 
-First one worker is cut off from the leader alone, then the leader from everybody.
+First one worker is partitioned from the leader, and then the leader from all other hosts.
 """
 
 import json
@@ -16,18 +16,18 @@ from tests.support.programs.token_worker import now
 from tests.support.waiting import until
 
 TTL, BUCKETS = 2.0, 8
-CUT = 2.5 * TTL
-"""Seconds without a wire: longer than a worker may go on without an answer."""
+PARTITION_SECONDS = 2.5 * TTL
+"""The duration of a partition in seconds. It is longer than a worker's session lasts without a renewal."""
 
 
 def cut(network: Network, host: Host, others: list[Host], yes: bool) -> None:
-    """Cut the wires between a host and others, or mend them."""
+    """Cut or repair the links between a host and others."""
     for other in others:
         network.wire(host.name, other.name).cut = network.wire(other.name, host.name).cut = yes
 
 
 def run(folder: Path) -> dict[str, object]:
-    """Return the slots that were looked at, what was not done in them, and what was done twice for no reason."""
+    """Return the number of slots checked, the missing buckets, and the buckets that were repeated without cause."""
     network = Network(random.Random(1))
     store, *hosts = (network.add(name) for name in ("store", "one", "two", "three"))
     outside = network.connect("store")
@@ -50,14 +50,16 @@ def run(folder: Path) -> dict[str, object]:
     for name, others in ((parted, [where[leader.name]]), (leader.name, [store, *hosts])):
         seen = len(stage.events("bucket", who=name))
         until(lambda: len(stage.events("bucket", who=name)) > seen, f"a bucket of {name}")  # noqa: B023
-        begun = now()
+        started = now()
         cut(network, where[name], [other for other in others if other is not where[name]], yes=True)
-        until(lambda: now() > begun + CUT)  # noqa: B023
+        until(lambda: now() > started + PARTITION_SECONDS)  # noqa: B023
         cut(network, where[name], [other for other in others if other is not where[name]], yes=False)
-        stage.wait("bucket", after=now(), who=name)  # it takes part again
+        stage.wait("bucket", after=now(), who=name)  # it has rejoined
         mine = [(each["t"], (each["slot"], each["bucket"])) for each in stage.events("bucket", who=name)]
-        excused |= {max(each for each in mine if each[0] <= begun)[1]}  # the one that it had then
-        excused |= {bucket for t, bucket in mine if begun < t < begun + CUT}  # and one that was on its way
+        excused |= {max(each for each in mine if each[0] <= started)[1]}  # its bucket when the partition started
+        excused |= {
+            bucket for t, bucket in mine if started < t < started + PARTITION_SECONDS
+        }  # and any assignment in flight
     until(lambda: len({each["slot"] for each in stage.events("done")}) > 4, "a fifth slot")
     stage.end()
     stage.verify()

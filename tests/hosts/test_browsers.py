@@ -1,4 +1,4 @@
-"""What the browsers of others see of ours, on another host."""
+"""Third-party DNS-SD browsers on another host."""
 
 import json
 import re
@@ -7,8 +7,7 @@ import socket
 from tests.hosts.network import inside
 
 
-def test_other_browsers_list_a_service_and_no_longer_when_it_has_gone() -> None:
-    """Avahi's tools on a real daemon and zeroconf's browser: its name, host and port; gone long before it expires."""
+def test_avahi_and_zeroconf_list_a_service_until_it_stops() -> None:
     seen = json.loads(inside("tests.hosts.browsers"))
     host = socket.gethostname().partition(".")[0]
     name = f"Stock on {host[:24]} ({seen['pid']})"

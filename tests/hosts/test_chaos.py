@@ -1,4 +1,4 @@
-"""Random faults on several hosts, and what a run of them leaves behind."""
+"""Short chaos runs, and their cleanup."""
 
 import json
 import os
@@ -16,31 +16,30 @@ from tests.support.waiting import until
 
 
 def chaos(folder: Path, minutes: float, seed: int) -> "subprocess.Popen[str]":
-    """A run whose files, and so the command lines of all of its processes, are in that folder."""
+    """Start a run under `folder`, which then appears in the command line of each of its processes."""
     command = [sys.executable, "-m", "tests.hosts.chaos", f"--minutes={minutes}", f"--seed={seed}"]
     environment = os.environ | {"TMPDIR": str(folder)}
     return warm.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
 
 
 def processes(folder: Path) -> list[str]:
-    """The command lines of this machine that name the folder."""
+    """Return the command lines that mention `folder`."""
     found = []
     for file in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             found.append(file.read_text().replace("\0", " "))
-        except OSError:  # it has just ended
+        except OSError:  # the process just exited
             continue
     return [line for line in found if str(folder) in line]
 
 
 def workers(folder: Path) -> set[str]:
-    """Those that the diary of a run names."""
+    """Return the names in the run's event log."""
     lines = [line for diary in folder.glob("*/diary") for line in diary.read_text().split("\n")[:-1]]
     return {json.loads(line)["who"] for line in lines}
 
 
-def test_some_random_faults_break_no_promise(tmp_path: Path) -> None:
-    """No overlap, no slot that is run again unannounced, no process left behind: the report says so."""
+def test_random_faults_violate_no_guarantee(tmp_path: Path) -> None:
     with chaos(tmp_path, minutes=0.2, seed=7) as run:
         report, _ = run.communicate()
     assert run.returncode == 0, report
@@ -49,8 +48,7 @@ def test_some_random_faults_break_no_promise(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_a_run_that_is_ended_leaves_no_process_behind(tmp_path: Path, how: signal.Signals) -> None:
-    """Ctrl-C ends everything on all hosts, and so does a kill; what there is to report is reported."""
+def test_interrupted_run_reports_and_leaves_no_process_behind(tmp_path: Path, how: signal.Signals) -> None:
     with chaos(tmp_path, minutes=5, seed=7) as run:
         until(lambda: len(workers(tmp_path)) >= 3, "workers")
         run.send_signal(how)
@@ -60,8 +58,7 @@ def test_a_run_that_is_ended_leaves_no_process_behind(tmp_path: Path, how: signa
     assert "BROKEN" not in report
 
 
-def test_a_system_without_namespaces_is_a_failure_that_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is skipped: one line tells why it is not possible, and how it would be."""
+def test_missing_namespace_support_fails_with_advice(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "INSIDE", ["sh", "-c", "echo unshare failed: Operation not permitted >&2; exit 1"])
-    with pytest.raises(AssertionError, match=r"\(unshare failed: Operation not permitted\): run the tests as root, or"):
+    with pytest.raises(AssertionError, match=r"Operation not permitted.*as root"):
         network.require()

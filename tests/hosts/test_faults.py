@@ -1,4 +1,4 @@
-"""Several hosts and one fault at a time: who leads next, and how soon."""
+"""Failover across hosts, one fault at a time."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -9,14 +9,14 @@ import pytest
 from tests.hosts.chaos import world
 from tests.hosts.faults import FAULTS
 
-pytestmark = pytest.mark.xdist_group("the hosts of test_faults")  # one world, which they share
+pytestmark = pytest.mark.xdist_group("the hosts of test_faults")  # the tests share one cluster
 
 Inject = Callable[[str], dict[str, Any]]
 
 
 @pytest.fixture(scope="module")
 def inject() -> Iterator[Inject]:
-    """Inject a fault into four hosts that all of these tests share, and return what came of it."""
+    """Yield a function that injects a fault into the shared cluster and returns the outcome."""
     with world(seed=1) as process:
         assert process.stdin
         assert process.stdout
@@ -25,7 +25,7 @@ def inject() -> Iterator[Inject]:
             process.stdin.write(f"{kind}\n")
             process.stdin.flush()
             answer = process.stdout.readline()
-            assert answer, "the hosts are gone"
+            assert answer, "the cluster exited"
             return json.loads(answer)
 
         yield ask
@@ -35,12 +35,11 @@ def inject() -> Iterator[Inject]:
 
 
 @pytest.mark.parametrize("kind", FAULTS)
-def test_after_any_single_fault_somebody_leads_again(inject: Inject, kind: str) -> None:
-    """No two lead, and nobody leads for `lease_ttl` + 1 %, one polling interval and a few seconds.
+def test_group_recovers_from_a_single_fault(inject: Inject, kind: str) -> None:
+    """There are never two leaders, and a gap lasts at most `lease_ttl` + 1%, one poll and a few seconds.
 
-    The few seconds are for a busy machine; `make chaos` reports what takes longer than one. The time counts from the
-    fault where somebody can lead while it lasts, and from its end where nobody reaches the store before. A leader that
-    can prove its lease keeps it, unless this machine is so busy that it did not run.
+    The extra seconds allow for a busy host, whereas `make chaos` allows one. The gap counts from the start of the
+    fault, or from its end if the store was unavailable. A leader that can renew keeps its lease, unless it was stalled.
     """
     outcome = inject(kind)
     assert outcome["broken"] == []

@@ -1,4 +1,4 @@
-"""A feed between hosts whose network is cut."""
+"""A feed across a network partition."""
 
 import json
 
@@ -6,10 +6,10 @@ from tests.hosts.feeds import COUNT
 from tests.hosts.network import inside
 
 
-def test_a_cut_between_the_feeder_and_a_worker_loses_nothing() -> None:
-    """What the worker had goes to others after its hold, and it works again when the network has healed.
+def test_partition_between_feeder_and_worker_loses_no_item() -> None:
+    """The partitioned worker's items are reassigned when its session expires, and it rejoins afterwards.
 
-    One feeder is given each result once. Another one that follows may be given some again.
+    A feeder receives each result once, but its successor may receive some again.
     """
     found = json.loads(inside("tests.hosts.feeds"))
     assert (found["done"], found["reduced"]) == (COUNT, COUNT)

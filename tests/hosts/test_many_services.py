@@ -1,4 +1,4 @@
-"""Hundreds of services, on a network that nobody else uses."""
+"""Hundreds of services on a private network."""
 
 import pytest
 
@@ -6,6 +6,6 @@ from tests.hosts.network import inside
 
 
 @pytest.mark.parametrize("what", ["seven hundred services", "flood"])
-def test_everybody_hears_hundreds_and_a_flood_of_names_harms_nobody(what: str) -> None:
-    """Four processes see seven hundred services; among a stranger's hundreds of names the known are still found."""
+def test_discovery_copes_with_hundreds_of_announcements(what: str) -> None:
+    """The assertions are in `many_services`, which runs inside the namespace."""
     inside("tests.hosts.many_services", what)

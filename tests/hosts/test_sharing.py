@@ -1,12 +1,12 @@
-"""Buckets that workers on several hosts share."""
+"""Buckets shared by workers on several hosts."""
 
 import json
 
 from tests.hosts.network import inside
 
 
-def test_buckets_are_done_while_a_worker_and_then_the_leader_are_cut_off() -> None:
-    """None is left out, none is in two hands at a time, and none is done twice but where a wire was cut."""
+def test_buckets_are_done_while_a_worker_and_then_the_leader_are_partitioned() -> None:
+    """No bucket is missed or has two owners, and only those of a partitioned worker are repeated."""
     outcome = json.loads(inside("tests.hosts.sharing"))
     assert outcome["slots"] > 3
     assert (outcome["missing"], outcome["twice"]) == ([], [])

@@ -1,8 +1,8 @@
-"""A worker on one of the hosts: its work is a row of appends to a file behind a fence.
+"""The chaos worker. Its job appends lines to a file that `FenceGuard` protects.
 
     python -m tests.hosts.worker DIARY NAME '{"store": "memcached://…", "group": "pork", "seconds": 0.5}'
 
-How long the work of a slot takes is random; it is `seconds` on average.
+A slot's duration is random, with a mean of `seconds`.
 """
 
 import json
@@ -17,7 +17,7 @@ from tests.support.programs.token_worker import STEP, WORKS, Diarist, Diary, Dia
 
 
 def spend_with_a_fence(worker: Diarist, term: Term) -> None:
-    """Check, rest, append. A worker that is paused while it rests comes back with an outdated fence."""
+    """Check, sleep and append in a loop. A worker that is paused during the sleep resumes with a stale token."""
     end = now() + random.Random(f"{worker.name} {term.iteration}").uniform(0, 2) * worker.seconds
     guard, folder = FenceGuard(worker.group), worker.diary.path.parent
     while now() < end:

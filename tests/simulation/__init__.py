@@ -1,45 +1,41 @@
-"""The promise under attack: the product's own code, in a simulated world in which everything around it fails.
+"""Deterministic simulation: the library's own code, in a world where everything around it fails.
 
     make simulate STEPS=1000000 SEED=5000
 
-A seed decides everything that happens, so you can repeat a run. If a run breaks the promise, it prints its seed, with
-the smallest set of faults that still breaks the promise.
+The seed determines the whole run. A run that violates an invariant prints its seed and a minimal set of faults that
+reproduces the violation. Start reading at `world`.
 
-**What runs** is the code of the product: `TokenWorker`, `Candidate`, the terms, the lease renewer, the rules and the
-record. Only threads, clocks, process ids and the store are replaced. A world has four workers, a lease of 1 s, and
-slots of 2.5 s. Each process also campaigns for a second lease, so that renewals go together, and most looks ask for a
-version alone. There are several kinds of worlds (`attacks`), and the module of each says what else happens there.
+**What runs:** `TokenWorker`, `Candidate`, the terms, the lease renewer, the rules and the record. Only threads, clocks,
+process IDs and the store are replaced. A world has four workers, a 1 s lease and 2.5 s slots (iterations). Each process
+also campaigns for a second lease, so that renewals are batched. Most polls read only the version. `attacks` lists the
+specialised worlds, and each one's module describes what it adds.
 
-**What goes wrong** in all worlds, in bursts, with durations close to the length of a lease:
+**Faults** arrive in bursts and last about as long as a lease:
 
-- A process is paused when it reads its clock. This may be between a check and a write, or between a read and the swap
-  that follows from it.
-- A process is killed and replaced, forked, told to stop, asked to resign, or cut off.
-- Messages are late by up to two leases, or 30 % of them are lost. Requests arrive after their sender gave up, or twice.
-  Answers arrive too late, or late and then not at all. Of swaps that are sent together only the first ones arrive, or
-  are answered.
-- The store is down, restarted (its version counter begins again), flushed, or evicts records.
-- Clocks have offsets of days, and run at rates that are up to 1 % wrong.
-- In some worlds somebody overwrites the record with what nobody can read, and somebody forgets it later.
+- A process is paused when it reads its clock, e.g. between a check and a write, or between a read and its swap.
+- A process is killed and replaced, forked, stopped, asked to resign, or partitioned from the store.
+- Messages are delayed by up to two leases, or 30% of them are lost. Requests arrive twice, or after their sender timed
+  out. One response is slow and the following ones are lost. A batch of swaps is only partly applied or acknowledged.
+- The store goes down, restarts (which resets its version counter), is flushed, or evicts records.
+- Clocks are days apart and drift by up to 1%.
+- In some worlds the record is corrupted, and an operator later runs `politics forget`.
 
-**What is verified** at every step, in true time:
+**Invariants**, checked after every step against true time:
 
-- There are never two valid terms, and each fence is larger than all earlier ones.
-- No slot is begun twice without `takeover`, unless the record that contained it was lost.
-- Without other faults, a lost record costs no leader its term.
-- Within 7 s after the last fault there is a leader.
+- There are never two valid terms, and fencing tokens strictly increase.
+- No slot starts twice without `takeover`, unless the record of it was lost.
+- A lost record alone never ends a leader's term.
+- There is a leader within 7 s of the last fault.
 
-**What is not simulated:**
+**Not simulated:**
 
-- Two stores at the same time, such as a replica that is promoted while its primary goes on.
-- The adapters of the stores. The store is a model of what they promise, and `tests/contract` holds them to the same
-  promise.
-- A pause between any two instructions, and threads of one process that race. Pauses happen at readings of the clock and
-  at waits.
-- Clock rates that change, or are wrong by more than the assumed drift.
-- Wall clocks that are further apart than is assumed when a record is lost together with its leader.
-- Cron expressions, announcements between peers, how a lock is waited for, and other lengths of lease.
+- Two active stores, such as a replica that is promoted while its primary still runs.
+- Store adapters, except for memcached's in `proxy`. The store is a model of the contract in `tests/contract`.
+- Preemption between arbitrary instructions, and races between threads. Pauses happen only at clock reads and waits.
+- Clock drift that changes, or exceeds the assumed bound.
+- Wall clock skew beyond the assumed bound when a record is lost together with its leader.
+- Cron expressions, peer announcements, waiting for a lock, and other lease durations.
 
-**Each rule is broken on purpose** (`breakages` and its neighbours), since a test that finds nothing only proves
-something if it could find a defect. `make simulate` says after how many steps each broken rule was noticed.
+**Each rule is also broken on purpose** (see `breakages`), to show that the simulation can detect a defect.
+`make simulate` reports how many steps each detection took.
 """

@@ -1,4 +1,4 @@
-"""`make simulate [STEPS=…] [SEED=…]`: attack the protocol, and then its deliberate breakages, on each processor."""
+"""`make simulate [STEPS=…] [SEED=…]`: run every attack and then every breakage, on all cores."""
 
 import itertools
 import sys
@@ -12,71 +12,61 @@ from tests.simulation.sharing import SharingWorld
 from tests.simulation.ticks import TickWorld
 from tests.simulation.world import Broken, World
 
-EVERY = ATTACKS + [(f"the faults of broken rules, {', '.join(kinds)}", kinds, make) for kinds, make in OWN_FAULTS]
+ALL_ATTACKS = ATTACKS + [(f"breakage faults alone: {', '.join(kinds)}", kinds, make) for kinds, make in OWN_FAULTS]
 
 
 def attack(number: int, steps: int, seed: int) -> str:
-    """Run worlds with the faults of this attack; return what became of them.
-
-    Raises:
-        AssertionError: the promise was broken.
-    """
-    what, kinds, make = EVERY[number]
-    begun, done = time.monotonic(), list[World]()
+    """Run one attack and return its summary. Raises `AssertionError` if an invariant is violated."""
+    what, kinds, make = ALL_ATTACKS[number]
+    started, done = time.monotonic(), list[World]()
     for world in worlds(steps if number < len(ATTACKS) else steps // 4, seed, kinds, make):
         done.append(world)
         world.forget()
-    seconds, taken = time.monotonic() - begun, sum(world.steps for world in done)
-    said = [
-        f"{what}: {taken:,} steps from seed {seed} in {seconds:.0f} s, {taken / seconds:,.0f} steps/s: it holds",
+    seconds, taken = time.monotonic() - started, sum(world.steps for world in done)
+    summary = [
+        f"{what}: {taken:,} steps from seed {seed} in {seconds:.0f} s, {taken / seconds:,.0f} steps/s: passed",
         f"{len(done)} worlds of 4 workers, {sum(w.strikes for w in done):,} faults, {sum(w.terms for w in done):,} "
-        f"terms, {sum(w.takeovers for w in done):,} takeovers, {sum(w.refused for w in done):,} effects refused "
-        f"by a fence, {sum(w.forgotten for w in done):,} records forgotten",
+        f"terms, {sum(w.takeovers for w in done):,} takeovers, {sum(w.refused for w in done):,} writes fenced "
+        f"off, {sum(w.forgotten for w in done):,} records forgotten",
     ]
     if restores := sum(w.restores for w in done if isinstance(w, BackupWorld)):
-        said.append(f"{restores:,} backups restored")
+        summary.append(f"{restores:,} backups restored")
     if ticks := [w for w in done if isinstance(w, TickWorld)]:
-        said.append(
-            f"{sum(len(w.accounts) for w in ticks):,} ticks, {sum(w.triggers for w in ticks):,} runs ordered, "
-            f"{sum(w.pauses for w in ticks):,} pauses, {sum(w.overruns for w in ticks):,} ticks due while another ran"
+        summary.append(
+            f"{sum(len(w.accounts) for w in ticks):,} ticks, {sum(w.triggers for w in ticks):,} triggered runs, "
+            f"{sum(w.pauses for w in ticks):,} pauses, {sum(w.overruns for w in ticks):,} overruns"
         )
     if shared := [w for w in done if isinstance(w, SharingWorld)]:
-        said.append(
-            f"{sum(w.slots for w in shared):,} slots shared, {sum(w.again for w in shared):,} buckets begun again"
-        )
-    return "\n".join(said)
+        summary.append(f"{sum(w.slots for w in shared):,} slots shared, {sum(w.again for w in shared):,} buckets rerun")
+    return "\n".join(summary)
 
 
 def try_breakage(number: int, steps: int) -> tuple[bool, str]:
-    """Break a rule; return whether that turned out as is known, and how it did."""
+    """Break a rule. Return whether the outcome was the expected one, and a line that describes it."""
     known = number < len(CAUGHT)
     breakage = (CAUGHT + NEVER_CAUGHT)[number]
     limit = breakage.within if known else steps
     try:
         caught = steps_until_caught(breakage, limit, fair=known)
     except Broken as exc:
-        return False, f"rule {breakage}: THE FAULTS ALONE break the promise: {exc}"
-    missed = f"NOT CAUGHT in {limit:,}" if known else f"not caught, as known, in {limit:,}"
+        return False, f"rule {breakage}: THE FAULTS ALONE violate an invariant: {exc}"
+    missed = f"NOT CAUGHT in {limit:,}" if known else f"not caught, as expected, in {limit:,}"
     return bool(caught) or not known, f"rule {breakage}: {f'caught after {caught:,} steps' if caught else missed}"
 
 
 def main(steps: int, seed: int) -> None:
-    """Print what became of each attack and each breakage.
-
-    Raises:
-        SystemExit: the promise was broken, or a broken rule was not seen; else with status 0.
-    """
+    """Print all results. Exit with status 1 if an invariant was violated or a breakage was missed."""
     failed = False
     with ProcessPoolExecutor() as pool:
-        attacks = [pool.submit(attack, number, steps, seed) for number in range(len(EVERY))]
+        attacks = [pool.submit(attack, number, steps, seed) for number in range(len(ALL_ATTACKS))]
         numbers = range(len(CAUGHT) + len(NEVER_CAUGHT))
         tries = pool.map(try_breakage, numbers, itertools.repeat(steps))
         try:
-            for each in attacks:
-                print(each.result(), end="\n\n", flush=True)
-            for as_known, said in tries:
-                failed |= not as_known
-                print(said, flush=True)
+            for future in attacks:
+                print(future.result(), end="\n\n", flush=True)
+            for as_expected, summary in tries:
+                failed |= not as_expected
+                print(summary, flush=True)
         except AssertionError as exc:
             pool.shutdown(cancel_futures=True)
             sys.exit(f"\n{exc}")

@@ -1,4 +1,4 @@
-"""Runs worlds until the promise breaks or the steps are used up, and shrinks what broke it."""
+"""Run worlds until an invariant is violated or the step budget is spent, and shrink failing runs."""
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator, Sequence
 from tests.simulation.breakages import Breakage
 from tests.simulation.world import KINDS, Broken, Fault, World, random_faults
 
-SECONDS, QUIET = 60.0, 15.0
+SECONDS, QUIET_SECONDS = 60.0, 15.0
 Make = Callable[[int, list[Fault], float], World]
-"""Makes a world of a seed, faults and seconds, as the kinds of worlds do."""
+"""Builds a world from a seed, its faults and its duration."""
 
 
 def worlds(
@@ -18,15 +18,15 @@ def worlds(
     make: type[World] = World,
     seconds: float = SECONDS,
 ) -> Iterator[World]:
-    """Worlds that have been run, one per seed, until `steps` are used up. Each has so many `seconds` of faults.
+    """Yield finished worlds, one per seed from `first`, until `steps` are spent. Each has `seconds` of faults.
 
     Raises:
-        AssertionError: the promise was broken; the message names the seed, and the fewest faults that it takes.
+        AssertionError: An invariant was violated. The message gives the seed and a minimal set of faults.
     """
     seed = first
     while steps > 0:
         faults = random_faults(seed, seconds, kinds)
-        world = make(seed, faults, seconds + QUIET)
+        world = make(seed, faults, seconds + QUIET_SECONDS)
         try:
             world.run()
         except Broken as exc:
@@ -36,18 +36,18 @@ def worlds(
         yield world
 
 
-def describe(seed: int, faults: list[Fault], trouble: Broken, make: Make = World) -> str:
-    """What broke, and the fewest of the faults that still break it.
+def describe(seed: int, faults: list[Fault], violation: Broken, make: Make = World) -> str:
+    """Describe a violation and a minimal set of faults that causes it.
 
-    To find these takes minutes, so what broke is printed before.
+    Shrinking takes minutes, so the violation is printed first.
     """
-    print(f"seed {seed}: {trouble}\nlooking for the fewest faults that are enough ...", file=sys.stderr, flush=True)
+    print(f"seed {seed}: {violation}\nshrinking the list of faults ...", file=sys.stderr, flush=True)
     few = shrink(seed, faults, make)
-    return "\n".join([f"seed {seed}: {trouble}", f"{len(few)} of {len(faults)} faults are enough:", *map(str, few)])
+    return "\n".join([f"seed {seed}: {violation}", f"{len(few)} of {len(faults)} faults are enough:", *map(str, few)])
 
 
 def shrink(seed: int, faults: list[Fault], make: Make = World) -> list[Fault]:
-    """Leave out what is not needed: halves, quarters, …, single faults."""
+    """Drop the faults that the violation does not need: halves first, then quarters, down to single faults."""
     size = len(faults)
     while size := size // 2:
         begin = 0
@@ -61,19 +61,19 @@ def shrink(seed: int, faults: list[Fault], make: Make = World) -> list[Fault]:
 
 
 def breaks(seed: int, faults: list[Fault], make: Make = World) -> bool:
-    """Whether these faults break the promise."""
+    """Return whether these faults violate an invariant."""
     try:
-        make(seed, faults, SECONDS + QUIET).run()
+        make(seed, faults, SECONDS + QUIET_SECONDS).run()
     except Broken:
         return True
     return False
 
 
 def steps_until_caught(breakage: Breakage, limit: int, *, fair: bool = False) -> int | None:
-    """How many steps it takes to see a breakage; None if it is not seen within the limit.
+    """Return the number of steps until a breakage is detected, or None if `limit` is reached.
 
     Raises:
-        Broken: you want to know whether that is `fair`, and the faults alone break the promise in the same world.
+        Broken: `fair` is set, and the same world also violates an invariant without the breakage.
     """
     steps, seed = 0, breakage.first
     with breakage():

@@ -1,4 +1,4 @@
-"""All attacks that there are: each kind of world with its faults, and each broken rule with those that show it."""
+"""The list of attacks (a world and its faults), and of all breakages."""
 
 from collections.abc import Sequence
 
@@ -34,27 +34,27 @@ NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NE
 
 SPOILT_TICKS = (*TICKS, *["spoil"] * 4)
 ATTACKS: list[tuple[str, Sequence[str], type[World]]] = [
-    ("the promise", KINDS, World),
-    ("the promise, with records that nobody can read", EDITS, World),
-    ("the promise, with backups that are restored", RESTORES, BackupWorld),
-    ("the promise, behind a proxy that outlives memcached", PROXIED, ProxyWorld),
-    ("the promise, with hints", HINTS, HintWorld),
-    ("the promise, with hints and no other faults", CALM, HintWorld),
-    ("the promise, with schedules", TICKS, TickWorld),
-    ("the promise, with schedules and clocks that leap", LEAPS, LeapWorld),
-    ("the promise, with schedules that change", LEAPS, ChangeWorld),
-    ("the promise, with schedules and records that nobody can read", SPOILT_TICKS, TickWorld),
+    ("election", KINDS, World),
+    ("election with corrupt records", EDITS, World),
+    ("election with restored backups", RESTORES, BackupWorld),
+    ("election behind a proxy that outlives memcached", PROXIED, ProxyWorld),
+    ("change notifications", HINTS, HintWorld),
+    ("change notifications with a healthy store", CALM, HintWorld),
+    ("schedules", TICKS, TickWorld),
+    ("schedules with large clock jumps", LEAPS, LeapWorld),
+    ("schedules that change", LEAPS, ChangeWorld),
+    ("schedules with corrupt records", SPOILT_TICKS, TickWorld),
     ("ticks that kill their process", HANDOVERS, CrashWorld),
-    ("pauses, with records that are lost", WIPES, PauseWorld),
+    ("pauses with lost records", WIPES, PauseWorld),
     ("workers with priorities", KINDS, RankedWorld),
-    ("the promise, with a lease that several share", SHARED, SharedWorld),
-    ("the promise, above a quorum", QUORUM, QuorumWorld),
-    ("the promise, above a quorum that restarts", RESTARTS, QuorumWorld),
-    ("the promise, with buckets", NETWORK, SharingWorld),
-    ("the promise, with buckets and deaths alone", KILLS, SharingWorld),
-    ("the promise, with buckets that are assigned several at a time", NETWORK, BatchWorld),
+    ("shared leases", SHARED, SharedWorld),
+    ("election on a quorum", QUORUM, QuorumWorld),
+    ("election on a quorum whose servers restart", RESTARTS, QuorumWorld),
+    ("buckets", NETWORK, SharingWorld),
+    ("buckets with crashes only", KILLS, SharingWorld),
+    ("buckets assigned in batches", NETWORK, BatchWorld),
     *retries.ATTACKS,
 ]
 
 OWN_FAULTS = sorted({(b.kinds, b.world) for b in CAUGHT} - {(kinds, make) for _, kinds, make in ATTACKS}, key=str)
-"""Where a rule is attacked with faults of its own: these faults alone must break nothing."""
+"""The custom fault mixes of breakages. Each must be harmless while the rules are intact."""

@@ -1,9 +1,8 @@
-"""A world whose store brings back what it held earlier, in another generation; and its rules, broken on purpose.
+"""A world whose store rolls back to an earlier state under a new generation, and the breakages of rule 12.
 
-All cells get an earlier state. The store counts its versions as it did then, and closes all connections. Their
-processes notice this before or after the next request. A restored backup, a promoted replica and a copied file differ
-only in how old that state is. Here it is up to three leases old, or more if it is one of the last five backups. Without
-other faults a restored backup costs no leader its term.
+A rollback restores all cells and the version counter, and closes all connections. Clients notice before or after their
+next request. This models a restored backup, a promoted replica and a copied file, which differ only in age. The latest
+backup is up to three leases old, and any of the last five may be restored. A rollback alone never ends a term.
 """
 
 from collections.abc import Sequence
@@ -19,13 +18,13 @@ from tests.simulation.breakages import Breakage
 from tests.simulation.store import Store
 from tests.simulation.world import Fault, World
 
-STRUCK_TOO = ("pause", "pause", "cut", "slow", "loss", "kill", "fork", "ask", "stop", "down", "twice", "evict")
-RESTORES = (*["restore"] * 6, *STRUCK_TOO)
-KEPT = 5
+OTHER_FAULTS = ("pause", "pause", "cut", "slow", "loss", "kill", "fork", "ask", "stop", "down", "twice", "evict")
+RESTORES = (*["restore"] * 6, *OTHER_FAULTS)
+BACKUPS_KEPT = 5
 
 
 class BackupWorld(World):
-    """The promise, where the store may come back with any of the last states of which there is a backup."""
+    """A world whose store may roll back to any recent backup."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -35,16 +34,16 @@ class BackupWorld(World):
             store.generation = "g0"
 
     def strike(self, fault: Fault) -> None:
-        """Make a backup, to be restored later; or what any world does."""
+        """Handle `restore`: take a backup now and restore one later."""
         if fault.kind != "restore":
             return super().strike(fault)
         self.strikes += 1
-        self.backups = [*self.backups[1 - KEPT :], dict(self.store.cells)]
+        self.backups = [*self.backups[1 - BACKUPS_KEPT :], dict(self.store.cells)]
         self.after(fault.seconds, self.restore)
         return None
 
     def restore(self) -> None:
-        """Somebody restores one of the backups, more often the last one."""
+        """Restore a random backup. The latest is twice as likely as the others."""
         self.expect_no_loss()
         self.restores += 1
         cells = self.rng.choice([self.backups[-1], *self.backups])
@@ -56,11 +55,11 @@ _see, _next_step, _reconcile, _found_in = View.see, election.rules.next_step, el
 _bring_back = Store.bring_back
 
 
-def any_generation_is_believed(self: Record, generation: str) -> Record:
+def trusts_any_generation(self: Record, generation: str) -> Record:
     return self
 
 
-def wait_goes_on(self: View, record: Any, version: Any, received: float, generation: str = "") -> View:
+def wait_ignores_generation(self: View, record: Any, version: Any, received: float, generation: str = "") -> View:
     return _see(self, record, version, received)
 
 
@@ -73,7 +72,7 @@ def same_generation(self: Store, cells: Any, generation: str, now: float) -> Non
     _bring_back(self, cells, self.generation, now)
 
 
-def remembers_what_it_was_told_before(self: Store, cells: Any, generation: str, now: float) -> None:
+def keeps_uptime_after_rollback(self: Store, cells: Any, generation: str, now: float) -> None:
     started = self.started
     _bring_back(self, cells, generation, now)
     self.started = started
@@ -87,7 +86,7 @@ def foreign_takeover_is_adopted(view: View, me: str, policy: Any, now: float, *r
     return _next_step(view, me, policy, now, *rest)
 
 
-def yields_to_what_was_brought_back(lease: Any, found: Any, now: float) -> Any:
+def yields_to_restored_record(lease: Any, found: Any, now: float) -> Any:
     verdict = _reconcile(lease, found, now)
     return Lost("brought back") if found and found.foreign and not isinstance(verdict, Lost) else verdict
 
@@ -102,40 +101,38 @@ def broken(
 
 
 CAUGHT = (
+    broken("a record from another generation is trusted", 20_000, (Record, "found_in", trusts_any_generation), first=2),
+    broken("the wait continues across generations", 100_000, (View, "see", wait_ignores_generation), first=5),
     broken(
-        "a record of another generation is believed", 20_000, (Record, "found_in", any_generation_is_believed), first=2
-    ),
-    broken("the wait for a record goes on in another generation", 100_000, (View, "see", wait_goes_on), first=5),
-    broken(
-        "a version of an earlier generation counts",
+        "a version from an earlier generation is accepted",
         100_000,
         (World, "comparable", lambda self, then, now: True),
         first=102,
     ),
-    broken("the store comes back without another generation", 50_000, (Store, "bring_back", same_generation), first=5),
+    broken("the store rolls back without a new generation", 50_000, (Store, "bring_back", same_generation), first=5),
     broken(
-        "the store says that it remembers, in a generation that is younger than that",
+        "the store reports no data loss for longer than its generation has existed",
         20_000,
-        (Store, "bring_back", remembers_what_it_was_told_before),
+        (Store, "bring_back", keeps_uptime_after_rollback),
         kinds=("restore", "flush", "pause", "cut"),
         first=7,
     ),
     broken(
-        "a holder yields to a record of another generation",
+        "a holder yields to a record from another generation",
         20_000,
-        (_term, "reconcile", yields_to_what_was_brought_back),
+        (_term, "reconcile", yields_to_restored_record),
         first=2,
     ),
 )
 NEVER_CAUGHT = (
-    # Not needed for safety where `remembers` means what A4 says: the store then says yes only when the leases of its
-    # earlier generations are over. Kept so that no mistake in how a store counts its age can elect a second leader.
+    # Not needed for safety if `remembers` satisfies A4, since it is then true only after the leases of earlier
+    # generations have expired. The rule is kept so that a store that miscounts its age cannot elect a second leader.
     broken(
-        "over a record of another generation the store is asked whether it remembers",
+        "a record from another generation is treated as merely lost",
         0,
         (Record, "found_in", foreign_is_lost),
     ),
-    # Not needed for safety: until its own deadline, counted from before it sent the takeover, nobody else has the right
-    # to the lease. Kept so that nobody ever leads by what a store has brought back.
-    broken("an own takeover that was brought back is adopted", 0, (_step, "next_step", foreign_takeover_is_adopted)),
+    # Not needed for safety: no other candidate may take the lease before this one's deadline, which counts from before
+    # it sent the takeover. The rule is kept so that leadership never rests on restored data.
+    broken("a candidate adopts its own restored takeover", 0, (_step, "next_step", foreign_takeover_is_adopted)),
 )

@@ -1,4 +1,4 @@
-"""A world whose workers take several buckets at a time, as the loops over a feed do."""
+"""A world whose workers take buckets in batches, as feed consumers do."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ import politics.sharing.run
 from politics.sharing.consumer import Consumer
 from tests.simulation.sharing import SharingWorld
 
-MOST = 4
+BATCH_SIZE = 4
 
 
 class BatchWorld(SharingWorld):
-    """Buckets take up to a second here, and come together all the same. So many are given back before they begin."""
+    """Buckets take up to a second but are still batched, so many are returned before they start."""
 
     pools = True
 
     @contextlib.contextmanager
     def _reigning(self) -> Iterator[None]:
-        many = functools.partial(Consumer, max_batch=MOST)
+        many = functools.partial(Consumer, max_batch=BATCH_SIZE)
         with (
             super()._reigning(),
             patch.object(politics.sharing.run, "Consumer", many),

@@ -1,7 +1,6 @@
-"""Each rule of the protocol, broken on purpose: to show that the simulation would see it.
+"""Each rule of the protocol, broken on purpose to show that the simulation would detect it.
 
-A breakage is a patch of the product's behaviour, or of the world's, for the time of a run. The rules are numbered as in
-docs/proof.md.
+A breakage patches the library or the world for the duration of a run. Rule numbers refer to docs/proof.md.
 """
 
 import contextlib
@@ -29,19 +28,27 @@ from tests.simulation.world import KINDS, REMOVALS, World
 
 _next_step, _reconcile, _renewed = election.rules.next_step, election.rules.reconcile, election.rules.renewed
 _swap, _resign, _free_at, _see, _fork = Store.swap, LeaseTerm.resign, View.free_at, View.see, World.fork
-_lead, _look, _nudge = Candidate._start_term, Candidate._poll, Candidate.nudge
+_lead, _poll, _nudge = Candidate._start_term, Candidate._poll, Candidate.nudge
 _end_renewal, _is_unchanged = LeaseTerm.end_renewal, LeaseTerm.is_unchanged
 
 LONG, SHORT = 75.0, 12.0
-"""Seconds that a world lasts. What shows at its end alone is seen sooner in short ones."""
+"""World durations in seconds. A violation that is only checked at the end shows sooner in a short world."""
 
 
 @dataclass(frozen=True)
 class Breakage:
-    """What is done to which rule of docs/proof.md, and within how many steps the verifier sees it.
+    """A deliberately broken rule. Calling it returns a context manager that applies the patches.
 
-    `kinds` are the faults that it takes, `first` is the seed to begin with: one that showed it soon when it was tried,
-    `world` is where, and `seconds` is how long each world lasts. The last fifth of it is quiet.
+    Attributes:
+        rule: The rule's number or name in docs/proof.md.
+        what: A description of the defect.
+        within: The step budget for detecting it.
+        patches: Arguments for `patch.object`.
+        kinds: The faults to inject.
+        first: The first seed, chosen because it exposes the defect early. A change to the library's timing or to the
+            number of its requests reshuffles every run, and may require a new seed.
+        world: The class of world to run.
+        seconds: The duration of each world. The last fifth has no faults.
     """
 
     rule: str
@@ -56,8 +63,8 @@ class Breakage:
     @contextlib.contextmanager
     def __call__(self) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
-            for place, name, instead in self.patches:
-                stack.enter_context(patch.object(place, name, instead))
+            for place, name, replacement in self.patches:
+                stack.enter_context(patch.object(place, name, replacement))
             yield
 
     def __str__(self) -> str:
@@ -77,15 +84,15 @@ def expiring_swap(self: Store, name: str, data: bytes, expected: int | None) -> 
     return version
 
 
-def deadline_from_answer(lease: Lease, version: Any, sent: float, now: float) -> Any:
+def deadline_from_response(lease: Lease, version: Any, sent: float, now: float) -> Any:
     return _renewed(lease, version, now, now)
 
 
-def lead_from_answer(self: Candidate, lease: Lease, *rest: Any) -> LeaseTerm | None:
+def term_from_response(self: Candidate, lease: Lease, *rest: Any) -> LeaseTerm | None:
     return _lead(self, replace(lease, sent=self._clock.now()), *rest)
 
 
-def late_answer_counts(lease: Lease, version: Any, sent: float, now: float) -> Any:
+def late_response_counts(lease: Lease, version: Any, sent: float, now: float) -> Any:
     return Lease(lease.record, version, now, lease.policy)
 
 
@@ -94,7 +101,7 @@ def unanswered_renewal_counts(self: LeaseTerm, renewal: Renewal, version: Any) -
     return _end_renewal(self, renewal, renewal.lease.version if silent else version)
 
 
-def look_counts_as_renewal(self: LeaseTerm) -> bool:
+def poll_counts_as_renewal(self: LeaseTerm) -> bool:
     sent = self._clock.now()
     unchanged = _is_unchanged(self)
     if unchanged:
@@ -106,10 +113,10 @@ def version_without_its_record(self: Candidate, *, polled: bool) -> None:
     if polled and self.view.record and (version := self._register.version(self.name)):
         self.view = replace(self.view, version=version)
     else:
-        _look(self, polled=False)
+        _poll(self, polled=False)
 
 
-def free_before_its_time(self: View, policy: LeasePolicy) -> float:
+def free_too_early(self: View, policy: LeasePolicy) -> float:
     return self.since + (_free_at(self, policy) - self.since) * 0.7
 
 
@@ -145,7 +152,7 @@ def forgotten_is_lost(view: View, *rest: Any) -> Any:
 
 
 class WaitOverAbsence:
-    """The rule as it was first thought of: find the cell empty for a whole lease, then create a held record."""
+    """A tempting but unsafe rule: see the cell empty for a whole lease, then create a held record."""
 
     def __init__(self) -> None:
         self.since: dict[str, float] = {}
@@ -158,11 +165,11 @@ class WaitOverAbsence:
         return Wait(until) if now < until else Take(max(view.fence + 1, wall_ms))
 
 
-def put_back_at_once(self: LeaseTerm, note: Any) -> Any:
+def restores_immediately(self: LeaseTerm, note: Any) -> Any:
     return self.register.swap(self.name, self._encode(note, None), None)
 
 
-def never_put_back(lease: Lease, found: Any, now: float) -> Any:
+def never_restores(lease: Lease, found: Any, now: float) -> Any:
     verdict = _reconcile(lease, found, now)
     gone = found is None or found.state is State.VACANT
     return Lost("the record is gone") if gone and isinstance(verdict, Rewrite) else verdict
@@ -190,7 +197,7 @@ def child_leads(self: World, process: Process) -> None:
 
 
 def clock_sleeps(self: Process) -> float:
-    slept = sum(max(0.0, min(self.world.now, end) - begun) for begun, end in self.pauses)
+    slept = sum(max(0.0, min(self.world.now, end) - start) for start, end in self.pauses)
     return self.offset + self.rate * (self.world.now - slept)
 
 
@@ -229,24 +236,24 @@ CAUGHT = (
     ),
     Breakage(
         "2",
-        "the deadline counts from the answer, not from the request",
+        "the deadline counts from the response instead of the request",
         100_000,
-        ((_term, "renewed", deadline_from_answer), (Candidate, "_start_term", lead_from_answer)),
+        ((_term, "renewed", deadline_from_response), (Candidate, "_start_term", term_from_response)),
         ("late", "cut", "pause"),
         first=9,
     ),
     Breakage(
         "2",
-        "a late answer makes an ended term valid again",
+        "a late response revives an expired term",
         100_000,
-        ((_term, "renewed", late_answer_counts),),
+        ((_term, "renewed", late_response_counts),),
         ("late", "kill"),
         first=7,
         seconds=SHORT,
     ),
     Breakage(
         "2",
-        "a renewal that was not answered, among others, counts",
+        "an unacknowledged renewal in a batch counts",
         50_000,
         ((LeaseTerm, "end_renewal", unanswered_renewal_counts),),
         ("cut",),
@@ -254,39 +261,37 @@ CAUGHT = (
     ),
     Breakage(
         "2",
-        "a look that finds the version unchanged counts as a renewal",
+        "a poll that finds the version unchanged counts as a renewal",
         50_000,
-        ((LeaseTerm, "is_unchanged", look_counts_as_renewal),),
+        ((LeaseTerm, "is_unchanged", poll_counts_as_renewal),),
         ("cut", "pause"),
         first=68,
     ),
     Breakage(
         "3",
-        "a look takes over a new version without its record",
+        "a poll adopts a new version without reading its record",
         2_000,
         ((Candidate, "_poll", version_without_its_record),),
     ),
-    Breakage(
-        "3", "a challenger waits for 0.7 of a lease", 100_000, ((View, "free_at", free_before_its_time),), first=5
-    ),
+    Breakage("3", "a challenger waits for 0.7 of a lease", 100_000, ((View, "free_at", free_too_early),), first=5),
     Breakage("3", "a renewal does not restart the wait", 2_000, ((View, "see", sighting_ignores_seq),)),
     Breakage(
         "4", "a leader resigns while its term is still valid", 2_000, ((LeaseTerm, "resign", hand_over_while_valid),)
     ),
     Breakage("5", "an empty cell is free", 50_000, ((_step, "next_step", missing_is_free),), first=7),
-    Breakage("5", "a vacant cell is free at once", 50_000, ((View, "free_at", vacancy_is_free),), first=7),
+    Breakage("5", "a vacant cell is free immediately", 50_000, ((View, "free_at", vacancy_is_free),), first=7),
     Breakage(
         "5",
         "a candidate waits while the cell is empty, instead of writing a vacant record first",
         100_000,
-        ((_step, "next_step", WaitOverAbsence()), (LeaseTerm, "_post_vacancy", put_back_at_once)),
-        # A candidate that sees nothing for a while, during which the record is lost, put back and lost again.
+        ((_step, "next_step", WaitOverAbsence()), (LeaseTerm, "_post_vacancy", restores_immediately)),
+        # The record must be lost, restored and lost again while a candidate cannot read it.
         ("flush", "flush", "flush", "cut", "pause"),
         first=100,
     ),
     Breakage(
         "5",
-        "a record that was overwritten counts as lost, so that the store is asked whether it remembers",
+        "an overwritten record is treated as merely lost",
         20_000,
         ((_step, "next_step", forgotten_is_lost),),
         ("spoil", "spoil", "cut"),
@@ -294,26 +299,26 @@ CAUGHT = (
     ),
     Breakage(
         "5",
-        "a record is removed although its lease may last",
+        "a record is removed while its lease may still be valid",
         20_000,
         ((election.removal, "free_at", lambda record, received, policy: received),),
         REMOVALS,
     ),
-    Breakage("6", "a lost record is not put back", 100_000, ((_term, "reconcile", never_put_back),), first=30),
-    Breakage("7", "a successor keeps the fence that it finds", 1_000, ((_step, "next_step", same_fence),)),
+    Breakage("6", "a lost record is not restored", 100_000, ((_term, "reconcile", never_restores),), first=30),
+    Breakage("7", "a successor reuses the fencing token", 1_000, ((_step, "next_step", same_fence),)),
     Breakage(
         "7",
-        "a fence may be below the wall clock",
+        "a fencing token may be below the wall clock",
         100_000,
         ((_step, "next_step", fence_without_clock),),
         ("restart", "kill", "pause"),
     ),
     Breakage("9", "a name moves to another server", 50_000, ((Link, "home", name_moves),), first=6),
     Breakage("10", "a forked child counts as leader", 20_000, ((World, "fork", child_leads),), first=26),
-    Breakage("11", "the clock stops while the machine sleeps", 50_000, ((Process, "local", clock_sleeps),), first=7),
+    Breakage("11", "the clock stops while the host is suspended", 50_000, ((Process, "local", clock_sleeps),), first=7),
     Breakage(
         "hints",
-        "a hint counts as a sighting, and the wait begins again",
+        "a change notification restarts the wait",
         100_000,
         ((Candidate, "nudge", hint_restarts_the_wait),),
         ("kill", "noise"),
@@ -323,7 +328,7 @@ CAUGHT = (
     ),
     Breakage(
         "hints",
-        "a hint says that the lease is over",
+        "a change notification ends the wait",
         2_000,
         ((Candidate, "nudge", hint_ends_the_wait),),
         HINTS,
@@ -331,7 +336,7 @@ CAUGHT = (
     ),
     Breakage(
         "hints",
-        "a standby that relies on hints does not look when the lease is free",
+        "a standby that relies on notifications does not poll when the lease expires",
         100_000,
         ((_step, "next_poll_delay", waits_past_the_end),),
         CALM,
@@ -348,7 +353,7 @@ CAUGHT = (
     ),
     Breakage(
         "slots",
-        "a slot that failed and is to be run again counts as done",
+        "a failed slot that needs a retry counts as done",
         50_000,
         ((politics.worker.executor, "is_done", lambda failed, retry: True),),
         FAILURES,
@@ -356,10 +361,10 @@ CAUGHT = (
     ),
 )
 
-# These were never caught, in a million steps each. `make simulate` tries them too, and reports if one is.
+# A million steps detect none of these. `make simulate` still tries them, and reports a detection.
 NEVER_CAUGHT = (
-    # Needed, and tested against real memcached: it takes a restart between a look and the swap that follows from it,
-    # another user of the connection who reconnects in that moment, and the same CAS id.
+    # Needed, and tested against a real memcached. It takes a restart between a read and its swap, another thread that
+    # reconnects at that moment, and a matching CAS ID.
     Breakage(
         "8",
         "a version is compared on another connection",
@@ -367,7 +372,7 @@ NEVER_CAUGHT = (
         ((World, "comparable", lambda self, then, now: True),),
         ("restart", "restart", "pause", "pause", "ask", "stop"),
     ),
-    # Not needed for safety: before a holder's own deadline nobody else has the right to its cell. Kept because it ends
-    # the term at once where somebody has edited the cell by hand.
+    # Not needed for safety: no other candidate may take the cell before the holder's deadline. The rule is kept because
+    # it ends the term immediately if the cell was edited by hand.
     Breakage("6", "a holder overwrites whatever it finds", 0, ((_term, "reconcile", overwrite_anything),)),
 )

@@ -1,4 +1,4 @@
-"""Each rule of the ticks and of orders, broken on purpose. See `breakages`."""
+"""Breakages of the rules for scheduled ticks and operator commands (the record's `orders`). See `breakages`."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -38,7 +38,7 @@ def without_doubt(known: Tick | None, rules: TickPolicy, wall: int, *, lost: boo
     return _next_turn(known, rules, wall, lost=False, **more)
 
 
-def owes_what_only_a_new_schedule_has(known: Tick, rules: TickPolicy, wall: int, since: int) -> tuple[Tick, TickPolicy]:
+def backfills_new_schedule(known: Tick, rules: TickPolicy, wall: int, since: int) -> tuple[Tick, TickPolicy]:
     return known, rules
 
 
@@ -54,7 +54,7 @@ def unmarked(*args: Any, **kwargs: Any) -> TickTurn:
     return replace(_next_turn(*args, **kwargs), takeover=False)
 
 
-def runs_what_may_have_begun(known: Tick, rules: TickPolicy, *rest: Any) -> Any:
+def reruns_in_doubt_tick(known: Tick, rules: TickPolicy, *rest: Any) -> Any:
     return _choose(known, replace(rules, rerun=True), *rest)
 
 
@@ -69,7 +69,7 @@ def counts_what_is_not_written(self: TickAgenda, assignment: Assignment, *outcom
     return ended
 
 
-def forgets_at_once(self: TickNote, _now: float) -> Mapping[str, Any]:
+def forgets_before_reporting(self: TickNote, _now: float) -> Mapping[str, Any]:
     return self._turn.note(reported=True)
 
 
@@ -77,7 +77,7 @@ def trigger_not_remembered(self: Tick) -> dict[str, Any]:
     return _note(replace(self, trigger=""))
 
 
-def named_by_the_clock_alone(after: int, rules: TickPolicy, wall: int) -> int:
+def trigger_ignores_schedule(after: int, rules: TickPolicy, wall: int) -> int:
     return max(after, wall) + 1
 
 
@@ -107,35 +107,34 @@ def of_ticks(
     seconds: float = LONG,
     world: type[TickWorld] = TickWorld,
 ) -> Breakage:
-    """A breakage that a world with schedules shows."""
     return Breakage(rule, what, within, patches, kinds, first, world, seconds)
 
 
 CAUGHT = (
     of_ticks(
-        "a tick is not written into the record before its work",
+        "a tick is not recorded before it runs",
         50_000,
         (Tick, "note", not_written),
         first=9,
         seconds=SHORT,
     ),
     of_ticks(
-        "a successor goes on from its own clock, not from the record's tick",
+        "a successor continues from its own clock instead of the recorded tick",
         20_000,
         (ticks, "merge", own_clock),
         first=3,
     ),
-    of_ticks("a clock that is set back begins again", 100_000, (ticks, "next_turn", set_back)),
+    of_ticks("a clock that is set back repeats ticks", 100_000, (ticks, "next_turn", set_back)),
     of_ticks(
-        "a changed schedule makes up for ticks that the old one did not have",
+        "a changed schedule catches up on ticks that the old one did not have",
         20_000,
-        (ticks, "after_change", owes_what_only_a_new_schedule_has),
+        (ticks, "after_change", backfills_new_schedule),
         first=10,
         kinds=LEAPS,
         world=ChangeWorld,
     ),
     of_ticks(
-        "a changed schedule makes up for nothing",
+        "a changed schedule drops all missed ticks",
         50_000,
         (ticks, "after_change", drops_what_the_old_schedule_missed),
         first=5,
@@ -145,61 +144,65 @@ CAUGHT = (
     ),
     of_ticks("a rerun is not marked as a takeover", 50_000, (ticks, "next_turn", unmarked), first=5, seconds=SHORT),
     of_ticks(
-        "what a lost leader may have begun is not marked as a takeover",
+        "a tick that a lost leader may have started is not marked as a takeover",
         50_000,
         (ticks, "next_turn", without_doubt),
         first=32,
         kinds=LOSSES,
     ),
     of_ticks(
-        "what a lost leader may have begun is run again although nothing may run twice",
+        "a tick that a lost leader may have started is rerun although reruns are disabled",
         50_000,
-        (ticks, "_choose", runs_what_may_have_begun),
+        (ticks, "_choose", reruns_in_doubt_tick),
         first=75,
         kinds=("flush", "flush", "kill", "kill"),
     ),
     of_ticks(
-        "a tick that came due while another ran is made up for", 20_000, (ticks, "ended", overrun_is_missed), first=1
+        "a tick that fired during the previous run is caught up", 20_000, (ticks, "ended", overrun_is_missed), first=1
     ),
     of_ticks(
-        "what is skipped is not reported",
+        "skipped ticks are not reported",
         50_000,
         (AgendaExecutor, "_report_skipped", lambda *_args: None),
         seconds=SHORT,
     ),
     of_ticks(
-        "what is skipped is not in the record until it is reported",
+        "skipped ticks leave the record before they are reported",
         100_000,
-        (TickNote, "__call__", forgets_at_once),
+        (TickNote, "__call__", forgets_before_reporting),
         first=5,
         seconds=SHORT,
     ),
     of_ticks(
-        "what is skipped counts before it is written",
+        "skipped ticks are forgotten before they are recorded",
         100_000,
         (TickAgenda, "end", counts_what_is_not_written),
         first=3,
         seconds=SHORT,
     ),
+    of_ticks("an executed trigger is not recorded", 20_000, (Tick, "note", trigger_not_remembered), first=3),
     of_ticks(
-        "an order that was carried out is not written down", 20_000, (Tick, "note", trigger_not_remembered), first=3
-    ),
-    of_ticks(
-        "a run that was ordered takes the name of a later tick, or passes one",
+        "a triggered run collides with a later tick, or skips one",
         100_000,
-        (ticks, "_instant_for_trigger", named_by_the_clock_alone),
+        (ticks, "_instant_for_trigger", trigger_ignores_schedule),
         first=69,
         seconds=SHORT,
     ),
-    of_ticks("a successor drops them", 20_000, (LeaseCell, "record", successor_without_orders), rule="orders", first=8),
     of_ticks(
-        "a holder puts older ones over those that a vacancy has",
+        "a successor drops operator commands",
+        20_000,
+        (LeaseCell, "record", successor_without_orders),
+        rule="orders",
+        first=8,
+    ),
+    of_ticks(
+        "a holder overwrites the commands in a vacant record with older ones",
         50_000,
         (election.term, "merge_orders", old_orders),
         rule="orders",
     ),
     of_ticks(
-        "a pause that a tick's own write finds does not stop it",
+        "a pause found while recording a tick does not stop that tick",
         50_000,
         (AgendaExecutor, "next", pause_comes_too_late),
         rule="orders",

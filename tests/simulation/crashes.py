@@ -69,7 +69,7 @@ class CrashWorld(TickWorld):
 
 
 class PauseWorld(TickWorld):
-    """Nobody resumes, so no tick starts once the standbys have seen a pause, whatever the store loses."""
+    """The group is never resumed, so no tick starts once the standbys have seen a pause, whatever the store loses."""
 
     seen_pause = False
 

@@ -1,4 +1,4 @@
-"""A world in which the work of some processes always fails, as on a machine with a full disk, while others are well."""
+"""A world where the job always fails in some processes, as it would on a host with a full disk."""
 
 from __future__ import annotations
 
@@ -11,45 +11,46 @@ from tests.simulation.breakages import Breakage
 from tests.simulation.threads import Process
 from tests.simulation.world import Broken, World
 
-ASKED = ("ask", "ask", "fork")
-"""Faults that keep nobody from leading."""
-MOST = 6
-"""How many slots a process may run whose work always fails, if others are there. It takes four to find out."""
+HARMLESS_FAULTS = ("ask", "ask", "fork")
+"""Faults that never prevent a process from leading."""
+MAX_FAILED_SLOTS = 6
+"""The most slots that a failing process may run while healthy ones stand by. Detection takes four."""
 
 
 class SickWorld(World):
-    """Every second process is sick. It may run few slots, and the others do the rest."""
+    """The job fails in every second process. Those must leave most slots to the healthy ones."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self.failures = Counter[Process]()
 
     def must_fail(self, term: politics.Term, again: bool) -> bool:
-        """Whether the process is sick."""
         process = self.current_process()
         if process.pid % 2:
             return super().must_fail(term, again)
         self.failures[process] += 1
-        if self.failures[process] > MOST:
-            self.broken = Broken(f"work has failed {MOST} times in one process, and others stand by, at {self.now:.3f}")
+        if self.failures[process] > MAX_FAILED_SLOTS:
+            self.broken = Broken(
+                f"one process failed {MAX_FAILED_SLOTS} times while others stood by, at {self.now:.3f}"
+            )
         return True
 
 
 CAUGHT = (
     Breakage(
         "failures",
-        "a leader whose work fails again and again goes on",
+        "a leader that keeps failing does not yield",
         50_000,
         ((politics.worker.campaign, "should_yield", lambda _failures, rivals: False),),
-        ASKED,
+        HARMLESS_FAULTS,
         world=SickWorld,
     ),
     Breakage(
         "failures",
-        "a process whose work fails again and again is as quick as the others to take the lease",
+        "a process that keeps failing campaigns without backoff",
         50_000,
         ((politics.worker.campaign, "failure_backoff", lambda _failures, poll, longest: 0.0),),
-        ASKED,
+        HARMLESS_FAULTS,
         world=SickWorld,
     ),
 )

@@ -1,9 +1,8 @@
-"""A world whose store sends hints of changes, on which the workers rely.
+"""A world whose store sends change notifications ("hints" in the code), and whose workers rely on them.
 
-Hints are late by up to two leases, lost while they are said to be live, sent twice or in another order, or come by the
-hundred for no reason. The stream is lost and comes back. Where hints are lost, somebody leads up to nine polls later
-than in other worlds. While nothing else is wrong, a leader that was killed is replaced when its lease is free and not
-later, and one that has stopped within ten polls, even if no hint tells of it.
+Notifications are delayed by up to two leases, silently lost, duplicated, reordered, or sent in spurious bursts. The
+stream also disconnects and reconnects. A lost notification may delay an election by nine polls. With no other faults, a
+killed leader is replaced when its lease expires, and a stopped one within ten polls even without a notification.
 """
 
 import random
@@ -18,14 +17,14 @@ from tests.simulation.threads import Event, Process, Thread
 from tests.simulation.world import KINDS, Broken, Fault, World
 
 HINT_FAULTS = ("mute", "mute", "mute", "noise", "unplug")
-"""Hints are lost and said to be live; there is a storm of needless ones; or the stream is lost, and said to be."""
+"""`mute` drops notifications silently, `noise` sends spurious ones, and `unplug` visibly disconnects the stream."""
 HINTS = (*KINDS, *HINT_FAULTS, *HINT_FAULTS)
 CALM = ("kill", "kill", "stop", *HINT_FAULTS)
-"""Leaders that die or stop while nothing is wrong but the hints: how soon they are replaced is known."""
+"""Crashes and stops with a healthy store and network, where the failover time has a known bound."""
 
 
 class HintLink(Link):
-    """A connection that hears of changes, in a thread of its own."""
+    """A connection that receives change notifications on a dedicated thread."""
 
     def __init__(self, process: Process) -> None:
         super().__init__(process)
@@ -55,7 +54,7 @@ class HintLink(Link):
 
 
 class SimHints:
-    """What `HintLink.watch` returns. It says that it is live also while hints are lost."""
+    """The subscription that `HintLink.watch` returns. It reports `live` even while notifications are muted."""
 
     def __init__(self, link: HintLink, name: str, news: Callable[[], object]) -> None:
         self.link, self.name, self.news = link, name, news
@@ -73,7 +72,7 @@ class SimHints:
 
 
 class HintWorld(World):
-    """A world with hints. Where nothing else is wrong, a leader that is gone is replaced within the time promised."""
+    """A world with change notifications. It also checks the failover time when no other fault is active."""
 
     link = HintLink
     poll = TTL / 14
@@ -81,35 +80,35 @@ class HintWorld(World):
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, **more: Any) -> None:
         super().__init__(seed, faults, seconds, **more)
-        self.dice = random.Random(f"hints {seed}")
+        self.hint_rng = random.Random(f"hints {seed}")
         self.links: list[HintLink] = []
         self.muted_until = self.unplugged_until = self.rough_until = 0.0
-        self.hints = self.lost_hints = self.blows = self.replaced = 0
+        self.hints = self.lost_hints = self.other_faults = self.replaced = 0
         self.store.landed = lambda name, _before, _data: self.changed(name)
 
     def watch(self, candidate: Candidate) -> None:
-        """Leave out what looks at an empty cell all the time."""
+        """Disable the observer of the empty cell, which would poll constantly."""
 
     def changed(self, name: str) -> None:
-        """A write has landed."""
+        """Notify the watchers of a cell that was just written."""
         for link in self.links:
             for hints in link.watches:
                 if hints.name == name and link.process.alive:
                     self.send(hints)
 
     def send(self, hints: SimHints) -> None:
-        """Send one hint, or lose it, or send it twice."""
+        """Deliver, drop or duplicate one notification."""
         self.hints += 1
         if self.now < max(self.muted_until, self.unplugged_until):
             self.lost_hints += 1
             return
         rough = self.now < self.rough_until
-        for _ in range(self.dice.choice([1, 1, 1, 2])):
-            late = self.dice.choice([0.01, 0.5, 2.0]) * self.dice.random() * TTL if rough else 0.0
-            self.after(late + self.dice.uniform(0.0005, 0.005), hints.link.arrive, hints)
+        for _ in range(self.hint_rng.choice([1, 1, 1, 2])):
+            late = self.hint_rng.choice([0.01, 0.5, 2.0]) * self.hint_rng.random() * TTL if rough else 0.0
+            self.after(late + self.hint_rng.uniform(0.0005, 0.005), hints.link.arrive, hints)
 
     def storm(self, until: float) -> None:
-        """Send hints for no reason, hundreds a second, until then."""
+        """Send hundreds of spurious notifications per second."""
         for link in self.links:
             for hints in link.watches:
                 self.after(0.0, link.arrive, hints)
@@ -124,10 +123,10 @@ class HintWorld(World):
         gone = fault.kind in ("kill", "stop") and any(
             owner is process and term.name == "job" and self.valid(owner, term) for owner, term in self.claims
         )
-        calm, heard = self.now > self.rough_until + TTL, self.now > max(self.muted_until, self.unplugged_until) + TTL
-        if gone and self.dice.random() < 0.5:  # and no hint tells of it
+        calm, notified = self.now > self.rough_until + TTL, self.now > max(self.muted_until, self.unplugged_until) + TTL
+        if gone and self.hint_rng.random() < 0.5:  # drop the notification too
             self.muted_until = max(self.muted_until, self.now + TTL)
-            heard = False
+            notified = False
         super().strike(fault)
         match fault.kind:
             case "mute":
@@ -141,21 +140,21 @@ class HintWorld(World):
                         for hints in link.watches:
                             self.after(at, link.arrive, hints)
             case _:
-                self.blows += 1
+                self.other_faults += 1
                 self.rough_until = max(self.rough_until, end)
         self.quiet_since = max(self.quiet_since, self.muted_until)
-        if gone and calm and (fault.kind == "stop" or heard):
-            # Its last renewal was heard of, or else a look finds that it has resigned.
+        if gone and calm and (fault.kind == "stop" or notified):
+            # Either the standbys were notified of its last renewal, or a poll will find that it resigned.
             within = (
                 TTL * (1 + DRIFT) / (1 - DRIFT) + self.poll
                 if fault.kind == "kill"
                 else HINTED_POLL_FACTOR * self.poll / (1 - DRIFT)
             )
-            self.after(within + 0.05, self.verify_replaced, self.now, self.blows)
+            self.after(within + 0.05, self.verify_replaced, self.now, self.other_faults)
 
-    def verify_replaced(self, since: float, blows: int) -> None:
-        """Somebody leads since then, unless something else went wrong."""
-        if blows == self.blows:
+    def verify_replaced(self, since: float, other_faults: int) -> None:
+        """Check that there has been a leader after `since`, unless another fault intervened."""
+        if other_faults == self.other_faults:
             self.replaced += 1
             if self.led_at <= since:
-                self.broken = Broken(f"nobody leads at {self.now:.3f}, since the leader went at {since:.3f}")
+                self.broken = Broken(f"no leader at {self.now:.3f}, and the last one left at {since:.3f}")

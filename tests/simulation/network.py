@@ -1,4 +1,4 @@
-"""A world whose workers talk to each other, over a model of TCP: connections break, and are cut for a while."""
+"""A world whose workers call each other over a model of TCP, with resets and partitions."""
 
 from __future__ import annotations
 
@@ -20,33 +20,32 @@ from tests.simulation.threads import Process, Thread
 from tests.simulation.world import KINDS, Fault, World
 
 NETWORK = (*KINDS, "kill", "kill", "reset", "reset", "part", "part", "exile")
-"""The faults of other worlds, and three of the network.
+"""The standard faults, plus three network faults.
 
-`reset`: a connection breaks. `part`: a worker reaches the store, but no other worker. `exile`: two workers reach each
-other, but not the store.
+`reset` breaks a connection. `part` isolates a worker from the other workers but not from the store. `exile` isolates
+two workers from the store but not from each other.
 """
-KEEPALIVE = 1.5 * TTL
-"""Seconds after which a system gives up a connection on which nothing arrives any more."""
-LOOK = 0.05
-"""Seconds between two looks at all connections."""
+KEEPALIVE_SECONDS = 1.5 * TTL
+"""Seconds after which the kernel drops a silent connection."""
+CHECK_INTERVAL_SECONDS = 0.05
+"""Seconds between checks of all connections."""
 
 
 def here() -> NetworkWorld:
-    """The world that runs now."""
     world = threads.world()
     assert isinstance(world, NetworkWorld)
     return world
 
 
 class TcpConnection:
-    """A connection as TCP makes it: messages arrive in order, maybe late, or the connection breaks.
+    """A TCP connection: messages arrive in order, possibly late, or the connection breaks.
 
-    The system closes it in order when the process at its end dies.
+    When a process dies, the kernel closes its connections.
 
     Args:
-        address: the other side.
-        within: seconds in which the other side must accept the connection.
-        pool: the addresses to which this process has an open connection. With these it need not wait.
+        address: The server's address.
+        within: The connect timeout in seconds.
+        pool: Addresses to which this process is already connected, and which need no handshake.
     """
 
     def __init__(self, address: Address, within: float, pool: set[Address]) -> None:
@@ -55,7 +54,7 @@ class TcpConnection:
         self.over = self.closed = False
         self.apart_since: float | None = None
         self.waiting: tuple[Thread, int] | None = None
-        self.way: deque[Callable[[], None]] = deque()
+        self.in_transit: deque[Callable[[], None]] = deque()
         self.inbox: deque[Callable[[], Any] | None] = deque()
         self.news = threads.Event()
         self.left = False
@@ -72,10 +71,10 @@ class TcpConnection:
     # The client's side.
 
     def ask(self, call: Callable[[], Any], timeout: float | None = None) -> Any:
-        """Call something at the other side; return or raise what that does.
+        """Run `call` on the server, and return its result or raise its exception.
 
         Raises:
-            OSError: the connection has ended, or there is no answer in time.
+            OSError: The connection is closed, or the call timed out.
         """
         thread = self.world.here()
         if self.over:
@@ -87,20 +86,20 @@ class TcpConnection:
         answer = thread.suspend()
         self.waiting = None
         if isinstance(answer, TimeoutError):
-            self.over = True  # what arrives now is the answer to an earlier question
+            self.over = True  # the next response would belong to this call
         if isinstance(answer, Exception):
             raise answer
         return answer[0]
 
     def close(self) -> None:
-        """Close the connection in order."""
+        """Close the connection gracefully."""
         if not self.closed:
             self.closed = True
             self.send(self.leave)
         self.end()
 
     def end(self) -> None:
-        """End the wait for an answer, with an error."""
+        """Fail the pending call, if there is one."""
         self.over = True
         if self.waiting:
             self.world.after(0.0, self.waiting[0].resume, self.waiting[1], ConnectionResetError())
@@ -112,24 +111,24 @@ class TcpConnection:
             self.deliver(None)
         self.end()
 
-    # On the way.
+    # In transit.
 
     def send(self, call: Callable[[], None]) -> None:
-        """Make a call at the other side, after all that were sent before."""
-        self.way.append(call)
-        if len(self.way) == 1:
+        """Queue a message for in-order delivery to the server."""
+        self.in_transit.append(call)
+        if len(self.in_transit) == 1:
             self.world.after(self.world.latency(), self.arrive)
 
     def arrive(self) -> None:
         if self.world.apart(self.client, self.server) or self.world.lost():
-            self.world.after(0.05, self.arrive)  # it is sent again
+            self.world.after(0.05, self.arrive)  # retransmit
             return
-        self.way.popleft()()
-        if self.way:
+        self.in_transit.popleft()()
+        if self.in_transit:
             self.world.after(self.world.latency(), self.arrive)
 
     def answer(self, answer: Any) -> None:
-        """Bring an answer to the client, however late."""
+        """Deliver a response to the client, retransmitting as needed."""
         if self.world.apart(self.client, self.server) or self.world.lost():
             self.world.after(0.05, self.answer, answer)
         elif self.waiting:
@@ -147,7 +146,7 @@ class TcpConnection:
             self.news.set()
 
     def serve(self) -> None:
-        """Answer one call after the other, until the connection ends (None)."""
+        """Handle calls in order until None signals the end of the connection."""
         stream: Stream | None = None
         while True:
             while not self.inbox:
@@ -158,7 +157,7 @@ class TcpConnection:
             answer: Any
             try:
                 answer = (call(),)
-            except Exception as exc:  # noqa: BLE001 - it is the client's
+            except Exception as exc:  # noqa: BLE001 - re-raised in the client
                 answer = exc
             else:
                 stream = answer[0] if isinstance(answer[0], Stream) else stream
@@ -171,32 +170,30 @@ class TcpConnection:
 
 
 class SimClient:
-    """What `politics.sharing.connections` uses of a `Client`."""
+    """The part of `Client` that `politics.sharing.connections` uses."""
 
     def __init__(self, *, connect_timeout: float, **_: Any) -> None:
         self.connect_timeout = connect_timeout
         self.pool: set[Address] = set()
 
     def stream(self, address: Address, method: str, args: Sequence[Any], *, within: float) -> SimStream:
-        """See `Client.stream`."""
         connection = TcpConnection(address, self.connect_timeout, set())
         return SimStream(connection, connection.ask(lambda: getattr(connection.endpoint, method)(*args), within))
 
 
 class SimStream:
-    """What it uses of a `RemoteStream`."""
+    """A stand-in for `RemoteStream`."""
 
     def __init__(self, connection: TcpConnection, stream: Stream) -> None:
         self.connection, self.stream = connection, stream
         self.close = connection.close
 
     def next_batch(self, timeout: float) -> Any:
-        """See `RemoteStream.next_batch`."""
         return self.connection.ask(self.stream.next_batch, timeout)
 
 
 class SimCall:
-    """What it uses of a `Call`."""
+    """A stand-in for `Call`."""
 
     def __init__(
         self, client: SimClient, address: Address, method: str, args: Sequence[Any], *, within: float | None
@@ -207,7 +204,6 @@ class SimCall:
         self.call = lambda: getattr(self.connection.endpoint, method)(*args)
 
     def result(self) -> Any:
-        """See `Call.result`."""
         try:
             return self.connection.ask(self.call, self.within)
         finally:
@@ -215,7 +211,7 @@ class SimCall:
 
 
 class SimServer:
-    """What it uses of a `Server`."""
+    """A stand-in for `Server`."""
 
     host, hosts = "", ["host"]
 
@@ -224,20 +220,19 @@ class SimServer:
         self.port = next(self.world.ports)
 
     def serve(self, endpoint: Any, name: str) -> str:
-        """See `Server.serve`."""
         address = Address(name, self.hosts[0], self.port)
         self.world.served[address] = self.world.current_process(), endpoint
         return str(address)
 
     def close(self) -> None:
-        """See `Server.close`."""
+        """There is no socket to close."""
 
 
 class NetworkWorld(World):
     """A world whose workers can call each other."""
 
     pools = False
-    """Whether a call uses a connection that is open already. Then it may arrive after a long cut."""
+    """Whether calls reuse open connections. If so, a call may arrive after a long partition."""
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, **more: Any) -> None:
         self.served: dict[Address, tuple[Process, Any]] = {}
@@ -245,7 +240,7 @@ class NetworkWorld(World):
         self.connections: list[TcpConnection] = []
         self.parted: dict[Process, float] = {}
         super().__init__(seed, faults, seconds, **more)
-        self.after(LOOK, self.tend)
+        self.after(CHECK_INTERVAL_SECONDS, self.tend)
 
     @contextlib.contextmanager
     def _reigning(self) -> Iterator[None]:
@@ -254,34 +249,34 @@ class NetworkWorld(World):
             yield
 
     def apart(self, one: Process, other: Process) -> bool:
-        """Whether nothing passes between two processes."""
+        """Return whether two processes are partitioned."""
         return one is not other and self.now < max(self.parted.get(one, 0.0), self.parted.get(other, 0.0))
 
     def strike(self, fault: Fault) -> None:
-        if fault.kind == "reset" and (alive := [each for each in self.connections if not each.closed]):
+        if fault.kind == "reset" and (alive := [peer for peer in self.connections if not peer.closed]):
             self.rng.choice(alive).reset()
         if self.workers:
             process, _ = self.victim(fault)
             if fault.kind == "part" or (fault.kind == "cut" and self.rng.random() < 0.5):
                 self.parted[process] = self.now + fault.seconds
             if fault.kind == "exile":
-                for each in (process, self.rng.choice(self.workers)[0]):
-                    each.cut_until = self.now + 3 * fault.seconds
+                for peer in (process, self.rng.choice(self.workers)[0]):
+                    peer.cut_until = self.now + 3 * fault.seconds
         super().strike(fault)
 
     def tend(self) -> None:
-        """Close connections as systems do: those of dead processes, and those on which nothing passes any more."""
-        self.after(LOOK, self.tend)
-        for each in self.connections:
-            if not each.client.alive and not each.closed:
-                each.close() if self.rng.random() < 0.8 else each.reset()
-            elif not each.server.alive and not each.over:
-                self.after(self.latency(), each.end)
-                each.over = True
-            elif not self.apart(each.client, each.server):
-                each.apart_since = None
-            elif each.apart_since is None:
-                each.apart_since = self.now
-            elif self.now - each.apart_since > KEEPALIVE:
-                each.reset()
-        self.connections = [each for each in self.connections if not (each.closed and each.over)]
+        """Act as the kernel: close the connections of dead processes, and time out silent ones."""
+        self.after(CHECK_INTERVAL_SECONDS, self.tend)
+        for peer in self.connections:
+            if not peer.client.alive and not peer.closed:
+                peer.close() if self.rng.random() < 0.8 else peer.reset()
+            elif not peer.server.alive and not peer.over:
+                self.after(self.latency(), peer.end)
+                peer.over = True
+            elif not self.apart(peer.client, peer.server):
+                peer.apart_since = None
+            elif peer.apart_since is None:
+                peer.apart_since = self.now
+            elif self.now - peer.apart_since > KEEPALIVE_SECONDS:
+                peer.reset()
+        self.connections = [peer for peer in self.connections if not (peer.closed and peer.over)]

@@ -1,8 +1,7 @@
-"""A world in which a proxy keeps the connections of its clients while the memcached behind it restarts.
+"""A world where a proxy keeps client connections open while the memcached behind it restarts.
 
-The processes use the adapter itself, over a model of a socket. After a restart each cell gets the CAS ids again that it
-had before, so that earlier versions match: other programs write there too, and so the ids may grow by any number.
-Commands of one write land one after the other, and the server may restart in between.
+The processes use the real memcached adapter over a model of a socket. Pipelined commands are applied one at a time, and
+the server may restart between them. After a restart, cells get their old CAS IDs again, so stale versions match.
 """
 
 import contextlib
@@ -46,15 +45,16 @@ PROXIED = (
 
 @dataclass
 class RestartingStore(Store):
-    """A memcached that keeps its identity among the cells.
+    """A memcached that stores its identity in a cell.
 
-    Others write there too, so its CAS ids grow by any number. Here a leader of each life gets an id of the last one.
+    Other applications write to it too, so CAS IDs may jump by any amount. This model picks the worst case: a held
+    record gets the ID that its cell had before the restart.
     """
 
     last: int = 0
-    """The id that was given out last."""
+    """The most recently issued CAS ID."""
     former: dict[str, int] = field(default_factory=dict)
-    """The ids that the cells had before the restart."""
+    """The CAS ID of each cell before the restart."""
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
         former = self.former.get(name, 0) if b'"state":"held"' in data else 0
@@ -70,7 +70,7 @@ class RestartingStore(Store):
 
 
 class ProxyWorld(World):
-    """The promise, where nobody notices by the connection that the server has restarted."""
+    """A world where a server restart does not break connections."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -78,10 +78,10 @@ class ProxyWorld(World):
         self.store: Any = self.stores[0]
         self.flags: dict[tuple[bytes, int], int] = {}
         self.strays = 0
-        self.keeping: set[Process] = set()
-        """Whose next swap stays in the proxy."""
+        self.holding_back: set[Process] = set()
+        """Processes whose next swap the proxy will hold back."""
         self.kept: list[tuple[bytes, int, bytes]] = []
-        """These swaps, after their keys and the ids that they name."""
+        """The held swaps, as (key, expected CAS ID, commands)."""
 
     @contextlib.contextmanager
     def _reigning(self) -> Iterator[None]:
@@ -94,20 +94,19 @@ class ProxyWorld(World):
             yield
 
     def link(self, process: Process) -> MemcachedRegister:  # type: ignore[override]
-        """Return what a process uses."""
         with self.acting_for(process):
             return Link(process)
 
     def strike(self, fault: Fault) -> None:
-        """The last word of a leader stays in the proxy while the server restarts; or what happens in any world."""
+        """Handle `keep`: the proxy holds back a stopping leader's last write while the server restarts."""
         if fault.kind != "keep":
             return super().strike(fault)
-        self.keeping.add(self.victim(fault)[0])
+        self.holding_back.add(self.victim(fault)[0])
         self.after(TIMEOUT, self.lose, replace(fault, kind="restart"))
         return super().strike(replace(fault, kind="stop"))
 
     def serve(self, commands: bytes, process: Process | None = None) -> tuple[bytes, bytes] | None:
-        """Carry out the first command. Return its answer and the other commands, or None if the proxy keeps them."""
+        """Execute the first command. Return its response and the remaining commands, or None if they are held back."""
         line, _, rest = commands.partition(b"\r\n")
         command, *words = line.split()
         if command == b"stats":
@@ -115,19 +114,19 @@ class ProxyWorld(World):
                 **dict.fromkeys(DATA_LOSS_STATS, int(self.store.lossy)),
                 b"uptime": int(self.now - self.store.started),
             }
-            return b"".join(b"STAT %b %d\r\n" % each for each in counters.items()) + b"END\r\n", rest
+            return b"".join(b"STAT %b %d\r\n" % entry for entry in counters.items()) + b"END\r\n", rest
         if command == b"gets":
             return b"".join(self.item(word) for word in words) + b"END\r\n", rest
-        if command == b"cas" and process in self.keeping:
-            self.keeping.discard(process)
+        if command == b"cas" and process in self.holding_back:
+            self.holding_back.discard(process)
             self.kept.append((words[0], int(words[4]), commands))
             return None
         size = int(words[3])
         version = self.store.swap(name_of(words[0]), rest[:size], int(words[4]) if command == b"cas" else None)
         if version:
-            for each in [each for each in self.kept if each[:2] == (words[0], version)]:
-                self.kept.remove(each)
-                self.after(0.3 * TTL * self.rng.random(), self.serve, each[2])
+            for entry in [entry for entry in self.kept if entry[:2] == (words[0], version)]:
+                self.kept.remove(entry)
+                self.after(0.3 * TTL * self.rng.random(), self.serve, entry[2])
             flags = self.flags[words[0], version] = int(words[1])
             stray = flags not in (0, self.number())
             self.strays += stray
@@ -135,14 +134,14 @@ class ProxyWorld(World):
         return b"STORED\r\n" if version else b"NOT_STORED\r\n", rest[size + 2 :]
 
     def item(self, word: bytes) -> bytes:
-        """What the server answers for one key."""
+        """Return the `gets` response for one key."""
         found = self.store.cells.get(name_of(word))
         if found is None:
             return b""
         return format_item_response(word, CachedItem(found[0], b"%d" % found[1], self.flags.get((word, found[1]), 0)))
 
     def number(self) -> int:
-        """The number of the present life; 0 if nobody has named it yet."""
+        """Return the item flags of the current server epoch, or 0 if it has no identity yet."""
         found = self.store.cells.get(name_of(IDENTITY_KEY))
         return epoch_flags(store_identity("memcached", found[0])) if found else 0
 
@@ -151,7 +150,7 @@ NAMES = {key(name): name for name in ("job", "side", "other")}
 
 
 def name_of(word: bytes) -> str:
-    """Return the name of the cell that memcached keeps as this key."""
+    """Return the cell name for a memcached key."""
     return NAMES.get(word, word.decode())
 
 
@@ -167,7 +166,7 @@ class Link(MemcachedRegister):
 
 
 class Access:
-    """Stands for a `ServerAccess`."""
+    """A stand-in for `ServerAccess`."""
 
     path = ServerAccess.path
 
@@ -190,26 +189,26 @@ class Socket:
         self.commands = commands
 
     def close(self) -> None:
-        """Nobody notices."""
+        """The proxy does not react to a close."""
 
     def recv(self, size: int) -> bytes:
-        """Send the commands, and wait for all answers, or for the timeout. Commands may still land after that."""
+        """Send the commands and wait for all responses. After a timeout, the commands may still be applied."""
         world, process = self.process.world, self.process
         assert isinstance(world, ProxyWorld)
-        thread, answers = world.here(), list[bytes]()
+        thread, responses = world.here(), list[bytes]()
         ticket = thread.waiting
 
         def land(commands: bytes) -> None:
             if world.now < (until := max(process.cut_until, world.store.down_until)):
-                # The proxy keeps it until it has a connection again, which may take a while.
+                # The proxy buffers the commands until it reconnects, which may take a while.
                 world.after(
                     until - world.now + world.rng.choice([0.01, 1.5 * TTL * world.rng.random()]), land, commands
                 )
                 return
             if (served := world.serve(commands, process)) is None:
                 return
-            answer, rest = served
-            answers.append(answer)
+            response, rest = served
+            responses.append(response)
             if rest:
                 world.after(world.rng.choice([0.0, world.latency()]), land, rest)
             elif not world.lost():
@@ -217,7 +216,7 @@ class Socket:
 
         def reply() -> None:
             if world.now >= process.cut_until:
-                thread.resume(ticket, b"".join(answers))
+                thread.resume(ticket, b"".join(responses))
 
         if not world.lost():
             world.after(world.latency(), land, self.commands)
@@ -231,7 +230,7 @@ class Socket:
 _lose = RestartingStore.lose
 
 
-def strays_are_believed(name: str, data: bytes, flags: int, life: str) -> bytes:
+def trusts_stray_writes(name: str, data: bytes, flags: int, epoch: str) -> bytes:
     return data
 
 
@@ -247,9 +246,9 @@ def broken(what: str, *patches: tuple[Any, str, Any]) -> Breakage:
 
 
 CAUGHT = (
-    broken("what a stray swap has written is believed", (connection, "demote_stray_write", strays_are_believed)),
+    broken("a stray write is trusted", (connection, "demote_stray_write", trusts_stray_writes)),
     broken(
-        "a proxy spreads the keys, so the identity is that of another server",
+        "a proxy shards the keys, so the identity comes from another server",
         (RestartingStore, "lose", identity_of_another_server),
     ),
 )

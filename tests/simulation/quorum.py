@@ -1,6 +1,6 @@
-"""A world whose store is a quorum of three servers: the product's rules above it, the quorum's generators below.
+"""A world whose store is a quorum of three servers, driven by the real quorum rules.
 
-Each server restarts, is flushed, evicts or is down by itself, and each process may be cut off from one server.
+Each server restarts, is flushed, evicts or goes down independently, and a process may be partitioned from one server.
 """
 
 import itertools
@@ -28,26 +28,26 @@ from tests.simulation.threads import Process
 from tests.simulation.world import KINDS, Fault, World
 
 SERVERS = 3
-LOOKS = 4
-"""How many contended looks a candidate takes before it settles what it finds."""
+CONTENDED_READS = 4
+"""Contended reads that a candidate makes before it settles the value."""
 OVERTAKEN = -1
-"""The version of a write over which somebody has written before the server was asked for it. No cell has this one."""
-OVERTAKES = 0.1
-"""The chance that a write is answered so. Whoever is answered so cannot know whether it is true."""
+"""The version reported for a write that was overwritten before its version was read. It matches no cell."""
+OVERTAKE_PROBABILITY = 0.1
+"""The probability that a write is reported as overtaken. The client cannot tell whether that is true."""
 QUORUM = (*(kind for kind in KINDS if kind != "twice"), "apart", "apart", "restart", "flush", "evict", "down")
-"""Faults of one server each, and of one process's way to one server; and those that are of no server."""
+"""The standard faults, applied to one server at a time, plus partitions between a process and one server."""
 RESTARTS = ("restart", "restart", "restart", "apart", "apart", "kill", "pause", "cut", "down", "slow")
-"""Restarts, in which servers remember again soon, with everything that hides a server from a process."""
+"""Restarts, after which a server is soon trusted again, plus every fault that hides a server from a process."""
 
 
-class Whole:
-    """What the world takes for its store: all servers, seen and written in one moment."""
+class QuorumView:
+    """The verifier's view of the quorum: it reads and writes all servers instantly."""
 
     incarnation = 0
 
     def __init__(self, servers: list[Store]) -> None:
         self.servers = servers
-        self.setup = Setup(SERVERS, "c", "hand", _words("hand"))
+        self.setup = Setup(SERVERS, "c", "hand", _unique_ids("hand"))
         self.cells = self
         self.down_until = 0.0
 
@@ -68,18 +68,18 @@ class Whole:
     def _run(self, name: str, work: Generator[Round, Sequence[Response], Any]) -> Any:
         step = next(work)
         while True:
-            answers = [
+            responses = [
                 serve(server, name, request, 0) if request is not None else NO_RESPONSE
                 for server, request in zip(self.servers, step.requests, strict=True)
             ]
             try:
-                step = work.send(answers)
+                step = work.send(responses)
             except StopIteration as end:
                 return end.value
 
 
 def serve(server: Store, name: str, request: Any, connection: int) -> Response:
-    """What a server answers when the request lands."""
+    """Apply a request to a server and return the response."""
     if isinstance(request, Read):
         found = server.cells.get(name)
         return Snapshot((connection, found[1]), decode(found[0])) if found else Snapshot(None, None)
@@ -87,20 +87,20 @@ def serve(server: Store, name: str, request: Any, connection: int) -> Response:
     return (connection, got) if got else REFUSED
 
 
-def _words(who: str) -> Any:
+def _unique_ids(who: str) -> Any:
     count = itertools.count(1)
     return lambda: f"{who}x{next(count)}"
 
 
 class QuorumLink(Register):
-    """A Register: one process's connections to all servers, as the adapter makes them."""
+    """One process's connections to all servers, modelled on the quorum adapter."""
 
     remembering = SERVERS
-    """How many servers must remember."""
+    """How many servers must report no data loss."""
 
     def __init__(self, process: Process) -> None:
         self.world, self.process = process.world, process
-        self.setup = Setup(SERVERS, "c", f"p{process.pid}", _words(f"p{process.pid}"))
+        self.setup = Setup(SERVERS, "c", f"p{process.pid}", _unique_ids(f"p{process.pid}"))
         self.connections = [(0, -1)] * SERVERS
         self.lineages = dict[str, str]()
 
@@ -117,15 +117,15 @@ class QuorumLink(Register):
         return None
 
     def remembers(self, seconds: float) -> bool:
-        """All servers do, and every lineage that was read last began on blank ones."""
+        """Return whether no server lost data, and every lineage last read started on empty servers."""
         kept = [not s.lossy and self.world.now - s.started > seconds * (1 + DRIFT) + 0.1 for s in self.world.stores]
         yes = sum(kept) >= self.remembering and all(map(is_first, self.lineages.values()))
         self.world.remembered += yes
         return yes
 
     def read(self, name: str) -> Cell | None:
-        for attempt in range(LOOKS + 3):
-            (state, version), answers = self._run(name, quorum_rules.read_state(self.setup))
+        for attempt in range(CONTENDED_READS + 3):
+            (state, version), responses = self._run(name, quorum_rules.read_state(self.setup))
             if isinstance(state, NoChoice):
                 return None
             if version:
@@ -133,47 +133,47 @@ class QuorumLink(Register):
                 return Cell(state.value, version)
             if not isinstance(state, Choice):
                 break
-            if attempt >= LOOKS:
-                self._run(name, quorum_rules.settle(self.setup, answers))
+            if attempt >= CONTENDED_READS:
+                self._run(name, quorum_rules.settle(self.setup, responses))
         raise StoreUnavailable("simulated: no majority")
 
     def swap(self, name: str, data: bytes, expected: Version | None) -> Version | None:
         work = quorum_rules.swap(self.setup, data, expected) if expected else quorum_rules.create(self.setup, data)
-        found, answers = self._run(name, work)
+        found, responses = self._run(name, work)
         if isinstance(found, Version):
             self.lineages[name] = found.lineage
             behind = [s for s in found.snapshots() if not isinstance(s, Snapshot)]
             return self._run(name, quorum_rules.repair(self.setup, found))[0] if behind else found
-        silent = answers and len(answers) - answers.count(NO_RESPONSE) < self.setup.needed
+        silent = responses and len(responses) - responses.count(NO_RESPONSE) < self.setup.needed
         if found is Outcome.UNKNOWN or silent:
             raise StoreUnavailable("simulated: not known")
         return None
 
     def _run(self, name: str, work: Generator[Round, Sequence[Response], Any]) -> tuple[Any, list[Response]]:
-        answers: list[Response] = []
+        responses: list[Response] = []
         try:
             step = next(work)
             while True:
-                answers = self._ask(name, step)
-                step = work.send(answers)
+                responses = self._ask(name, step)
+                step = work.send(responses)
         except StopIteration as end:
-            return end.value, answers
+            return end.value, responses
 
     def _ask(self, name: str, step: Round) -> list[Response]:
-        """Send a round; wait until it is enough, or for the timeout. Late answers come into the same list."""
+        """Send a round and wait for enough responses or the timeout. Late responses still update the returned list."""
         world = self.world
         thread = world.here()
         ticket = thread.waiting
-        answers: list[Response] = [NO_RESPONSE] * SERVERS
+        responses: list[Response] = [NO_RESPONSE] * SERVERS
 
-        def answer(number: int, value: Response) -> None:
+        def respond(number: int, value: Response) -> None:
             if world.now < self.process.cut_until or world.now < world.apart.get((self.process, number), 0):
                 return
             if isinstance(step.requests[number], Write) and isinstance(value, tuple) and world.overtakes():
                 value = (value[0], OVERTAKEN)
-            answers[number] = value
+            responses[number] = value
             asked = [n for n, request in enumerate(step.requests) if request is not None]
-            if step.enough(answers) or all(answers[n] is not NO_RESPONSE for n in asked):
+            if step.enough(responses) or all(responses[n] is not NO_RESPONSE for n in asked):
                 thread.resume(ticket, True)
 
         def land(number: int, connection: tuple[int, int]) -> None:
@@ -187,7 +187,7 @@ class QuorumLink(Register):
             else:
                 value = serve(server, name, step.requests[number], connection[0])
                 if not world.lost():
-                    world.after(world.latency(), answer, number, value)
+                    world.after(world.latency(), respond, number, value)
 
         sent = False
         for number, request in enumerate(step.requests):
@@ -198,38 +198,38 @@ class QuorumLink(Register):
             connection = self.connections[number]
             expected = getattr(request, "expected", None)
             if expected is not None and expected[0] != connection[0]:
-                answers[number] = REFUSED  # a version of another connection
+                responses[number] = REFUSED  # the version came from another connection
             else:
                 sent = True
                 if not world.lost():
                     world.after(world.latency(), land, number, connection)
-        if sent and not step.enough(answers):
+        if sent and not step.enough(responses):
             world.after(TIMEOUT, thread.resume, ticket, False)
             if not thread.suspend():
                 for number, request in enumerate(step.requests):
-                    if request is not None and answers[number] is NO_RESPONSE:
+                    if request is not None and responses[number] is NO_RESPONSE:
                         self.connections[number] = (0, -1)
-        return answers
+        return responses
 
 
 class QuorumWorld(World):
-    """A world with three servers. A fault of a server strikes one of them."""
+    """A world with three servers. Each store fault hits one of them."""
 
     link = QuorumLink
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, **more: Any) -> None:
         super().__init__(seed, faults, seconds, **more)
         self.stores = [Store() for _ in range(SERVERS)]
-        self.store = Whole(self.stores)
+        self.store = QuorumView(self.stores)
         self.apart = dict[tuple[Process, int], float]()
         self.numbers = itertools.count(1)
-        self.dice = random.Random(f"quorum {seed}")
-        self.luck = random.Random(f"overtaken {seed}")
+        self.server_rng = random.Random(f"quorum {seed}")
+        self.overtake_rng = random.Random(f"overtaken {seed}")
         self.spared = self.remembered = self.overtaken = 0
 
     def overtakes(self) -> bool:
-        """Return whether somebody overtakes a write that has just landed."""
-        overtakes = self.luck.random() < OVERTAKES
+        """Decide whether a write that was just applied is reported as overtaken."""
+        overtakes = self.overtake_rng.random() < OVERTAKE_PROBABILITY
         self.overtaken += overtakes
         return overtakes
 
@@ -237,17 +237,16 @@ class QuorumWorld(World):
         end = self.now + fault.seconds
         match fault.kind:
             case "down":
-                self.stores[self.dice.randrange(SERVERS)].down_until = end
+                self.stores[self.server_rng.randrange(SERVERS)].down_until = end
                 self.strikes += 1
                 self.quiet_since = max(self.quiet_since, end)
             case "apart" if self.workers:
-                self.apart[self.victim(fault)[0], self.dice.randrange(SERVERS)] = end
+                self.apart[self.victim(fault)[0], self.server_rng.randrange(SERVERS)] = end
                 self.strikes += 1
                 self.quiet_since = max(self.quiet_since, end)
             case _:
                 super().strike(fault)
 
     def lose_cells(self, fault: Fault) -> None:
-        """One server loses them."""
         self.spared += isinstance(self.store.get("job"), tuple)
-        self.stores[self.dice.randrange(SERVERS)].lose(fault.kind, self.now, self.rng)
+        self.stores[self.server_rng.randrange(SERVERS)].lose(fault.kind, self.now, self.rng)

@@ -1,4 +1,4 @@
-"""A world in which the second lease of each process is a lock: some share it to read, others hold it alone to write."""
+"""A world where each process's second lease is a readers-writer lock."""
 
 import contextlib
 import functools
@@ -41,7 +41,7 @@ class SharedWorld(World):
             yield
 
     def hold(self, candidate: Candidate) -> None:
-        """Read or write for a while, again and again."""
+        """Repeatedly hold the lock for a random time, as a reader or a writer."""
         while True:
             kind = SharedCandidate if self.rng.random() < 0.7 else LockCandidate
             more = {"renew_with": candidate._renew_with, "rng": candidate._rng}
@@ -55,7 +55,7 @@ class SharedWorld(World):
         super().strike(fault)
 
     def claim(self, process: Process, term: LeaseTerm) -> None:
-        """Take note that a term begins. A process that joins a shared lease has the fence of the others."""
+        """Record a new term. A process that joins a shared lease gets the same fencing token as the other holders."""
         if term.name == "side":
             shares = isinstance(term, SharedTerm)
             self.reads, self.writes = self.reads + shares, self.writes + (not shares)
@@ -71,7 +71,7 @@ class SharedWorld(World):
         super().claim(process, term)
 
     def verify_alone(self, valid: list[tuple[Process, LeaseTerm]]) -> None:
-        """Check that nobody else leads. All terms of one shared lease have the same fence, and count as one."""
+        """Check mutual exclusion. The terms of one shared lease have the same fencing token and count as one."""
         shared = {term.fence: each for each in valid for term in [each[1]] if isinstance(term, SharedTerm)}
         super().verify_alone([each for each in valid if not isinstance(each[1], SharedTerm)] + [*shared.values()])
 
@@ -100,17 +100,16 @@ _HERE = election.locks.shared_lease
 
 
 def broken(what: str, within: int, place: Any, name: str, instead: Any, first: int = 0) -> Breakage:
-    """Rule 13, broken in one way."""
     return Breakage("13", what, within, ((place, name, instead),), SHARED, first, SharedWorld)
 
 
 CAUGHT = (
-    broken("somebody joins who holds the lease alone", 50_000, _HERE, "sharers", any_holder_shares),
-    broken("a sharer who leaves opens the lease for everybody", 5_000, _HERE, "after_leaving", always_open),
-    broken("a sharer who writes names only itself", 5_000, _HERE, "with_me", lambda _others, me: {me}),
-    broken("sharers number their writes alike", 50_000, SharedCell, "__init__", numbers_repeat, first=5),
+    broken("a reader joins an exclusive holder", 50_000, _HERE, "sharers", any_holder_shares),
+    broken("a departing reader releases the lease for all readers", 5_000, _HERE, "after_leaving", always_open),
+    broken("a reader's write drops the other readers", 5_000, _HERE, "with_me", lambda _others, me: {me}),
+    broken("readers reuse sequence numbers", 50_000, SharedCell, "__init__", numbers_repeat, first=5),
     broken(
-        "a sharer who puts a lost record back does not say that others may have joined",
+        "a reader restores a lost record without noting that others may have joined",
         100_000,
         _HERE,
         "after_reading",

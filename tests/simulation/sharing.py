@@ -1,8 +1,9 @@
-"""A world in which the leader assigns buckets to all workers, and an account of each bucket.
+"""A world where the leader assigns buckets to all workers. Additional invariants:
 
-Also verified here: no two workers have a valid term for the same bucket, and its fences grow. None is begun twice in a
-slot without `takeover`, unless the record that told of it was lost. When a slot is over, somebody has done each of its
-buckets. Where workers only die, a bucket is begun again only if its worker has died.
+- No two workers have a valid term for the same bucket, and a bucket's fencing tokens increase.
+- No bucket starts twice in a slot without `takeover`, unless the record of it was lost.
+- Every bucket is done by the end of its slot.
+- If crashes are the only fault, a bucket is rerun only when its worker crashed.
 """
 
 from __future__ import annotations
@@ -31,12 +32,12 @@ from tests.simulation.world import ITERATION, Broken, Fault
 BUCKETS = 6
 KILLS = ("kill",)
 """Workers die, and nothing else happens."""
-LOST = 4 * TTL
-"""Seconds after which a bucket must be assigned again, if its consumer was not told of it."""
+UNDELIVERED_SECONDS = 4 * TTL
+"""Seconds within which a bucket must be reassigned if its consumer never received it."""
 
 
 class Sharing(StaticQueueWorker):
-    """The worker under attack."""
+    """The worker under test."""
 
     group, iteration_length, lease_ttl, announce, buckets = "job", ITERATION, TTL, False, BUCKETS
 
@@ -55,7 +56,6 @@ class Sharing(StaticQueueWorker):
 
 
 def here() -> SharingWorld:
-    """The world that runs now."""
     world = threads.world()
     assert isinstance(world, SharingWorld)
     return world
@@ -63,10 +63,10 @@ def here() -> SharingWorld:
 
 @dataclass
 class Account:
-    """What became of one bucket in one slot.
+    """The history of one bucket in one slot.
 
-    `started`, `done`: how often. `by`, `at`: who began it last, and when. `losses`: how many records had been lost
-    then.
+    `started` and `done` are counts. `by`, `at` and `losses` describe the last start: the process, the time, and the
+    number of records lost until then.
     """
 
     started: int = 0
@@ -100,7 +100,7 @@ class SharingWorld(NetworkWorld):
             yield
 
     def take(self, *args: Any) -> ItemTerm:
-        """Make the term of an item, and remember who has it."""
+        """Create an item's term and record its owner."""
         item = ItemTerm(*args)
         self.items.append((self.current_process(), item))
         if item.fence <= (highest := self.fences.get(item.assignment.number, 0)) and item.held:
@@ -110,7 +110,7 @@ class SharingWorld(NetworkWorld):
         return item
 
     def tend(self) -> None:
-        """Also check that each consumer learns of its items, or loses them soon: otherwise a slot would never end."""
+        """Also check that every assignment reaches its consumer or is revoked soon. Otherwise the slot never ends."""
         super().tend()
         tables = [
             endpoint.coordinator._table
@@ -121,13 +121,13 @@ class SharingWorld(NetworkWorld):
             fence for table in tables for session in table.sessions.values() for fence in session.fences.values()
         }
         self.unknown = {fence: self.unknown.get(fence, self.now) for fence in assigned - self.known}
-        if any(self.now - since > LOST for since in self.unknown.values()):
-            self.broken = Broken(f"somebody has a bucket, and does not know of it, at {self.now:.3f}")
+        if any(self.now - since > UNDELIVERED_SECONDS for since in self.unknown.values()):
+            self.broken = Broken(f"a consumer never learned about its bucket, at {self.now:.3f}")
 
     # The verifier.
 
     def verify(self) -> None:
-        """Also check that each bucket has one valid term at most. This can change only when somebody has acted."""
+        """Also check that each bucket has at most one valid term. That can only change when a process has run."""
         acted = self.acted
         super().verify()
         if not acted:
@@ -139,16 +139,16 @@ class SharingWorld(NetworkWorld):
             self.broken = Broken(f"several workers have one bucket at {self.now:.3f}: {sorted(who)}")
 
     def bucket_started(self, bucket: int, term: politics.Term) -> None:
-        """Take note that the work on a bucket begins: for the first time in its slot, or as a takeover."""
+        """Record that a bucket started, and check that a rerun is marked as a takeover."""
         if not self.valid(self.current_process(), term._lease):
             self.accounts.setdefault((term.iteration, bucket), Account(losses=self.store.losses))
             return
         account = self.accounts.setdefault((term.iteration, bucket), Account(losses=self.store.losses))
         if account.started and not term.takeover and account.losses == self.store.losses:
-            self.broken = Broken(f"bucket {bucket} of {term.iteration} was begun twice without takeover, at {self.now}")
+            self.broken = Broken(f"bucket {bucket} of {term.iteration} started twice without takeover, at {self.now}")
         self.again += account.started > 0
         # A worker keeps its bucket through the death of one leader, but not of two in a row.
-        deaths = sum(account.at < each.died_at for each in self.processes if not each.alive)
+        deaths = sum(account.at < process.died_at for process in self.processes if not process.alive)
         self.needless += account.by is not None and account.by.alive and deaths < 2
         account.by, account.at = self.current_process(), self.now
         self.takeovers += term.takeover
@@ -156,10 +156,10 @@ class SharingWorld(NetworkWorld):
         account.losses = self.store.losses
 
     def happened(self, event: Event) -> None:
-        """Take note of what a worker reports."""
+        """Check that all buckets are done when a worker reports the end of a slot."""
         if event.kind is EventKind.SLOT_DONE:
             self.slots += 1
             missing = [n for n in range(BUCKETS) if not self.accounts.get((event.slot or 0, n), Account()).done]
             if missing:
-                self.broken = Broken(f"slot {event.slot} is over, and nobody has done {missing}, at {self.now:.3f}")
+                self.broken = Broken(f"slot {event.slot} ended without buckets {missing}, at {self.now:.3f}")
         self.returned += event.kind is EventKind.BUCKETS_RETURNED

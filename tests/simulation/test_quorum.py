@@ -1,20 +1,18 @@
-"""The promise above a quorum of servers of which each may forget, be down, or be cut off from one process."""
+"""Simulation of a quorum whose servers lose data, go down, or are partitioned from one process."""
 
 from tests.simulation.attack import worlds
 from tests.simulation.quorum import QUORUM, RESTARTS, QuorumWorld
 
 
-def test_there_are_never_two_leaders_above_a_quorum_and_somebody_leads_again() -> None:
-    """Twenty thousand steps of bad luck break nothing, and one server that forgets costs no leader its term."""
+def test_quorum_election_is_safe_and_live() -> None:
     made = worlds(20_000, kinds=QUORUM, make=QuorumWorld, seconds=30.0)
     done = [world for world in made if isinstance(world, QuorumWorld)]
-    assert sum(world.terms for world in done) > 15, "hardly anybody was elected: this attacks nothing"
-    assert sum(world.spared for world in done) > 8, "hardly any server forgot: this attacks nothing"
-    assert sum(world.overtaken for world in done) > 50, "hardly any write was overtaken: this attacks nothing"
+    assert sum(world.terms for world in done) > 15, "too few elections"
+    assert sum(world.spared for world in done) > 8, "too few data losses"
+    assert sum(world.overtaken for world in done) > 50, "too few overtaken writes"
 
 
-def test_what_a_quorum_remembers_elects_no_second_leader() -> None:
-    """Restarts, in which servers remember again soon, with everything that hides a server from a process."""
+def test_quorum_data_loss_check_never_elects_a_second_leader() -> None:
     made = worlds(40_000, kinds=RESTARTS, make=QuorumWorld, seconds=30.0)
     done = [world for world in made if isinstance(world, QuorumWorld)]
-    assert sum(world.remembered for world in done) > 3, "it was hardly ever asked: this attacks nothing"
+    assert sum(world.remembered for world in done) > 3, "too few data loss checks passed"

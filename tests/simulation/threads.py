@@ -1,7 +1,7 @@
-"""Threads, locks, events and clocks of the simulated world: greenlets that a world switches between.
+"""Simulated threads, locks, events and clocks, built on greenlets that the world schedules.
 
-The product's modules find these in place of `threading` while a world runs, so that all of its code runs as it is. Only
-the thread that runs the world meets them: one of an earlier test, which is still ending, goes on with what is real.
+While a world runs, these replace `threading` in the library's modules, so the library runs unmodified. The replacement
+applies only to the OS thread that runs the world. Threads left over from an earlier test keep the real module.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Process:
-    """One simulated process: a clock of its own, and threads that stop and die together."""
+    """A simulated process. It has a private clock, and its threads pause and die together."""
 
     def __init__(self, world: World, pid: int, offset: float, rate: float) -> None:
         self.world, self.pid, self.offset, self.rate = world, pid, offset, rate
@@ -33,11 +33,11 @@ class Process:
         self.threads: list[Thread] = []
 
     def local(self) -> float:
-        """This host's clock, in its own seconds."""
+        """Read this host's clock, which has an offset and drift."""
         return self.offset + self.rate * self.world.now
 
     def die(self) -> None:
-        """SIGKILL: no line of its code runs any more."""
+        """Simulate SIGKILL."""
         self.alive, self.died_at, self.world.acted = False, self.world.now, True
         for thread in list(self.threads):
             if thread.green:
@@ -46,7 +46,7 @@ class Process:
 
 
 class Thread:
-    """A greenlet with the shape of `threading.Thread`."""
+    """A stand-in for `threading.Thread`."""
 
     def __init__(self, target: Callable[..., None], args: tuple[Any, ...] = (), **_: Any) -> None:
         self.process = world().current_process()
@@ -77,7 +77,7 @@ class Thread:
         return self.green is not None and not self.green.dead
 
     def resume(self, ticket: int, value: Any) -> None:
-        """Go on with `value`, if the thread still waits for this."""
+        """Resume with `value`, unless the wait that `ticket` identifies is already over."""
         if ticket != self.waiting or not self.process.alive or self.green is None:
             return
         w = world()
@@ -92,7 +92,7 @@ class Thread:
             w.thread = None
 
     def suspend(self) -> Any:
-        """Give the world control until somebody resumes us."""
+        """Yield to the world until resumed."""
         if not self.process.alive:
             raise GreenletExit
         value = world().hub.switch()
@@ -102,7 +102,7 @@ class Thread:
 
 
 def _here() -> Thread:
-    """The thread that runs; it ends if it is only cleaning up after its process was killed."""
+    """Return the current thread, or exit it if it is only unwinding after its process was killed."""
     thread = world().thread
     if thread is None:
         raise GreenletExit
@@ -110,7 +110,7 @@ def _here() -> Thread:
 
 
 class Event:
-    """The shape of `threading.Event`."""
+    """A stand-in for `threading.Event`."""
 
     def __init__(self) -> None:
         self._set = False
@@ -139,7 +139,7 @@ class Event:
 
 
 class Lock:
-    """The shape of `threading.Lock`, first come first served."""
+    """A first-in, first-out stand-in for `threading.Lock`."""
 
     def __init__(self) -> None:
         self._held = False
@@ -172,7 +172,7 @@ class Lock:
 
 
 class SimClock:
-    """One host's clock. Any look at it may be the moment at which the process is paused."""
+    """One host's clock. The process may be paused at any read."""
 
     def __init__(self, process: Process) -> None:
         self.process = process
@@ -196,12 +196,12 @@ _world: list[World] = []
 
 
 def world() -> World:
-    """The world that runs now."""
+    """Return the running world."""
     return _world[-1]
 
 
 class _Simulated:
-    """The shape of the module `threading`."""
+    """The simulated members of `threading`."""
 
     Thread, Event, Lock, get_ident = Thread, Event, Lock, threading.get_ident
     get_native_id = threading.get_native_id
@@ -212,7 +212,7 @@ class _Simulated:
 
 
 class Threading:
-    """What the product's modules find in place of `threading`."""
+    """A replacement for the `threading` module that is simulated only on the thread that created it."""
 
     def __init__(self) -> None:
         self._ours = threading.get_ident()
@@ -222,6 +222,6 @@ class Threading:
 
 
 def simulate(place: Any, name: str, simulated: Callable[..., Any]) -> Any:
-    """Patch a function, for the thread that runs the world and for no other."""
+    """Patch a function for the calling thread only."""
     real, ours = getattr(place, name), threading.get_ident()
     return patch.object(place, name, lambda *args: (simulated if threading.get_ident() == ours else real)(*args))

@@ -1,21 +1,21 @@
-"""A world in which the workers have a schedule: wall clocks that are wrong, orders, and an account of each tick.
+"""A world with scheduled workers, skewed wall clocks and operator commands.
 
-A tick comes due every 2.5 s. The seed decides what the group does with missed ticks, and whether there is a deadline,
-jitter, and a rerun of what was interrupted. Time of day is the world's time. Each process has a wall clock that is up
-to 2 s early or late, and that faults set forwards and back. The assumed difference of two clocks is scaled to 4 s. In
-worlds in which no record is lost they are up to 20 s wrong. Operators pause, resume and trigger at any moment, in
-whatever state the record is.
+A tick is due every 2.5 s. The seed selects the catch-up policy, and whether there is a deadline, jitter, and a rerun of
+interrupted ticks. Each process's wall clock is off by up to 2 s, and faults move it in both directions. The assumed
+maximum skew is scaled to 4 s. In worlds that lose no record, clocks are off by up to 20 s. Operators pause, resume and
+trigger at any moment.
 
-Also verified here:
+Additional invariants:
 
-- No tick is begun twice without `takeover`, not even if the record was lost. Ticks grow. With `on_failover="skip"` none
-  is begun twice at all. None is begun that was reported as skipped, or that came due while the one before ran.
-- Each tick that the record says is dealt with has an event. A second event is for a tick that was interrupted, or says
-  `takeover`. In the end all that was due is dealt with.
-- While processes have two schedules, each tick that both have is dealt with, and only once. None is begun that came due
-  while a process without it led.
-- No tick is begun that was written after a pause. No order is carried out twice under two names, and none is left.
-  Orders change only by an operator's hand.
+- Ticks increase, and none starts twice without `takeover`, even if the record was lost. With `on_failover="skip"`, none
+  starts twice at all.
+- A tick never starts if it was reported as skipped, or if it fired during the previous run.
+- Every tick that the record marks as handled has an event. A second event requires an interruption or `takeover`.
+- By the end, every due tick has been handled.
+- With two schedules, each common tick is handled exactly once. A tick that fired under a leader whose schedule lacks it
+  never starts.
+- A tick recorded after a pause never starts. Each trigger is executed, and never as two different ticks. Only operators
+  change the commands in the record.
 """
 
 import contextlib
@@ -44,18 +44,18 @@ from tests.simulation.world import ITERATION, KINDS, Broken, Fault, Worker, Worl
 EPOCH = 10**12
 STEP = round(ITERATION * 1000)
 SKEW = 2000
-"""Milliseconds by which a wall clock is wrong at most. So two are at most twice as far apart."""
-LATEST = 14.0
-"""Seconds after which what was due or ordered in quiet must have been dealt with: the longest work, and a lease."""
+"""The maximum error of one wall clock in milliseconds. Two clocks differ by up to twice this."""
+HANDLED_WITHIN_SECONDS = 14.0
+"""Seconds within which a due tick or a trigger must be handled without faults: the longest job plus a lease."""
 TICKS = (*KINDS, "clock", "clock", "clock", "trigger", "trigger", "halt", "resume", "resume")
-"""The faults of other worlds, and clocks that are set, and operators who trigger, pause and resume."""
+"""The standard faults, plus clock changes and operator commands."""
 LEAPS = tuple(kind for kind in TICKS if kind not in ("restart", "flush", "evict"))
-"""Those that lose no record."""
+"""The subset that never loses a record."""
 ENDS = (EventKind.SLOT_DONE, EventKind.SLOT_FAILED, EventKind.SLOT_INTERRUPTED)
 
 
 class Scheduled(Worker):
-    """The worker under attack, with a schedule."""
+    """The worker under test, with a schedule."""
 
     iteration_length = ITERATION
 
@@ -76,7 +76,6 @@ class Scheduled(Worker):
 
 
 def here() -> "TickWorld":
-    """The world that runs now."""
     world = threads.world()
     assert isinstance(world, TickWorld)
     return world
@@ -84,25 +83,25 @@ def here() -> "TickWorld":
 
 @dataclass
 class Account:
-    """What became of one tick: its runs, its events, and who wrote into the record that it is dealt with, and when."""
+    """The history of one tick: its runs, its events, and when and by which process it was recorded as handled."""
 
     started: int = 0
     endings: list[tuple[float, EventKind]] = field(default_factory=list)
-    """All but those that say that they may have been said before."""
-    said: bool = False
-    """Whether there was any at all."""
+    """The final events, except takeovers, which may be duplicates."""
+    reported: bool = False
+    """Whether there was any final event."""
     skipped: bool = False
     recorded: tuple[float, Process] | None = None
     overrun: bool = False
 
 
 class TickWorld(World):
-    """A world whose workers have a schedule. The seed decides what the group does with its ticks."""
+    """A world whose workers have a schedule. The seed selects their tick policy."""
 
     worker = Scheduled
     wrong_by = SKEW
     step = STEP
-    """Milliseconds between two ticks that all processes have."""
+    """Milliseconds between the ticks that all schedules have in common."""
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, **more: Any) -> None:
         self.dice = random.Random(f"ticks {seed}")
@@ -125,7 +124,7 @@ class TickWorld(World):
         self.base = self.highest = self.held = 0
         self.lost_at = self.paused_at = -1.0
         self.ordered: tuple[str, float] = ("", 0.0)
-        self.carried_out: dict[str, int] = {}
+        self.executed_triggers: dict[str, int] = {}
         self.operating = False
         self.orders = itertools.count(1)
         self.skips = self.overruns = self.pauses = self.triggers = 0
@@ -136,7 +135,7 @@ class TickWorld(World):
     # Clocks and operators.
 
     def wall_ms(self) -> int:
-        """The time of day on the clock of the process that runs."""
+        """Read the current process's wall clock."""
         return self.true_ms + self.wrong[self.current_process()]
 
     @property
@@ -172,7 +171,7 @@ class TickWorld(World):
         super().strike(fault)
 
     def operate(self, orders: dict[str, Any]) -> None:
-        """Somebody writes orders into the record, in one moment."""
+        """Write operator commands into the record atomically."""
         found = self.store.cells.get("job")
         if found and readable(found[0]):
             self.operating = True
@@ -180,22 +179,22 @@ class TickWorld(World):
                 write_orders(Hand(self.store), "job", lambda record: {**record.orders, **orders})
             self.operating = False
 
-    # The verifier: what is in the record.
+    # Checks on the record.
 
     def landed(self, name: str, before: bytes | None, data: bytes) -> None:
-        """A record was written over another one."""
+        """Check a write to the store."""
         old, new = readable(before) if before else None, readable(data)
         if name == "job" and new:
             if new.state is State.HELD:
                 if old and old.state is State.VACANT and new.fence != self.held:
                     self.lost_at = self.now
                 self.held = new.fence
-            self._look_at_orders(old, new)
+            self._check_orders(old, new)
             if tick := read_note(new.note):
-                self._look_at_tick(old, tick, new.fence, self.holders[new.holder])
+                self._note_recorded_tick(old, tick, new.fence, self.holders[new.holder])
 
-    def _look_at_orders(self, old: Record | None, new: Record) -> None:
-        """Orders are changed by operators alone, and by a holder that puts its record back."""
+    def _check_orders(self, old: Record | None, new: Record) -> None:
+        """Check that commands were changed only by an operator, or by a holder that restores its record."""
         orders = dict(new.orders)
         kept = old is None or old.orders == orders or (old.state is State.VACANT and orders == {**orders, **old.orders})
         if not kept and not self.operating:
@@ -207,12 +206,12 @@ class TickWorld(World):
         if (name := str(orders.get(TRIGGER, ""))) != self.ordered[0]:
             self.ordered = name, self.now
 
-    def _look_at_tick(self, old: Record | None, tick: Tick, fence: int, process: Process) -> None:
-        """Note which ticks this record says are dealt with, and who wrote it."""
+    def _note_recorded_tick(self, old: Record | None, tick: Tick, fence: int, process: Process) -> None:
+        """Note which ticks this record marks as handled, and which process wrote it."""
         last, self.last = self.last, tick
         unknown = old is None or (old.state is State.VACANT and read_note(old.note) is None)
         if last is None or tick.work == NONE or (unknown and tick.at % STEP):
-            self.base = max(self.base, tick.at)  # whoever knows of no tick begins with the next one
+            self.base = max(self.base, tick.at)  # a leader with no history starts at the next tick
         ended, led, outrun = self.outrun.pop(process, (0, 0, range(0)))
         if (ended, led) == (tick.at, fence) and tick.work in (
             RAN,
@@ -229,16 +228,16 @@ class TickWorld(World):
         return self.accounts.setdefault(tick, Account())
 
     def grid(self, after: int, last: int) -> range:
-        """The ticks that all have after `after`, up to and with `last`."""
+        """Return the common ticks in the range (`after`, `last`]."""
         return range((after // self.step + 1) * self.step, last + 1, self.step)
 
-    # The verifier: what is run, and what is said of it.
+    # Checks on runs and events.
 
     def slot_started(self, term: politics.Term) -> None:
-        """A tick's work begins: for the first time, and later than all others, or as a takeover."""
+        """Check that a starting tick is either new and later than all others, or a takeover."""
         tick, process = term.iteration, self.current_process()
         if not self.valid(process, term._lease):
-            return  # paused since it looked: what it does now is for the fence to stop
+            return  # paused after its last check, so only the fencing token can stop it
         account = self.account(tick)
         self.takeovers += term.takeover
         wrong = ""
@@ -253,29 +252,29 @@ class TickWorld(World):
         elif account.skipped:
             wrong = "was started although it was skipped"
         elif account.overrun:
-            wrong = "was started although it came due while the one before still ran"
+            wrong = "was started although it fired during the previous run"
         elif 0 <= self.paused_at < (account.recorded or (0.0,))[0] and not tick % STEP:
-            wrong = f"was begun after a pause at {self.paused_at:.3f}"
+            wrong = f"was started after a pause at {self.paused_at:.3f}"
         elif any(losses == self.store.losses for losses in self.failed.values()):
             wrong = "was started before an earlier one that failed"
         if tick % STEP:
-            wrong = wrong or self._look_at_trigger(term)
+            wrong = wrong or self._check_trigger(term)
         if wrong:
             self.broken = Broken(f"tick {tick} {wrong}, at {self.now:.3f}")
         account.started += 1
         self.failed.pop(tick, None)
         self.highest = max(self.highest, tick)
 
-    def _look_at_trigger(self, term: politics.Term) -> str:
-        """Return what is wrong with a run that was ordered."""
+    def _check_trigger(self, term: politics.Term) -> str:
+        """Return what is wrong with a triggered run, or an empty string."""
         cell = self.store.cells.get("job")
         record = readable(cell[0]) if cell else None
         tick = read_note(record.note) if record and record.fence == term.fence else None
         if not tick or tick.at != term.iteration:
             return ""
         self.triggers += 1
-        known = self.carried_out.setdefault(tick.trigger, tick.at)
-        return "" if known == tick.at else f"carries out {tick.trigger!r}, which {known} has done"
+        known = self.executed_triggers.setdefault(tick.trigger, tick.at)
+        return "" if known == tick.at else f"repeats {tick.trigger!r}, which tick {known} executed"
 
     def must_fail(self, term: politics.Term, again: bool) -> bool:
         process = self.current_process()
@@ -287,7 +286,7 @@ class TickWorld(World):
         return True
 
     def happened(self, event: Event) -> None:
-        """A worker reports something."""
+        """Record and check a worker's event."""
         process = self.current_process()
         if not event.tick or not process.alive:
             return
@@ -308,11 +307,11 @@ class TickWorld(World):
                 self._skipped(at, event)
 
     def skipped_until(self, last: int, count: int) -> range:
-        """The ticks that all have among so many that a process has skipped, of which this is the last."""
+        """Return the common ticks among `count` skipped ticks that end at `last`."""
         return self.grid(last - (count - 1) * STEP - 1, last)
 
     def _find_overruns(self, tick: int, begun: int, wrong: int) -> range:
-        """Return the ticks that came due while the work of one ran, if the clock was not set meanwhile."""
+        """Return the ticks that fired while `tick` ran, unless the clock changed during the run."""
         following = self.rules.following(tick)
         assert following
         if self.wrong[self.current_process()] == wrong and self.rules.due(following) > begun:
@@ -320,7 +319,7 @@ class TickWorld(World):
         return range(0)
 
     def _skipped(self, tick: int, event: Event) -> None:
-        """A tick is said to be skipped: only once, unless it is said that it may have been said before."""
+        """Check that a tick is reported as skipped only once, except in a takeover."""
         account = self.account(tick)
         done = [kind for at, kind in account.endings if at > self.lost_at and kind is not EventKind.SLOT_INTERRUPTED]
         interrupted = event.reason == SKIP_REASONS["interrupted"]
@@ -332,37 +331,47 @@ class TickWorld(World):
 
     def _end(self, tick: int, event: Event) -> None:
         account = self.account(tick)
-        account.said = True
+        account.reported = True
         if not event.takeover:
             account.endings.append((self.now, event.kind))
 
     def finish(self) -> None:
-        """Every tick that is dealt with has an event, and everything that was due is dealt with."""
+        """Check that every handled tick has an event, and that every due tick and trigger was handled."""
         if not (last := self.last):
             return
         for tick in self.grid(self.base, last.passed):
             account = self.account(tick)
-            if account.said or (tick == last.at and last.work == RUNNING):
+            if account.reported or (tick == last.at and last.work == RUNNING):
                 continue
-            raise Broken(f"nothing was said of tick {tick}: {account}")
-        late = self.true_ms - self.wrong_by - self.rules.jitter - self.step - round(LATEST * 1000) - last.passed
+            raise Broken(f"no event for tick {tick}: {account}")
+        late = (
+            self.true_ms
+            - self.wrong_by
+            - self.rules.jitter
+            - self.step
+            - round(HANDLED_WITHIN_SECONDS * 1000)
+            - last.passed
+        )
         if late > 0 and self.workers:
-            raise Broken(f"ticks up to {last.passed} are dealt with, and it is {late} ms late")
-        if self.ordered[0] not in ("", last.trigger) and max(self.ordered[1], self.quiet_since) < self.now - LATEST:
-            raise Broken(f"{self.ordered[0]!r} was not carried out")
+            raise Broken(f"the last handled tick is {last.passed}, which is {late} ms late")
+        if (
+            self.ordered[0] not in ("", last.trigger)
+            and max(self.ordered[1], self.quiet_since) < self.now - HANDLED_WITHIN_SECONDS
+        ):
+            raise Broken(f"{self.ordered[0]!r} was not executed")
 
 
 class LeapWorld(TickWorld):
-    """Clocks that are wrong by more than we assume. No record may be lost in it together with its leader."""
+    """Clock skew beyond the assumed bound. The faults must not lose a record together with its leader."""
 
     wrong_by = 10 * SKEW
 
 
 class ChangeWorld(TickWorld):
-    """Processes with two schedules: half of them have every second tick only. No record may be lost in it.
+    """Half of the processes use a schedule with only every second tick. The faults must not lose a record.
 
-    So a process without a tick may lead while it comes due. Then it counts as missed by nobody, unless the record had
-    named it as the next one.
+    A tick may therefore fire under a leader whose schedule lacks it. It does not count as missed, unless the record
+    named it as the next tick.
     """
 
     step = 2 * STEP
@@ -372,7 +381,7 @@ class ChangeWorld(TickWorld):
         self.named: set[int] = set()
         """The ticks that a record has named as the next."""
         self.rare_until = 0
-        """When a process that has only every second tick wrote last, in milliseconds of the true time."""
+        """The true time, in milliseconds, of the last write by a process with the sparse schedule."""
         self.changes = 0
         super().__init__(*args, **more)
 
@@ -396,12 +405,12 @@ class ChangeWorld(TickWorld):
         if only_some and self.valid(self.current_process(), term._lease):
             self.changes += 1
             if tick < self.rare_until - SKEW:
-                self.broken = Broken(f"tick {tick} was made up for, and came due while nobody had it")
+                self.broken = Broken(f"tick {tick} was caught up although the leader's schedule lacked it")
         super().slot_started(term)
 
     def skipped_until(self, last: int, count: int) -> range:
         if self.current_process() not in self.rare:
             return super().skipped_until(last, count)
         found = self.grid(last - count * self.step, last)
-        # The first one may be a tick that only the others have, and that the record had named as the next.
-        return found[1:] if found and self.account(found[0]).said else found
+        # The first may be a tick of the other schedule that the record named as the next one.
+        return found[1:] if found and self.account(found[0]).reported else found

@@ -1,8 +1,7 @@
-"""A world in which the product's own code runs, and everything around it fails: store, network, clocks, processes.
+"""The base world: it runs real workers, injects faults into their store, network, clocks and processes, and verifies.
 
-True time is the world's; each process has a clock that runs at a rate and with an offset of its own. Whatever happens
-follows from a seed and a list of faults, so that a run can be repeated, and shrunk by leaving faults out. After every
-step the verifier looks at all terms that there are.
+The world keeps true time, and each process has a clock with its own offset and drift. A run depends only on a seed and
+a list of faults, so it can be repeated, and shrunk by dropping faults. All terms are verified after every step.
 """
 
 import contextlib
@@ -61,18 +60,18 @@ KINDS = (
 )
 LEADER = -1
 EDITS = (*KINDS, "spoil", "spoil", "spoil", "spoil")
-"""The same, and somebody who writes what nobody can read, and later forgets it."""
+"""The standard faults, plus corruption of the record followed by `politics forget`."""
 REMOVALS = ("pause", "cut", "slow", "loss", "kill", "kill", "ask", "stop", "stop", "down", "twice", *["remove"] * 9)
-"""A store that loses nothing, and somebody who removes the record as soon as its lease is free."""
+"""Faults that lose no data, plus an operator who removes the record as soon as its lease is free."""
 
 
-# What `spoil` writes: a fence above which there is no room, and a field that leaves a record no room.
-SPOILT = b'{"v":1,"fence":9223372036854775807,"holder":"x","seq":1,"ttl_ms":1000,"state":"%b"}'
-LONG = b',"new":"' + b"x" * 840 + b'"'
+# Corrupt records for `spoil`: a fencing token that cannot grow, and a field that fills the record's size limit.
+CORRUPT_RECORD = b'{"v":1,"fence":9223372036854775807,"holder":"x","seq":1,"ttl_ms":1000,"state":"%b"}'
+OVERSIZED_FIELD = b',"new":"' + b"x" * 840 + b'"'
 
 
 def readable(data: bytes) -> election.record.Record | None:
-    """The record; None if nobody can read it."""
+    """Decode a record, or return None if it is corrupt."""
     try:
         return election.record.decode("job", data)
     except BadRecord:
@@ -80,12 +79,12 @@ def readable(data: bytes) -> election.record.Record | None:
 
 
 class Broken(AssertionError):
-    """The promise was broken; the message says how."""
+    """Raised when an invariant is violated."""
 
 
 @dataclass(frozen=True)
 class Fault:
-    """One thing that goes wrong, at a moment of true time, to a process (by number, or who leads) or to the store."""
+    """A fault at a moment of true time. `who` is a worker's index or `LEADER`, and store faults ignore it."""
 
     at: float
     kind: str
@@ -97,19 +96,19 @@ class Fault:
 
 
 def random_faults(seed: int, seconds: float, kinds: Sequence[str] = KINDS) -> list[Fault]:
-    """Return random faults, in bursts, for so many seconds."""
+    """Return random faults that cover `seconds`."""
     rng, faults, at = random.Random(seed), [], 2 * TTL
     while at < seconds:
-        # In bursts, since the worst comes together, with calm in between so that there is somebody to strike.
+        # Bursts combine faults, and the gaps between them let a leader emerge.
         at += rng.choice([rng.uniform(0, 0.2), rng.expovariate(1.0), rng.expovariate(1.0), rng.uniform(1, 4)]) * TTL
-        # Just under, at and just over a lease is where mistakes hide.
+        # Durations close to one lease expose the most bugs.
         span = rng.choice([rng.uniform(0, 0.4), rng.uniform(0.3, 1.2), rng.uniform(0.95, 1.1), rng.uniform(1, 3)])
         faults.append(Fault(at, rng.choice(kinds), rng.choice([LEADER, LEADER, 0, 1, 2, 3]), span * TTL))
     return faults
 
 
 class Worker(TokenWorker):
-    """The worker under attack: starts, steps and ends of its work go to the verifier."""
+    """The worker under test. It reports its starts and side effects to the world."""
 
     group, iteration_length, lease_ttl, announce = "job", ITERATION, TTL, False
 
@@ -120,20 +119,20 @@ class Worker(TokenWorker):
             raise ValueError("the work failed")
         for _ in range(world.rng.randrange(6)):
             term.check()
-            term.remaining()  # looks at the clock, and may be where we are paused: between the check and the effect
+            term.remaining()  # reads the clock, so a pause can fall between the check and the side effect
             world.effect(term)
             if term.lost.wait(world.rng.uniform(0, 0.3)):
                 term.check()
 
 
 class World:
-    """Runs a list of faults against a number of workers, and verifies."""
+    """Runs a list of faults against a group of workers, and checks the invariants after every step."""
 
     worker = Worker
     link: type[Any] = Link
     poll = TTL / 5
     lost_hint = 0.0
-    """Seconds that a hint which is lost may cost."""
+    """The failover delay, in seconds, that a lost change notification may add."""
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, *, workers: int = 4, clock_skew: float = DRIFT):
         self.rng = random.Random(f"world {seed}")
@@ -148,9 +147,9 @@ class World:
         self.pids = itertools.count(100)
         self.claims: list[tuple[Process, LeaseTerm]] = []
         self.acted = False
-        """Whether a process has done anything, or died, since the verifier last looked at all claims."""
+        """Whether any process has run or died since all claims were last verified."""
         self.led, self.next_end = False, 0.0
-        """What it found then: whether somebody leads, and when the first of the valid terms will end."""
+        """The result of that check: whether there is a leader, and when the first valid term expires."""
         self.highest_fence: dict[str, int] = {}
         self.started: dict[int, int] = {}
         self.failing: set[Process] = set()
@@ -175,11 +174,7 @@ class World:
         heapq.heappush(self.agenda, (self.now + seconds, next(self.order), call, args))
 
     def run(self) -> "World":
-        """Run to the end.
-
-        Raises:
-            Broken: the promise was.
-        """
+        """Run to the end. Raises `Broken` if an invariant is violated."""
         with self._reigning():
             try:
                 for _ in range(self._wanted):
@@ -193,14 +188,14 @@ class World:
                         raise self.broken
                 self.finish()
             finally:
-                # None may be left for the garbage collector to end in somebody else's world.
+                # Otherwise the garbage collector could unwind their greenlets during another world.
                 for process in self.processes:
                     process.die()
         return self
 
     @contextlib.contextmanager
     def _reigning(self) -> Iterator[None]:
-        """Let the product's modules meet this world's threads, clocks and process ids."""
+        """Patch the library to use this world's threads, clocks and process IDs."""
         wall_ms = lambda: int(self.now * 1e3) + 10**12  # noqa: E731
         threads._world.append(self)
         logging.disable(logging.CRITICAL)
@@ -211,7 +206,7 @@ class World:
                 stack.enter_context(patch.object(module, "threading", Threading()))
             for module in (election.candidate, election.cell):
                 stack.enter_context(simulate(module, "wall_ms", wall_ms))
-            # So that renewals which are due within a fifth of a lease go together, and not only by chance.
+            # Batch the renewals that are due within a fifth of a lease, so that batches are common.
             stack.enter_context(patch.object(LeaseTerm, "ttl", 20 * TTL))
             for module in (*product, politics.runtime.user_code):
                 stack.enter_context(simulate(module, "fork_detector", self.fork_detector))
@@ -224,21 +219,21 @@ class World:
                 threads._world.pop()
 
     def forget(self) -> None:
-        """Let go of all but the figures."""
+        """Release everything except the counters, to save memory."""
         self.agenda, self.claims, self.workers, self.processes = [], [], [], []
 
     def here(self) -> Thread:
-        """The thread that runs."""
+        """Return the running thread."""
         assert self.thread
         return self.thread
 
     def fork_detector(self) -> Callable[[], bool]:
-        """What the product's `fork_detector` returns, where a process is one of this world's."""
+        """The library's `fork_detector`, for simulated processes."""
         pid = self.current_process().pid
         return lambda: self.current_process().pid != pid
 
     def current_process(self) -> Process:
-        """The process that runs, or that the world acts for."""
+        """Return the running process, or the one selected by `acting_for`."""
         process = self.thread.process if self.thread else self._process
         assert process
         return process
@@ -262,7 +257,7 @@ class World:
         return self.now < self.loss_until and self.rng.random() < 0.3
 
     def comparable(self, then: Tag, now: Tag) -> bool:
-        """Whether versions of connection or generation `then` mean anything in that of `now` (rules 8, 12)."""
+        """Return whether a version from connection or generation `then` is valid in `now` (rules 8, 12)."""
         return then == now
 
     # Processes.
@@ -290,25 +285,25 @@ class World:
             # A second lease, which is renewed together with the first.
             side = Candidate(link, "side", worker.policy, clock=clock, renew_with=renew_with, rng=chance)
             Thread(self.hold, (side,)).start()
-            # Somebody else in the process uses the same connection, and may be the one who replaces it.
+            # Another thread shares the connection, and may be the one that reconnects.
             Thread(self.watch, (Candidate(link, "other", worker.policy, clock=clock, rng=chance),)).start()
         self.workers.append((process, worker))
 
     def prepare(self, process: Process, worker: Worker) -> None:
-        """Change what a world of another kind changes in a worker before it starts."""
+        """Hook for subclasses: configure a worker before it starts."""
 
     def finish(self) -> None:
-        """Verify what can only be known at the end."""
+        """Hook for subclasses: check invariants at the end of the run."""
 
     def watch(self, candidate: Candidate) -> None:
-        """Observe a lease that nobody takes."""
+        """Observe a lease that is never acquired."""
         for _ in candidate.observe():
             pass
 
     def hold(self, candidate: Candidate) -> None:
-        """Campaign for a lease and hold it until it is lost, for ever."""
+        """Acquire a lease, hold it until it is lost, and repeat."""
         while True:
-            term = candidate.campaign()  # not `with`: a process that is killed resigns nothing
+            term = candidate.campaign()  # not `with`: a killed process must not resign
             term.lost.wait()
             term.resign()
 
@@ -317,13 +312,13 @@ class World:
         process.paused_until = max(process.paused_until, self.now + seconds)
 
     def victim(self, fault: Fault) -> tuple[Process, Worker]:
-        """Whom it hits: by number, or who leads."""
+        """Return the fault's target. If that is `LEADER` and there is none, return the last worker."""
         leaders = [p for p, term in self.claims if p.alive and term.name == "job" and self.valid(p, term)]
-        someone = self.workers[fault.who % len(self.workers)]
-        return next((w for w in self.workers if w[0] in leaders), someone) if fault.who == LEADER else someone
+        by_index = self.workers[fault.who % len(self.workers)]
+        return next((w for w in self.workers if w[0] in leaders), by_index) if fault.who == LEADER else by_index
 
     def strike(self, fault: Fault) -> None:
-        """Let one fault happen."""
+        """Inject one fault."""
         if not self.workers:
             return
         process, worker = self.victim(fault)
@@ -335,7 +330,7 @@ class World:
                 process.pause_in = (self.rng.randrange(12), fault.seconds)
             case "cut":
                 process.cut_until = end
-            case "late":  # the next answer comes late, and then none
+            case "late":  # delay the next response, then drop the following ones
                 process.late = fault.seconds
             case "slow":
                 self.slow_until = end
@@ -372,12 +367,12 @@ class World:
         self.quiet_since = max(self.quiet_since, end)
 
     def lose(self, fault: Fault) -> None:
-        """The store loses all cells."""
+        """Inject a data loss, and check later that healthy leaders survived it."""
         self.expect_no_loss()
         self.lose_cells(fault)
 
     def expect_no_loss(self) -> None:
-        """What happens to the store now must cost no leader its term, if no other fault was near (rules 6, 12)."""
+        """Schedule a check that current terms survive, unless another fault is close in time (rules 6, 12)."""
         calm = self.now > self.quiet_since + TTL
         strikes = self.strikes
         for process, term in self.claims:
@@ -385,17 +380,16 @@ class World:
                 self.after(TTL, self.verify_kept, process, term, strikes)
 
     def lose_cells(self, fault: Fault) -> None:
-        """The store loses them."""
         self.store.lose(fault.kind, self.now, self.rng)
 
     def verify_kept(self, process: Process, term: LeaseTerm, strikes: int) -> None:
-        """A lease after its record was lost, the term goes on or was ended by its holder."""
+        """Check, one lease after a data loss, that the term is still valid or ended voluntarily."""
         kept = self.valid(process, term) or term._end_reason in ("resigned", "asked to hand over") or not process.alive
         if strikes == self.strikes and not kept:
             self.broken = Broken(f"a healthy leader (fence {term.fence}) lost its term by {self.now:.3f}")
 
     def fork(self, process: Process, pid: int = 0) -> None:
-        """A child with copies of all terms of its parent, which nobody renews."""
+        """Create a child process that inherits copies of its parent's terms but does not renew them."""
         child = Process(self, pid or next(self.pids), process.offset, process.rate)
         for owner, term in list(self.claims):
             if owner is process:
@@ -404,7 +398,7 @@ class World:
                 self.claims.append((child, inherited))
 
     def ask(self) -> None:
-        """Somebody asks the leader to hand over, in one moment."""
+        """Ask the leader to resign, with an atomic write."""
         found = self.store.cells.get("job")
         if found:
             record = readable(found[0])
@@ -413,20 +407,27 @@ class World:
                 self.store.swap("job", asked.encode(), found[1])
 
     def spoil(self) -> None:
-        """Somebody overwrites the record, in one moment, and is gone."""
+        """Corrupt the record."""
         data, version = self.store.cells.get("job", (b"", None))
-        spoilt = [b"", b"not a lease", data[:-1], SPOILT % b"open", SPOILT % b"held", data[:-1] + LONG + data[-1:]]
-        # A record that nobody can read is lost, with what it told of slots: as after a flush.
-        self.store.losses += self.store.swap("job", self.rng.choice(spoilt), version) is not None
+        corruptions = [
+            b"",
+            b"not a lease",
+            data[:-1],
+            CORRUPT_RECORD % b"open",
+            CORRUPT_RECORD % b"held",
+            data[:-1] + OVERSIZED_FIELD + data[-1:],
+        ]
+        # Like a flush, this loses the record's slot history.
+        self.store.losses += self.store.swap("job", self.rng.choice(corruptions), version) is not None
 
     def forget_lease(self) -> None:
-        """Somebody runs `politics forget`, in one moment."""
+        """Run `politics forget` atomically."""
         with self.acting_for(self.processes[0]):
             election.cell.forget(Hand(self.store), "job")
         self.forgotten += 1
 
     def watch_to_remove(self, until: float, known: int | None = None) -> None:
-        """Somebody looks again and again, and removes each record as soon as that is allowed by the fastest clock."""
+        """Poll the record, and remove each version at the earliest moment that the fastest clock allows."""
         data, version = self.store.cells.get("job", (b"", None))
         if version != known and (record := readable(data)) and not record.forgotten:
             free_at = election.removal.free_at(record.found_in(self.store.generation), self.now, LeasePolicy(TTL))
@@ -435,16 +436,16 @@ class World:
             self.after(0.03, self.watch_to_remove, until, version)
 
     def remove(self, version: int | None) -> None:
-        """The removal lands."""
+        """Remove the record if its version is unchanged."""
         if self.store.cells.get("job", (b"", None))[1] == version:
             del self.store.cells["job"]
             self.removed += 1
-            self.store.losses += 1  # of what it told of slots
+            self.store.losses += 1  # its slot history is gone
 
     # The verifier.
 
     def claim(self, process: Process, term: LeaseTerm) -> None:
-        """A term begins."""
+        """Record a new term, and check that its fencing token is the highest so far."""
         self.claims.append((process, term))
         if not self.valid(process, term):
             return  # paused since it was elected
@@ -454,7 +455,7 @@ class World:
         self.highest_fence[term.name] = term.fence
 
     def valid(self, process: Process, term: LeaseTerm) -> bool:
-        """Whether the process would say now that its term is valid; looking at it pauses nobody."""
+        """Return `term.valid` as the process would see it, without triggering a pause."""
         thread, self.thread = self.thread, None
         acting, self._process = self._process, process
         try:
@@ -463,8 +464,8 @@ class World:
             self.thread, self._process = thread, acting
 
     def verify(self) -> None:
-        """At most one valid term of each lease, in true time."""
-        # Where no process has done anything, time alone has passed, which makes no term valid.
+        """Check safety and liveness against true time."""
+        # Time alone cannot make a term valid, so claims are rechecked only after a process ran or a term expired.
         if self.acted or self.now >= self.next_end:
             self.acted = False
             self._verify_claims()
@@ -475,22 +476,22 @@ class World:
 
     def _verify_claims(self) -> None:
         valid = []
-        for claim in self.claims:  # not with `valid`: a tenth of a run is spent here
+        for claim in self.claims:  # `valid` is inlined: this loop is a tenth of the run time
             self._process, term = claim
-            if self._process.alive and not term._end_reason and term.valid:  # most are over, which is quick to see
+            if self._process.alive and not term._end_reason and term.valid:  # most terms have ended
                 valid.append(claim)
         self._process = None
         if len(valid) > 1:
             self.verify_alone(valid)
         self.led = any(term.name == "job" for _, term in valid)
-        # A little earlier, since the clock of a process rounds otherwise.
+        # Slightly early, because each process's clock rounds differently.
         self.next_end = min([self._true_deadline(*claim) for claim in valid], default=math.inf) - 1e-6
         if len(self.claims) > 30:
-            # What ended long ago cannot come back unless by a mistake that shows soon.
+            # Drop old terms. A bug that revives a term would do so soon after it ended.
             self.claims = self.claims[-20:] + [c for c in self.claims[:-20] if c in valid]
 
     def verify_alone(self, valid: list[tuple[Process, LeaseTerm]]) -> None:
-        """No two of these terms are of one lease."""
+        """Check that no two valid terms belong to the same lease."""
         if len(valid) > len({term.name for _, term in valid}):
             who = ", ".join(
                 f"{p.pid} ({t.name}, fence {t.fence}, until {self._true_deadline(p, t):.3f})" for p, t in valid
@@ -503,16 +504,16 @@ class World:
     def _verify_liveness(self) -> None:
         gap = self.now - self.led_at
         self.longest_gap = max(self.longest_gap, gap)
-        # A lease for a leader that died, one for a record that was lost, and what was on its way when quiet came.
+        # One lease for a dead leader, one for a lost record, and time for messages still in flight after the faults.
         bound = 2 * TTL * (1 + DRIFT) / (1 - DRIFT) + 4 * self.poll + 2 * TIMEOUT + 3 * TTL
         bound += self.lost_hint
         if self.workers and self.now - max(self.led_at, self.quiet_since) > bound:
             raise Broken(f"no leader from {self.led_at:.3f} to {self.now:.3f}, quiet since {self.quiet_since:.3f}")
 
     def slot_started(self, term: politics.Term) -> None:
-        """A slot's work begins: for the first time, or as a takeover, or after the record that told of it was lost."""
+        """Check that a starting slot is new, a takeover, or a rerun after its record was lost."""
         if not self.valid(self.current_process(), term._lease):
-            return  # paused since it looked: what it does now is for the fence to stop
+            return  # paused after its last check, so only the fencing token can stop it
         before = self.started.get(term.iteration)
         if before is not None and not term.takeover and before == self.store.losses:
             self.broken = Broken(f"slot {term.iteration} was started twice without takeover, at {self.now:.3f}")
@@ -524,11 +525,11 @@ class World:
             )
         cell = self.store.cells.get("job")
         record = readable(cell[0]) if cell else None
-        told = record is not None and record.fence == term.fence
-        self.started[term.iteration] = self.store.losses if told else -1
+        recorded = record is not None and record.fence == term.fence
+        self.started[term.iteration] = self.store.losses if recorded else -1
 
     def must_fail(self, term: politics.Term, again: bool) -> bool:
-        """Whether the work fails now. If it is to be run `again`, no later slot may be started before this one."""
+        """Return whether the job fails now. With `again`, it must be retried before any later slot starts."""
         process = self.current_process()
         if process not in self.failing:
             return False
@@ -538,6 +539,6 @@ class World:
         return True
 
     def effect(self, term: politics.Term) -> None:
-        """A fenced effect: one with an old fence is refused."""
+        """Simulate a fenced write, which is rejected if its token is stale."""
         self.refused += term.fence < self.sink
         self.sink = max(self.sink, term.fence)
