@@ -1,1 +1,4 @@
-"""Benchmarks: each figure is a ratio against a peer or a limit that is measured in the same run."""
+"""Benchmarks, run by `make bench`. Each figure is a ratio against a limit, or a baseline measured in the same run.
+
+Every public module has a `rows()` function that yields (description, figure, ratio, aim).
+"""

@@ -16,7 +16,7 @@ names = sys.argv[1:] or sorted(m.name for m in pkgutil.iter_modules(tests.bench.
 
 
 def verdict(figure: str, ratio: str, aim: str) -> str:
-    """Return "missed" if the ratio is not what the aim says; only aims such as `<= 1.5` can be judged."""
+    """Return "missed" if the ratio misses an aim of the form `<= 1.5`. Other aims are not checked."""
     judged = re.fullmatch(r"(<=?|>=?) ([\d.]+)", aim)
     if figure.startswith("missing") or not judged:
         return ""

@@ -1,4 +1,4 @@
-"""On which processors a server and its client run, so that a row means the same each time."""
+"""Pin servers and clients to CPU cores, so that results are comparable between runs."""
 
 import contextlib
 import os
@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 @contextlib.contextmanager
 def pinned(servers: int, clients: int) -> Iterator[Callable[[], None]]:
-    """Start servers on one core; after a call of what this yields, this process goes on on the other one."""
+    """Pin this process, and so the servers it starts, to one core. Yield a function that moves it to the other."""
     before = os.sched_getaffinity(0)
     os.sched_setaffinity(0, {servers})
     try:
@@ -17,7 +17,7 @@ def pinned(servers: int, clients: int) -> Iterator[Callable[[], None]]:
 
 
 def layouts() -> Iterator[tuple[str, tuple[int, int] | None]]:
-    """Where server and client run: on one core (SC), and on two (XC), if there are two."""
+    """Yield the (server, client) cores for same-core (SC) and cross-core (XC) runs, or None if unavailable."""
     if not hasattr(os, "sched_getaffinity"):
         yield from (("SC", None), ("XC", None))
         return

@@ -1,4 +1,4 @@
-"""A network of machines that are not there: their packets, sent by one process when each of them would send its own."""
+"""Emulate a large network by sending the mDNS packets of many hosts from one process, with realistic timing."""
 
 import heapq
 import itertools
@@ -14,26 +14,29 @@ from discovery.beacon import PERIOD, new_name
 from discovery.beacon.timing import next_heartbeat_seconds, reply_cooldown_seconds, reply_window_seconds
 from tests.support.packets import GROUP, announcement, packet, sender
 
-CHUNK, GAP = 6, 0.03
-"""Announcements in one packet, and seconds between two packets, as a beacon sends them."""
+ANNOUNCEMENTS_PER_PACKET, PACKET_GAP_SECONDS = 6, 0.03
+"""Announcements per packet and seconds between packets, as in a real beacon."""
 
 
 class Machine:
-    """One machine: its packets, and when it speaks."""
+    """One emulated host: its packets and its reply state."""
 
     def __init__(self, services: int, pace: float) -> None:
         host, names = f"machine-{secrets.token_hex(4)}", [new_name("service") for _ in range(services)]
         about = {"host": host, "url": f"remote://{host}:7000/{secrets.token_hex(16)}", "description": "a service"}
-        said = [announcement(name, about | {"name": name[-4:]}, pace) for name in names]
-        self.packets = [packet(said[start : start + CHUNK], pace) for start in range(0, services, CHUNK)]
+        announcements = [announcement(name, about | {"name": name[-4:]}, pace) for name in names]
+        self.packets = [
+            packet(announcements[start : start + ANNOUNCEMENTS_PER_PACKET], pace)
+            for start in range(0, services, ANNOUNCEMENTS_PER_PACKET)
+        ]
         self.asked = self.answering = False
 
 
 def run(machines: int, services: int) -> None:
-    """Beat for all of them, and answer who asks, for ever."""
-    heard, pace = machines * services, PERIOD
+    """Send heartbeats and reply to queries for all hosts until killed."""
+    total, pace = machines * services, PERIOD
     for _ in range(100):
-        pace = next_heartbeat_seconds(pace, PERIOD, heard)
+        pace = next_heartbeat_seconds(pace, PERIOD, total)
     crowd = [Machine(services, pace) for _ in range(machines)]
     order = itertools.count()
     due = [(time.monotonic() + random.uniform(0, pace), next(order), "beat", machine) for machine in crowd]
@@ -42,18 +45,18 @@ def run(machines: int, services: int) -> None:
     def later(seconds: float, what: str, machine: Machine) -> None:
         heapq.heappush(due, (time.monotonic() + seconds, next(order), what, machine))
 
-    with sender() as out, _listener() as questions:
+    with sender() as out, _listener() as queries:
         print(f"{pace:g}", flush=True)
         asked: dict[bytes, float] = {}
         while True:
-            if select.select([questions], [], [], max(0.0, due[0][0] - time.monotonic()))[0]:
-                for name in _asking(questions.recv(9000)):
+            if select.select([queries], [], [], max(0.0, due[0][0] - time.monotonic()))[0]:
+                for name in _query_senders(queries.recv(9000)):
                     known = time.monotonic() - asked.get(name, -1.0) < 0.8  # zeroconf ignores such a repetition
                     for machine in () if known else crowd:
                         machine.asked = True
                         if not machine.answering:
                             machine.answering = True
-                            later(random.uniform(0, reply_window_seconds(heard)), "answer", machine)
+                            later(random.uniform(0, reply_window_seconds(total)), "answer", machine)
                     if not known:
                         asked[name] = time.monotonic()
             while due[0][0] <= time.monotonic():
@@ -64,16 +67,16 @@ def run(machines: int, services: int) -> None:
                     machine.answering = machine.asked
                     if machine.asked:
                         machine.asked = False
-                        later(reply_cooldown_seconds(heard), "answer", machine)
+                        later(reply_cooldown_seconds(total), "answer", machine)
                 number = int(what) if what.isdigit() else 0
                 if what != "answer" or machine.answering:
                     out.sendto(machine.packets[number], GROUP)
                     if number + 1 < len(machine.packets):
-                        later(GAP, str(number + 1), machine)
+                        later(PACKET_GAP_SECONDS, str(number + 1), machine)
 
 
-def _asking(data: bytes) -> Iterator[bytes]:
-    """The names of those who ask in this packet: a kind that is empty, and sixteen digits."""
+def _query_senders(data: bytes) -> Iterator[bytes]:
+    """Yield the sender name of a query: an empty kind followed by sixteen digits."""
     start = data.find(b"\x11-")
     if start >= 0:
         yield data[start + 1 : start + 18]

@@ -1,7 +1,7 @@
-"""Many workers on one machine, forked from one process that has imported everything, so that no import is measured.
+"""Many workers on one host, forked after all imports so that import time is not measured.
 
-It prints `started PID SECONDS` for each, and `leads PID SECONDS` when one begins to lead. SIGUSR1 makes a leader
-hand over. All end with this process's standard input.
+Prints `started PID SECONDS` for each worker, and `leads PID SECONDS` when one is elected. SIGUSR1 makes the leader hand
+over. All workers exit when stdin closes.
 """
 
 import logging
@@ -18,18 +18,17 @@ from politics import TokenWorker
 
 
 def work(store: str, ttl: float, announce: bool) -> None:
-    """Be one worker."""
     logging.disable()
-    now, over = SystemClock().now, threading.Event()
-    signal.signal(signal.SIGUSR1, lambda *_: over.set())
+    now, hand_over = SystemClock().now, threading.Event()
+    signal.signal(signal.SIGUSR1, lambda *_: hand_over.set())
 
     class Worker(TokenWorker):
-        group, iteration_length = "bench", 0.05  # the work takes longer, and ends its slot when it is told to
+        group, iteration_length = "bench", 0.05  # the job overruns this, so its slot ends at SIGUSR1
 
         def perform(self, term: Any) -> None:
             os.write(1, f"leads {os.getpid()} {now()}\n".encode())
-            over.wait()
-            over.clear()
+            hand_over.wait()
+            hand_over.clear()
 
     Worker(store=store, lease_ttl=ttl, announce=announce).start()
     while True:
@@ -37,13 +36,12 @@ def work(store: str, ttl: float, announce: bool) -> None:
 
 
 def main(size: int, store: str, ttl: float, announce: bool) -> None:
-    """Fork them, and wait for the end."""
-    pids, begun = [], SystemClock().now()
+    pids, started = [], SystemClock().now()
     for _ in range(size):
         if not (pid := os.fork()):
             work(store, ttl, announce)
         pids.append(pid)
-        os.write(1, f"started {pid} {begun}\n".encode())
+        os.write(1, f"started {pid} {started}\n".encode())
     sys.stdin.read()
     for pid in pids:
         os.kill(pid, signal.SIGKILL)

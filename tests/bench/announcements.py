@@ -1,4 +1,4 @@
-"""Workers that announce themselves: one alone, many on one machine, and a listener among a thousand machines."""
+"""The cost of mDNS announcements: one idle worker, many workers on one host, and a listener among 1,000 hosts."""
 
 import contextlib
 import math
@@ -19,10 +19,10 @@ from tests.support.processes import ROOT
 SIZES = (10, 50, 200)
 MACHINES, SERVICES = 1000, 10
 TTL = 10.0
-SETTLE, MEASURE = 20.0, 20.0
-"""Seconds until the workers know each other, and for which their CPU is then measured."""
-HANDOVERS, PAUSE = 60, 1.5
-"""How often one hands over, and the seconds between, so that the announcements of one do not slow the next."""
+SETTLE_SECONDS, MEASURE_SECONDS = 20.0, 20.0
+"""Seconds allowed for the workers to discover each other, and seconds of CPU measurement after that."""
+HANDOVERS, PAUSE_SECONDS = 60, 1.5
+"""The number of handovers, and the seconds between them, so that their announcements do not interfere."""
 IDLE = """
 import sys, time
 from politics import TokenWorker
@@ -52,7 +52,7 @@ with Beacon(["127.0.0.1"]) as beacon:
 
 
 class Figures(NamedTuple):
-    """What a fleet of workers does: seconds, shares of a core, and connections to memcached."""
+    """A fleet's measurements. Times are in seconds, and `cpu` is the fraction of a core per worker."""
 
     first: float
     cpu: float
@@ -61,8 +61,8 @@ class Figures(NamedTuple):
     connections: int
 
 
-def fleet(size: int, announce: bool = True, settle: float = SETTLE, handovers: int = HANDOVERS) -> Figures:
-    """Start so many workers, and measure."""
+def fleet(size: int, announce: bool = True, settle: float = SETTLE_SECONDS, handovers: int = HANDOVERS) -> Figures:
+    """Start `size` workers and measure them."""
     with memcached() as port:
         options = [str(size), f"memcached://127.0.0.1:{port}", str(TTL), "announce" if announce else "silent"]
         command = [sys.executable, "-m", "tests.bench._fleet", *options]
@@ -71,13 +71,13 @@ def fleet(size: int, announce: bool = True, settle: float = SETTLE, handovers: i
             assert process.stdin is not None
             assert process.stdout is not None
             pids: list[int] = []
-            begun: list[float] = []
-            elected = _elected(process.stdout, pids, begun)
+            start_times: list[float] = []
+            elected = _elected(process.stdout, pids, start_times)
             leader, at = next(elected)
-            first = at - begun[0]
+            first = at - start_times[0]
             time.sleep(settle)
             started, before = time.monotonic(), sum(map(_cpu, pids))
-            time.sleep(MEASURE)
+            time.sleep(MEASURE_SECONDS)
             cpu = (sum(map(_cpu, pids)) - before) / (time.monotonic() - started) / size
             gaps = []
             for _ in range(handovers):
@@ -85,7 +85,7 @@ def fleet(size: int, announce: bool = True, settle: float = SETTLE, handovers: i
                 os.kill(leader, signal.SIGUSR1)
                 leader, at = next(elected)
                 gaps.append(at - asked)
-                time.sleep(PAUSE)
+                time.sleep(PAUSE_SECONDS)
             connections = int(_stats(port)["total_connections"])
             process.stdin.close()
             for _ in elected:
@@ -94,13 +94,13 @@ def fleet(size: int, announce: bool = True, settle: float = SETTLE, handovers: i
     return Figures(first, cpu, _percentile(gaps, 0.5), _percentile(gaps, 0.99), connections)
 
 
-def _elected(lines: Iterator[str], pids: list[int], begun: list[float]) -> Iterator[tuple[int, float]]:
-    """Each that leads, and since when; those that are started are added to `pids`, and the time to `begun`."""
+def _elected(lines: Iterator[str], pids: list[int], start_times: list[float]) -> Iterator[tuple[int, float]]:
+    """Yield each leader's PID and election time. Append the PIDs and start times of new workers to the lists."""
     for line in lines:
         what, pid, moment = line.split()
         if what == "started":
             pids.append(int(pid))
-            begun.append(float(moment))
+            start_times.append(float(moment))
         else:
             yield int(pid), float(moment)
 
@@ -111,7 +111,7 @@ def _cpu(pid: int) -> float:
 
 
 def _percentile(samples: list[float], part: float) -> float:
-    """The smallest sample that is no less than this part of all."""
+    """Return the nearest-rank percentile, or NaN without samples."""
     return sorted(samples)[math.ceil(part * len(samples)) - 1] if samples else math.nan
 
 
@@ -123,46 +123,52 @@ def _stats(port: int) -> dict[str, str]:
 
 
 def newcomer(machines: int, services: int) -> tuple[float, float]:
-    """The share of a crowd that a newcomer hears within 2 s, and the share of a core that listening to it takes."""
+    """Return the fraction of services that a new listener discovers within 2 s, and its CPU use in cores."""
     crowd = [sys.executable, "-m", "tests.bench._crowd", str(machines), str(services)]
     with subprocess.Popen(crowd, stdout=subprocess.PIPE, text=True, cwd=ROOT) as sending:
         assert sending.stdout is not None
         try:
             sending.stdout.readline()
-            listener = [sys.executable, "-c", LISTENER, str(3 * MEASURE)]
-            soon, share = subprocess.check_output(listener, text=True, cwd=ROOT).split()
+            listener = [sys.executable, "-c", LISTENER, str(3 * MEASURE_SECONDS)]
+            discovered, share = subprocess.check_output(listener, text=True, cwd=ROOT).split()
         finally:
             sending.kill()
-    return int(soon) / (machines * services), float(share)
+    return int(discovered) / (machines * services), float(share)
 
 
 def rows() -> Iterator[Row]:
-    """All rows of the table."""
-    idle = float(subprocess.check_output([sys.executable, "-c", IDLE, str(MEASURE)], text=True, cwd=ROOT).split()[-1])
-    yield "an idle announcing worker: CPU / 0.1 % of a core", f"{idle * 100:.3f} %", f"{idle / 0.001:.2f}", "<= 1"
+    idle = float(
+        subprocess.check_output([sys.executable, "-c", IDLE, str(MEASURE_SECONDS)], text=True, cwd=ROOT).split()[-1]
+    )
+    yield "idle announcing worker: CPU / 0.1 % of a core", f"{idle * 100:.3f} %", f"{idle / 0.001:.2f}", "<= 1"
     for size in SIZES:
         silent, ours = fleet(size, announce=False, settle=2.0, handovers=0), fleet(size)
         what = f"{size} announcing workers"
         yield f"{what}: first election / lease", f"{ours.first:.1f} s", f"{ours.first / TTL:.2f}", "<= 1.1"
-        share = f"{ours.cpu * 100:.2f} %, {ours.cpu / silent.cpu:.1f} x silent ones"
-        yield f"{what}: CPU of each / 0.4 % of a core", share, f"{ours.cpu / 0.004:.2f}", "<= 1"
+        share = f"{ours.cpu * 100:.2f} %, {ours.cpu / silent.cpu:.1f} x without mDNS"
+        yield f"{what}: CPU per worker / 0.4 % of a core", share, f"{ours.cpu / 0.004:.2f}", "<= 1"
         both = f"{ours.median * 1e3:.0f} ms, p99 {ours.p99 * 1e3:.0f} ms"
         yield f"{what}: handover, p99 / 50 ms", both, f"{ours.p99 / 0.05:.2f}", "< 1"
         yield (
-            f"{what}: connections to memcached / one each",
+            f"{what}: memcached connections per worker",
             str(ours.connections),
             f"{ours.connections / size:.2f}",
             "",
         )
-    soon, cost = newcomer(MACHINES, SERVICES)
-    crowd = f"{MACHINES:,} beacons of {SERVICES} services"
-    yield f"{crowd}: a newcomer hears within 2 s", f"{soon * 100:.1f} %", f"{soon:.3f}", ">= 0.99"
+    discovered, cost = newcomer(MACHINES, SERVICES)
+    crowd = f"{MACHINES:,} beacons with {SERVICES} services"
+    yield (
+        f"{crowd}: discovered by a new listener within 2 s",
+        f"{discovered * 100:.1f} %",
+        f"{discovered:.3f}",
+        ">= 0.99",
+    )
     yield f"{crowd}: CPU of a listener / 3 % of a core", f"{cost * 100:.2f} %", f"{cost / 0.03:.2f}", "<= 1"
 
 
 if __name__ == "__main__":
     with contextlib.suppress(KeyboardInterrupt):
-        if sys.argv[1:]:  # one size alone
+        if sys.argv[1:]:  # a single fleet size
             print(fleet(int(sys.argv[1]), *(word == "announce" for word in sys.argv[2:])))
         else:
             for row in rows():

@@ -1,4 +1,4 @@
-"""How soon another `celery beat` sends when the one that sends is killed."""
+"""Failover time of `celery beat` after the active scheduler is killed."""
 
 import os
 import secrets
@@ -14,41 +14,41 @@ from election import look, open_register
 from tests.bench.election import Row, server
 
 TTL = 2.0
-EVERY = 0.05
+PERIOD_SECONDS = 0.05
 APP = f"""
 import os
 from celery import Celery
 app = Celery("bench", broker=os.environ["BROKER"])
 app.conf.update(result_expires=None, politics_lease_ttl={TTL})
-app.conf.beat_schedule = {{"quick": {{"task": "quick", "schedule": {EVERY}}}}}
+app.conf.beat_schedule = {{"quick": {{"task": "quick", "schedule": {PERIOD_SECONDS}}}}}
 """
 
 
-def handover(folder: Path, broker: int) -> float:
-    """Seconds from the SIGKILL of the beat that sends until another has sent."""
+def handover(directory: Path, broker: int) -> float:
+    """Return the seconds from killing the active beat until the standby sends a task."""
     import redis
 
     queue = redis.Redis(port=broker)
     queue.delete("celery")
-    store = f"sqlite:///{folder / secrets.token_hex(4)}.db"
+    store = f"sqlite:///{directory / secrets.token_hex(4)}.db"
     env = {**os.environ, "BROKER": f"redis://127.0.0.1:{broker}/0", "POLITICS_STORE": store, "PYTHONPATH": os.getcwd()}
-    command = [sys.executable, "-m", "celery", "--workdir", str(folder), "-A", "bench_app", "beat"]
+    command = [sys.executable, "-m", "celery", "--workdir", str(directory), "-A", "bench_app", "beat"]
     command += ["-S", "politics.integrations.celery:LeaderScheduler"]
     beats = [subprocess.Popen(command, env=env, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) for _ in range(2)]
     try:
         while not queue.llen("celery"):
             time.sleep(0.01)
-        time.sleep(TTL)  # the standby has long seen the lease
+        time.sleep(TTL)  # let the standby observe the lease
         record = look(open_register(store), "bench.beat")
         assert record
         sender = next(beat for beat in beats if beat.pid == record.pid)
         sender.send_signal(signal.SIGKILL)
-        struck = time.monotonic()
+        killed_at = time.monotonic()
         sender.wait()
         before = queue.llen("celery")
         while queue.llen("celery") == before:
             time.sleep(0.002)
-        return time.monotonic() - struck
+        return time.monotonic() - killed_at
     finally:
         for beat in beats:
             beat.kill()
@@ -57,8 +57,7 @@ def handover(folder: Path, broker: int) -> float:
 
 
 def rows() -> Iterator[Row]:
-    """One row: the worst of five."""
-    what = "worst handover of 5 of a Celery beat after SIGKILL / lease"
+    what = "Celery beat failover after SIGKILL, worst of 5 / lease"
     try:
         import celery  # noqa: F401
         import redis  # noqa: F401
@@ -66,9 +65,9 @@ def rows() -> Iterator[Row]:
         yield what, "missing: celery and redis are not installed", "", "<= 1.3"
         return
     command = ("redis-server", "--port", "{port}", "--bind", "127.0.0.1", "--save", "")
-    with TemporaryDirectory() as folder, server(*command) as port:
-        Path(folder, "bench_app.py").write_text(APP)
-        worst = max(handover(Path(folder), port) for _ in range(5))
+    with TemporaryDirectory() as directory, server(*command) as port:
+        Path(directory, "bench_app.py").write_text(APP)
+        worst = max(handover(Path(directory), port) for _ in range(5))
     yield what, f"{worst:.2f} s", f"{worst / TTL:.2f}", "<= 1.3"
 
 

@@ -1,4 +1,4 @@
-"""What a lease costs: against a raw round trip to the same memcached, and against the locks of peers."""
+"""The cost of a lease, compared with a raw round trip to the same memcached and with other lock libraries."""
 
 import contextlib
 import secrets
@@ -34,19 +34,18 @@ ROUNDS, BATCH = 15, 100
 
 
 def interleaved(batch: int = BATCH, /, **works: Callable[[], object]) -> dict[str, float]:
-    """The median seconds of one call of each, measured in turns, so that other load slows all of them alike."""
+    """Return the median seconds per call of each function. They alternate, so background load affects all equally."""
     samples: dict[str, list[float]] = {name: [] for name in works}
     for _ in range(ROUNDS):
         for name, work in works.items():
-            begun = time.perf_counter()
+            started = time.perf_counter()
             for _ in range(batch):
                 work()
-            samples[name].append((time.perf_counter() - begun) / batch)
+            samples[name].append((time.perf_counter() - started) / batch)
     return {name: statistics.median(times) for name, times in samples.items()}
 
 
 def free_port() -> int:
-    """A port on which nothing listens."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])
@@ -54,7 +53,7 @@ def free_port() -> int:
 
 @contextlib.contextmanager
 def server(*command: str) -> Iterator[int]:
-    """A server on a free port of 127.0.0.1; `{port}` in its command is filled in."""
+    """Run a server on a free loopback port, which replaces `{port}` in the command."""
     port = free_port()
     process = subprocess.Popen([part.format(port=port) for part in command], stdout=subprocess.DEVNULL)
     try:
@@ -69,13 +68,13 @@ def server(*command: str) -> Iterator[int]:
 
 @contextlib.contextmanager
 def memcached() -> Iterator[int]:
-    """A memcached of our own; one thread, so that every connection meets the same scheduling."""
+    """Run a single-threaded memcached, so that all connections are scheduled alike."""
     with server("memcached", "-t", "1", "-u", "nobody", "-l", "127.0.0.1", "-p", "{port}") as port:
         yield port
 
 
 def raw_round_trip(port: int, payload: bytes) -> Callable[[], bytes]:
-    """One write of the payload over a bare socket: the least that any lease in memcached can cost."""
+    """Return a function that writes the payload over a bare socket: the lower bound for any memcached lease."""
     connection = socket.create_connection(("127.0.0.1", port))
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     command = b"set raw 0 0 %d\r\n%b\r\n" % (len(payload), payload)
@@ -88,7 +87,7 @@ def raw_round_trip(port: int, payload: bytes) -> Callable[[], bytes]:
 
 
 def peers(memcached_port: int) -> Iterator[tuple[str, Callable[[], object] | None]]:
-    """Acquire and release once, with each of the peers; None for one that is not installed."""
+    """Yield each lock library's name and an acquire-and-release function, or None if it is not installed."""
     try:
         from tooz import coordination
     except ImportError:
@@ -115,18 +114,18 @@ def peers(memcached_port: int) -> Iterator[tuple[str, Callable[[], object] | Non
 
 
 def free(register: Register, *names: str) -> None:
-    """Make these leases free at once. A young memcached would have everybody wait for a lease first."""
+    """Create released records, to skip the one-lease wait that a freshly started memcached requires."""
     opened = Record(fence=1, holder="bench", seq=1, ttl_ms=1, state=State.OPEN).encode()
     assert None not in register.swap_many([Swap(name, opened, None) for name in names])
 
 
 def unkept(register: Register) -> Candidate:
-    """A candidate whose terms nobody renews: what is measured is the lease alone."""
+    """Return a candidate without a renewer thread, which would distort the measurements."""
     return Candidate(register, "bench", LeasePolicy(ttl=60), renew_with=lambda _register, _term: None)
 
 
 def lease_rows(where: str, port: int) -> Iterator[Row]:
-    """Acquire, renew, look, release."""
+    """Measure acquire, renew, poll and release."""
     register = open_register(f"memcached://127.0.0.1:{port}")
     free(register, "bench")
     held: list[LeaseTerm] = [unkept(register).campaign()]
@@ -137,9 +136,9 @@ def lease_rows(where: str, port: int) -> Iterator[Row]:
     def take_over() -> None:
         held.pop().resign()
         standby = unkept(register)
-        begun = time.perf_counter()
+        started = time.perf_counter()
         term = standby.attempt()
-        acquired.append(time.perf_counter() - begun)
+        acquired.append(time.perf_counter() - started)
         assert term
         held.append(term)
 
@@ -160,14 +159,14 @@ def lease_rows(where: str, port: int) -> Iterator[Row]:
     yield (f"{where}: acquire by a fresh standby / raw round trip", f"{acquire:.0f} us", f"{acquire / raw:.2f}", "")
     standby, term = unkept(register), held[-1]
     standby.attempt()
-    looks = []
+    polls = []
     for _ in range(ROUNDS):
-        begun = time.process_time()
+        started = time.process_time()
         for _ in range(BATCH):
             standby._poll(polled=True)
-        looks.append((time.process_time() - begun) / BATCH * 1e6)
-    look = statistics.median(looks)
-    yield f"{where}: CPU of a look that finds nothing new / 18 us", f"{look:.1f} us", f"{look / 18:.2f}", "<= 1"
+        polls.append((time.process_time() - started) / BATCH * 1e6)
+    poll = statistics.median(polls)
+    yield f"{where}: CPU of a poll that finds no change / 18 us", f"{poll:.1f} us", f"{poll / 18:.2f}", "<= 1"
     valid = interleaved(valid=lambda: term.valid, nothing=lambda: None)
     cost = (valid["valid"] - valid["nothing"]) * 1e9
     yield f"{where}: term.valid / 350 ns", f"{cost:.0f} ns", f"{cost / 350:.2f}", "<= 1"
@@ -182,7 +181,7 @@ def lease_rows(where: str, port: int) -> Iterator[Row]:
 
 
 def holding_rows(where: str, port: int) -> Iterator[Row]:
-    """CPU of ten thousand leases of 3 s, and by how much the latest renewal was late, in each of five times 2 s."""
+    """Measure the CPU use and the worst renewal delay of 10,000 leases of 3 s, in five samples of 2 s."""
     register, ttl, count = open_register(f"memcached://127.0.0.1:{port}"), 3.0, 10_000
     names = [f"bench-{number}" for number in range(count)]
     free(register, *names)
@@ -190,22 +189,22 @@ def holding_rows(where: str, port: int) -> Iterator[Row]:
     time.sleep(ttl)
     shares, late = [], []
     for _ in range(5):
-        begun, cpu = time.monotonic(), time.process_time()
+        started, cpu = time.monotonic(), time.process_time()
         time.sleep(2)
-        shares.append((time.process_time() - cpu) / (time.monotonic() - begun))
+        shares.append((time.process_time() - cpu) / (time.monotonic() - started))
         now = SystemClock().now()
         late.append(max(now - term.renew_at for term in terms))
     lost = sum(not term.valid for term in terms)
     share, latest = statistics.median(shares), max(late)
     yield f"{where}: CPU of 10,000 leases of 3 s / one core", f"{share * 100:.1f} %", f"{share:.3f}", "<= 0.2"
-    yield f"{where}: their latest renewal of 5 looks, late by / ttl", f"{latest:.2f} s", f"{latest / ttl:.3f}", "<= 0.1"
-    yield f"{where}: leases of 10,000 that were lost", f"{lost}", f"{lost}", "<= 0"
+    yield f"{where}: their worst renewal delay in 5 samples / ttl", f"{latest:.2f} s", f"{latest / ttl:.3f}", "<= 0.1"
+    yield f"{where}: leases lost out of 10,000", f"{lost}", f"{lost}", "<= 0"
     for term in terms:
         term.resign()
 
 
 def refused_row() -> Row:
-    """CPU of 200 standbys, in threads of one process, while the store refuses connections."""
+    """Measure the CPU use of 200 standby threads while the store refuses connections."""
     register, stop = f"memcached://127.0.0.1:{free_port()}", threading.Event()
 
     def stand_by() -> None:
@@ -218,14 +217,14 @@ def refused_row() -> Row:
     time.sleep(2)
     shares = []
     for _ in range(5):
-        begun, cpu = time.monotonic(), time.process_time()
+        started, cpu = time.monotonic(), time.process_time()
         time.sleep(1)
-        shares.append((time.process_time() - cpu) / (time.monotonic() - begun))
+        shares.append((time.process_time() - cpu) / (time.monotonic() - started))
     stop.set()
     for thread in threads:
         thread.join()
     share = statistics.median(shares)
-    return "CPU of 200 standbys of a store that refuses / one core", f"{share * 100:.1f} %", f"{share:.3f}", "< 0.2"
+    return "CPU of 200 standbys while the store is down / one core", f"{share * 100:.1f} %", f"{share:.3f}", "< 0.2"
 
 
 WORKER = """
@@ -243,7 +242,7 @@ Worker(store=sys.argv[1], lease_ttl=float(sys.argv[2])).process()
 
 
 def takeover(store: str, ttl: float, strike: Callable[[subprocess.Popen[str]], object]) -> float:
-    """Seconds from `strike`, which is given the leader's process, until its successor works."""
+    """Return the seconds from calling `strike` on the leader's process until its successor starts the job."""
     workers = [
         subprocess.Popen([sys.executable, "-c", WORKER, store, str(ttl)], stdout=subprocess.PIPE, text=True)
         for _ in range(2)
@@ -251,11 +250,11 @@ def takeover(store: str, ttl: float, strike: Callable[[subprocess.Popen[str]], o
     try:
         read = _first_line(workers)
         leader, standby = (workers[0], workers[1]) if read is workers[0] else (workers[1], workers[0])
-        time.sleep(min(ttl, 2))  # the standby has long seen the lease
-        struck = SystemClock().now()
+        time.sleep(min(ttl, 2))  # let the standby observe the lease
+        failed_at = SystemClock().now()
         strike(leader)
         assert standby.stdout is not None
-        return float(standby.stdout.readline()) - struck
+        return float(standby.stdout.readline()) - failed_at
     finally:
         for worker in workers:
             worker.kill()
@@ -275,29 +274,29 @@ def _first_line(workers: list[subprocess.Popen[str]]) -> subprocess.Popen[str]:
 
 
 def rows() -> Iterator[Row]:
-    """All rows of the table. SC: memcached and client are pinned to one core; XC: to two; medians of all."""
+    """Yield all rows. SC pins memcached and the client to the same core, and XC to different cores."""
     for where, cores in layouts():
         if cores is None:
-            yield f"{where}: memcached and client pinned", "missing: the cores cannot be chosen", "", ""
+            yield f"{where}: memcached and client pinned", "missing: cannot pin to these cores", "", ""
             continue
         with pinned(*cores) as move, memcached() as port:
             move()
             yield from lease_rows(where, port)
             yield from holding_rows(where, port)
     yield refused_row()
-    with TemporaryDirectory() as folder:
+    with TemporaryDirectory() as directory:
 
         def store() -> str:
-            return f"sqlite:///{Path(folder, secrets.token_hex(4))}.db"
+            return f"sqlite:///{Path(directory, secrets.token_hex(4))}.db"
 
         ttl = 2.0
         kills = [takeover(store(), ttl, lambda leader: leader.send_signal(signal.SIGKILL)) for _ in range(5)]
         worst = max(kills)
-        yield "worst takeover of 5 after SIGKILL / lease_ttl", f"{worst:.2f} s", f"{worst / ttl:.2f}", "<= 1.3"
-        polite = statistics.median(
+        yield "takeover after SIGKILL, worst of 5 / lease_ttl", f"{worst:.2f} s", f"{worst / ttl:.2f}", "<= 1.3"
+        graceful = statistics.median(
             takeover(store(), 10.0, lambda leader: leader.send_signal(signal.SIGTERM)) for _ in range(5)
         )
-        yield "takeover after a polite stop / 0.5 s, default lease", f"{polite:.2f} s", f"{polite / 0.5:.2f}", "< 1"
+        yield "takeover after SIGTERM / 0.5 s, default lease", f"{graceful:.2f} s", f"{graceful / 0.5:.2f}", "< 1"
         times = []
         for _ in range(5):
             url = store()

@@ -1,4 +1,4 @@
-"""What it costs that a feed survives its processes: items against a pool that does not, and lines against a loop."""
+"""The overhead of a fault-tolerant feed, compared with `multiprocessing.Pool` and with a plain loop over lines."""
 
 import multiprocessing
 import statistics
@@ -21,15 +21,15 @@ def empty(_: int) -> None:
 
 
 def ten_ms(_: int) -> None:
-    """Work for 10 ms, as a query would that waits for its answer."""
+    """Wait for 10 ms, as a database query would."""
     time.sleep(0.01)
 
 
 WORK = {"empty work": (empty, 20_000, "<= 5"), "work of 10 ms": (ten_ms, 1_000, "<= 1.1")}
 
 
-def take_part(store: str, name: str, barrier: Barrier) -> None:
-    """Work on the items of one feed. The first ones are for a common start."""
+def consume(store: str, name: str, barrier: Barrier) -> None:
+    """Consume a feed. Negative items synchronise the start."""
     work = WORK[name][0]
     for item in items(name, store=store, lease_ttl=TTL):
         if item < 0:
@@ -39,64 +39,63 @@ def take_part(store: str, name: str, barrier: Barrier) -> None:
 
 
 def time_feed(store: str, name: str) -> float:
-    """Return the seconds that a feed takes, from the moment when all workers are there."""
+    """Return the duration of a feed in seconds, counted from when all workers have joined."""
     context = multiprocessing.get_context("spawn")
-    barrier, begun = context.Barrier(WORKERS + 1), 0.0
+    barrier, started = context.Barrier(WORKERS + 1), 0.0
 
     def numbers() -> Iterator[int]:
-        nonlocal begun
+        nonlocal started
         yield from [-1] * WORKERS
         barrier.wait()
-        begun = time.monotonic()
+        started = time.monotonic()
         yield from range(WORK[name][1])
 
-    workers = [context.Process(target=take_part, args=(store, name, barrier)) for _ in range(WORKERS)]
+    workers = [context.Process(target=consume, args=(store, name, barrier)) for _ in range(WORKERS)]
     for worker in workers:
         worker.start()
     with feed(name, numbers, store=store, lease_ttl=TTL) as numbered:
         numbered.wait()
-        seconds = time.monotonic() - begun
+        seconds = time.monotonic() - started
         for worker in workers:
             worker.join()
     return seconds
 
 
 def time_pool(name: str) -> float:
-    """Return the seconds that a pool takes for the same, whose processes have been started."""
+    """Return the seconds that an already started pool takes for the same items."""
     work, count, _ = WORK[name]
     with multiprocessing.get_context("spawn").Pool(WORKERS) as pool:
         pool.map(ten_ms, range(10 * WORKERS), chunksize=1)
-        begun = time.monotonic()
+        started = time.monotonic()
         for _ in pool.imap_unordered(work, range(count)):
             pass
-        return time.monotonic() - begun
+        return time.monotonic() - started
 
 
 def time_lines(store: str, name: str, log: Path) -> tuple[float, float]:
-    """Return the seconds that a feed takes for the lines of a file, from the first on, and those of a plain loop."""
-    count, begun = 0, 0.0
+    """Return the seconds to read a file through a feed, counted from its first item, and through a plain loop."""
+    count, started = 0, 0.0
     with feed(name, lines(log), store=store, progress=False) as offered:
         for item in items(offered):
-            begun = begun or time.monotonic()
+            started = started or time.monotonic()
             for _ in item:
                 count += 1
-        ours = time.monotonic() - begun
-    begun = time.monotonic()
+        ours = time.monotonic() - started
+    started = time.monotonic()
     with log.open() as file:
         for _ in file:
             count -= 1
     assert count == 0
-    return ours, time.monotonic() - begun
+    return ours, time.monotonic() - started
 
 
 def rows() -> Iterator[Row]:
-    """All rows."""
-    with memcached() as port, tempfile.TemporaryDirectory() as folder:
+    with memcached() as port, tempfile.TemporaryDirectory() as directory:
         for name, (_, count, aim) in WORK.items():
             ours, theirs = time_feed(f"memcached://127.0.0.1:{port}", name), time_pool(name)
             figure = f"{count / ours:,.0f} items/s ({count / theirs:,.0f})"
             yield f"a feed with four workers, {name} / imap_unordered", figure, f"{ours / theirs:.2f}", aim
-        log = Path(folder, "access.log")
+        log = Path(directory, "access.log")
         log.write_text("".join(f"GET /page/{number} HTTP/1.1 200 and more\n" for number in range(LINES)))
         runs = [time_lines(f"memcached://127.0.0.1:{port}", f"log {run}", log) for run in range(5)]
         ours, theirs = map(statistics.median, zip(*runs, strict=True))

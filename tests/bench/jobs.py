@@ -1,6 +1,6 @@
-"""Jobs per second, against huey on SQLite and procrastinate on PostgreSQL, each as durable as ours.
+"""Job throughput, compared with huey on SQLite and procrastinate on PostgreSQL at equal durability.
 
-Each contender is a process or four, which wait for a word before they begin; its start is not measured.
+Each library runs in one or four processes, which wait for a start signal so that start-up time is not measured.
 """
 
 import asyncio
@@ -19,13 +19,13 @@ from sqlalchemy import text
 from tests.support.servers.postgresql import PostgreSQLServer
 
 JOBS = 150
-"""Jobs for each process."""
+"""Jobs per process."""
 ROUNDS = 3
 Row = tuple[str, str, str, str]
 
 
 def politics(url: str) -> tuple[Callable[[int], object], Callable[[], object]]:
-    """What puts jobs, and what does all that wait, with our queue."""
+    """Return functions that enqueue jobs and drain the queue."""
     from politics.jobs import Queue
 
     queue = Queue(url, "bench")
@@ -39,7 +39,7 @@ def politics(url: str) -> tuple[Callable[[int], object], Callable[[], object]]:
 
 
 def huey(url: str) -> tuple[Callable[[int], object], Callable[[], object]]:
-    """The same with huey, which deletes a job before it does it."""
+    """Return the same for huey, which deletes a job before running it."""
     from huey import SqliteHuey
 
     app = SqliteHuey("bench", filename=url.removeprefix("sqlite:///") + ".huey", fsync=True, results=False)
@@ -53,13 +53,13 @@ def huey(url: str) -> tuple[Callable[[int], object], Callable[[], object]]:
 
 
 def procrastinate(url: str) -> tuple[Callable[[int], object], Callable[[], object]]:
-    """The same with procrastinate."""
+    """Return the same for procrastinate."""
     from procrastinate import App, PsycopgConnector, SyncPsycopgConnector
 
     conninfo = url.partition("?")[0]
     putting = App(connector=SyncPsycopgConnector(conninfo=conninfo))
     putting.open()
-    with contextlib.suppress(Exception):  # another process has made its tables
+    with contextlib.suppress(Exception):  # another process already created the tables
         putting.schema_manager.apply_schema()
     task = putting.task(name="nothing")(nothing)
 
@@ -76,24 +76,24 @@ def nothing(number: int) -> None:
     """The job."""
 
 
-CONTENDERS = {each.__name__: each for each in (politics, huey, procrastinate)}
+CONTENDERS = {entry.__name__: entry for entry in (politics, huey, procrastinate)}
 
 
 def contend(name: str, url: str, jobs: str) -> None:
-    """Put and work in this process, each when we are told so, and say when it is done."""
-    logging.disable()  # both peers say something for each job
+    """Enqueue jobs and then run them. Each step waits for a line on stdin and reports on stdout."""
+    logging.disable()  # both other libraries log every job
     put, work = CONTENDERS[name](url)
     put(1)
-    work()  # whoever compiles statements has done so
+    work()  # warm up the statement caches
     for step in (lambda: put(int(jobs)), work):
         print("ready", flush=True)
         sys.stdin.readline()
         step()
-    print("done", flush=True)  # the end of a process is not measured either
+    print("done", flush=True)  # process exit is not measured either
 
 
 def rates(name: str, url: str, workers: int) -> tuple[float, float]:
-    """How many jobs per second so many processes put, and then do."""
+    """Return the jobs per second that `workers` processes enqueue, and then complete."""
     command = [sys.executable, "-m", "tests.bench.jobs", name, url, str(JOBS)]
     with contextlib.ExitStack() as stack:
         processes = [
@@ -101,38 +101,38 @@ def rates(name: str, url: str, workers: int) -> tuple[float, float]:
             for _ in range(workers)
         ]
 
-        def answers() -> float:
+        def wait_for_all() -> float:
             for process in processes:
                 assert process.stdout
                 process.stdout.readline()  # "ready" or "done"
             return time.perf_counter()
 
-        answers()
+        wait_for_all()
         times = list[float]()
         for _ in range(2):
-            begun = time.perf_counter()
+            started = time.perf_counter()
             for process in processes:
                 assert process.stdin
                 process.stdin.write("go\n")
                 process.stdin.flush()
-            times.append(answers() - begun)
+            times.append(wait_for_all() - started)
     return JOBS * workers / times[0], JOBS * workers / times[1]
 
 
 def throughput(kind: str, url: str, peer: str) -> Iterator[Row]:
-    """Ours against a peer, in turn, with one and four processes."""
+    """Compare with another library in alternating rounds, with one and with four processes."""
     for workers in (1, 4):
         found: dict[str, list[tuple[float, float]]] = {"politics": [], peer: []}
         for _, name in itertools.product(range(ROUNDS), found):
             found[name].append(rates(name, url, workers))
         for index, what in enumerate(("put", "claim and complete")):
-            ours, theirs = (statistics.median(each[index] for each in found[name]) for name in found)
-            title = f"jobs on {kind}: {what}, {workers} at once / {peer}"
+            ours, theirs = (statistics.median(entry[index] for entry in found[name]) for name in found)
+            title = f"jobs on {kind}: {what}, concurrency {workers} / {peer}"
             yield title, f"{ours:.0f} /s", f"{ours / theirs:.2f}", "> 1"
 
 
 def latency(kind: str, url: str, limit: float) -> Iterator[Row]:
-    """Seconds from the moment at which a job is put until it has begun in another process, which waits."""
+    """Measure the time from `put` until the job starts in another, idle process."""
     from politics.jobs import Queue
 
     code = (
@@ -150,13 +150,13 @@ def latency(kind: str, url: str, limit: float) -> Iterator[Row]:
             put = time.monotonic()
             assert worker.stdout
             waits.append(float(worker.stdout.readline()) - put)
-            time.sleep(0.05)  # it waits again
+            time.sleep(0.05)  # let the worker become idle
     median = statistics.median(waits[1:])
-    yield f"jobs on {kind}: from put to start elsewhere / aim", f"{median * 1e3:.1f} ms", f"{median / limit:.2f}", "< 1"
+    yield f"jobs on {kind}: put-to-start latency / aim", f"{median * 1e3:.1f} ms", f"{median / limit:.2f}", "< 1"
 
 
-def flat(kind: str, url: str) -> Iterator[Row]:
-    """How long a claim takes with a million jobs that wait, against a hundred."""
+def backlog_rows(kind: str, url: str) -> Iterator[Row]:
+    """Compare the time of a claim with a backlog of a million jobs and of a hundred."""
     from politics.jobs import Queue
 
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {})"
@@ -165,26 +165,25 @@ def flat(kind: str, url: str) -> Iterator[Row]:
     for jobs in (100, 1_000_000):
         with Queue(url, f"flat {jobs}") as queue:
             queue._database.run(text(row.format(numbers.format(jobs), jobs)))
-            taken = []  # they are held: what has been claimed is in the way of who comes next
+            taken = []  # keep the jobs claimed, so that later claims must skip them
             for _ in range(50):
-                begun = time.perf_counter()
+                started = time.perf_counter()
                 taken.append(queue.claim(0))
-                times.append(time.perf_counter() - begun)
+                times.append(time.perf_counter() - started)
     few, many = statistics.median(times[:50]), statistics.median(times[50:])
-    yield f"jobs on {kind}: claim, a million wait / a hundred", f"{many * 1e3:.2f} ms", f"{many / few:.2f}", "< 1.5"
+    yield f"jobs on {kind}: claim, backlog of 1,000,000 / of 100", f"{many * 1e3:.2f} ms", f"{many / few:.2f}", "< 1.5"
 
 
 def rows() -> Iterator[Row]:
-    """All rows of the table."""
-    with tempfile.TemporaryDirectory(prefix="politics-bench-") as folder, PostgreSQLServer() as server:
+    with tempfile.TemporaryDirectory(prefix="politics-bench-") as directory, PostgreSQLServer() as server:
         stores = (
-            ("SQLite", f"sqlite:///{folder}/jobs.db", "huey", 0.02),
+            ("SQLite", f"sqlite:///{directory}/jobs.db", "huey", 0.02),
             ("PostgreSQL", server.url, "procrastinate", 0.005),
         )
         for kind, url, peer, limit in stores:
             yield from throughput(kind, url, peer)
             yield from latency(kind, url, limit)
-            yield from flat(kind, url)
+            yield from backlog_rows(kind, url)
 
 
 if __name__ == "__main__":

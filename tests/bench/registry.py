@@ -1,4 +1,4 @@
-"""The registry: a lookup, from announcement to visibility, a call by reference, a loan, and hundreds of services."""
+"""Registry latency: lookups, registration, remote calls, loans, and hundreds of services."""
 
 import contextlib
 import json
@@ -14,8 +14,8 @@ from tests.bench.rings import ECHO, HOST, _alternately, _child, _pyro, _raw_trip
 
 ROUNDS = 15
 MANY, LISTINGS = 500, 5
-"""Services of one process, and how often they are listed."""
-LIMIT = 3e-6
+"""The number of services in one process, and of times they are listed."""
+WARM_LOOKUP_LIMIT_SECONDS = 3e-6
 """Seconds that a warm lookup may take."""
 PROVIDER = f"""
 import threading
@@ -38,7 +38,6 @@ threading.Event().wait()
 
 
 def rows() -> Iterator[tuple[str, str, str, str]]:
-    """What was measured, the figure, its ratio, and what it should be."""
     with contextlib.ExitStack() as stack:
         url = stack.enter_context(_child(sys.executable, "-c", PROVIDER))
         cold = statistics.median(_cold(url) for _ in range(ROUNDS))
@@ -54,11 +53,11 @@ def rows() -> Iterator[tuple[str, str, str, str]]:
             _borrowing(registry, url),
         )
         seen = sorted(_visible(registry) for _ in range(ROUNDS))
-    yield "warm lookup", _shown(warm), f"{warm / LIMIT:.2f} of the limit", "< 3 µs"
+    yield "warm lookup", _shown(warm), f"{warm / WARM_LOOKUP_LIMIT_SECONDS:.2f} of the limit", "< 3 µs"
     yield "warm find by name", _shown(found), f"{found / warm:.2f} of a lookup", ""
     yield "cold lookup, registry included", f"{cold * 1e3:.0f} ms", "", "< 1 s"
     found_after = f"{seen[ROUNDS // 2] * 1e3:.1f} ms, worst {seen[-1] * 1e3:.1f} ms"
-    yield "registered here, found there / 5 ms", found_after, f"{seen[ROUNDS // 2] / 0.005:.2f}", "<= 1"
+    yield "registration visible in another registry / 5 ms", found_after, f"{seen[ROUNDS // 2] / 0.005:.2f}", "<= 1"
     yield "registry: call by reference / raw TCP round trip", _shown(call), f"{call / raw:.2f}", ""
     if pyro:
         yield "registry: call by reference / Pyro5 alone", _shown(alone), f"{call / alone:.2f}", "<= 1.15"
@@ -67,33 +66,35 @@ def rows() -> Iterator[tuple[str, str, str, str]]:
     yield "borrow and return", _shown(loan), f"{loan / raw:.0f} raw", ""
     taken, listed = _many()
     yield f"{MANY} services registered / 1 s", f"{taken:.2f} s", f"{taken:.2f}", "<= 1"
-    yield f"the shortest list of them by politics services / {MANY}", str(listed), f"{listed / MANY:.3f}", ">= 1"
+    yield f"fewest listed by `politics services` / {MANY}", str(listed), f"{listed / MANY:.3f}", ">= 1"
 
 
 def _cold(url: str) -> float:
-    begun = time.perf_counter()
+    started = time.perf_counter()
     with Registry(interfaces=[HOST]) as registry:
         registry.lookup(url, timeout=5)
-        return time.perf_counter() - begun
+        return time.perf_counter() - started
 
 
 def _visible(registry: Registry) -> float:
-    """Seconds from the beginning of `register` until another registry, with a socket of its own, has it."""
+    """Return the seconds from calling `register` until a registry with a separate socket sees the service."""
     with Registry(f"seen{time.monotonic_ns()}", interfaces=[HOST]) as other:
-        threading.Event().wait(0.5)  # the first registration listens; what is measured comes after
+        threading.Event().wait(0.5)  # exclude the initial listening period
         watch = registry.watch((other.app, None, None, None))
-        begun = time.perf_counter()
-        other.register("Seen", url="http://x", shared=True)
+        started = time.perf_counter()
+        other.register("Seen", url="http://www.example.com/", shared=True)
         watch.get(5)
-        return time.perf_counter() - begun
+        return time.perf_counter() - started
 
 
 def _many() -> tuple[float, int]:
-    """The seconds that it takes to register many services, and how many `politics services` lists in its worst run."""
+    """Return the seconds to register many services, and the fewest that `politics services` lists."""
     command = [sys.executable, "-m", "politics", "services", "--json", "--interface", HOST]
     with _child(sys.executable, "-c", MANY_SERVICES) as taken:
         lists = [json.loads(subprocess.check_output(command)) for _ in range(LISTINGS)]
-    return float(taken), min(sum(each["url"].startswith("distributed://bench/") for each in listed) for listed in lists)
+    return float(taken), min(
+        sum(service["url"].startswith("distributed://bench/") for service in listed) for listed in lists
+    )
 
 
 def _borrowing(registry: Registry, url: str) -> Callable[[int], None]:

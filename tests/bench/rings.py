@@ -1,6 +1,6 @@
-"""Rings: a call, a write and a take over the network against a raw TCP round trip, Pyro5, and Ruby's Rinda over DRb.
+"""Remote calls, writes and takes, compared with a raw TCP round trip, Pyro5, and Ruby's Rinda over DRb.
 
-SC: server and client are pinned to one core; XC: to two. All take turns, and each figure is a median.
+SC pins the server and the client to the same core, and XC to different cores. Each figure is a median.
 """
 
 import contextlib
@@ -83,10 +83,9 @@ Row = tuple[str, str, str, str]
 
 
 def rows() -> Iterator[Row]:
-    """What was measured, the figure, its ratio, and what it should be."""
     for where, cores in layouts():
         if cores is None:
-            yield f"{where}: server and client pinned", "missing: the cores cannot be chosen", "", ""
+            yield f"{where}: server and client pinned", "missing: cannot pin to these cores", "", ""
             continue
         with pinned(*cores) as move:
             yield from _rows(where, move)
@@ -128,8 +127,8 @@ def _rows(where: str, move: Callable[[], None]) -> Iterator[Row]:
     for index, what, mine, aim in (
         (0, "Rinda's write / ours", write, ">= 1.5"),
         (1, "Rinda's take / ours", take, ">= 1.5"),
-        (0, f"Rinda's write / ours of {ROUND} in one message", write_all, ">= 25"),
-        (1, f"Rinda's take / ours of {ROUND} in one message", take_all, ">= 25"),
+        (0, f"Rinda's write / ours in batches of {ROUND}", write_all, ">= 25"),
+        (1, f"Rinda's take / ours in batches of {ROUND}", take_all, ">= 25"),
     ):
         if theirs:
             figure = f"{_shown(theirs[index])}, {_shown(mine)}"
@@ -139,7 +138,7 @@ def _rows(where: str, move: Callable[[], None]) -> Iterator[Row]:
 
 
 def _alternately(*actions: Callable[[int], object]) -> list[float]:
-    """Seconds for one of each: the median of its rounds. They take turns, so that other load slows all of them."""
+    """Return the median seconds per call of each action. They alternate, so background load affects all equally."""
     times: list[list[float]] = [[] for _ in actions]
     for _ in range(ROUNDS):
         for action, samples in zip(actions, times, strict=True):
@@ -155,15 +154,15 @@ def _raw_trip(port: str) -> Iterator[Callable[[int], object]]:
     with socket.create_connection((HOST, int(port))) as sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
-        def there_and_back(n: int) -> None:
+        def round_trip(n: int) -> None:
             sock.sendall(b"x" * 100)
             sock.recv(4096)
 
-        yield there_and_back
+        yield round_trip
 
 
 def _pyro(stack: contextlib.ExitStack) -> Any:
-    """A proxy of Pyro5's; None where it is not installed."""
+    """Return a Pyro5 proxy, or None if Pyro5 is not installed."""
     try:
         from Pyro5.api import Proxy
     except ImportError:
@@ -176,7 +175,7 @@ def _has_rinda() -> bool:
 
 
 def _rinda(uri: str) -> tuple[float, float]:
-    """Seconds for a write and a take of Ruby's Rinda over DRb."""
+    """Return the seconds per write and per take in Ruby's Rinda over DRb."""
     done = subprocess.run(["ruby", "-e", RINDA_CLIENT, uri], capture_output=True, text=True, timeout=60, check=True)
     write, take = (float(word) for word in done.stdout.split())
     return write, take
@@ -184,7 +183,7 @@ def _rinda(uri: str) -> tuple[float, float]:
 
 @contextlib.contextmanager
 def _child(*command: str) -> Iterator[str]:
-    """A server in a process of its own, and the line that says where it is."""
+    """Run a server in a child process, and yield its first output line, which is usually its address."""
     root = Path(__file__).parents[2]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=root) as process:
         assert process.stdout is not None

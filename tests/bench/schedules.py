@@ -1,4 +1,4 @@
-"""What a schedule costs: how late a tick begins, against the standard library's `sched`, and what waiting jobs cost."""
+"""Tick latency compared with the standard library's `sched`, and the cost of idle scheduled jobs."""
 
 import contextlib
 import sched
@@ -14,28 +14,28 @@ from tests.bench.election import Row, free, memcached
 TICKS = 100
 
 
-class Late:
-    """Collects how late calls come, in seconds."""
+class Delays:
+    """Collects the delays of scheduled calls, in seconds."""
 
     def __init__(self) -> None:
         self.found: list[float] = []
         self.enough = threading.Event()
 
     def note(self, due: float) -> None:
-        """Note that what was due then is called now."""
+        """Record that the call scheduled for `due` is running now."""
         self.found.append(time.time() - due)
         if len(self.found) >= TICKS:
             self.enough.set()
 
     @property
     def row(self) -> tuple[float, float]:
-        """The median and the worst of a hundred, in milliseconds."""
+        """The median and maximum delay in milliseconds."""
         return statistics.median(self.found[:TICKS]) * 1e3, max(self.found[:TICKS]) * 1e3
 
 
 def latency_rows(store: str) -> Iterator[Row]:
-    """A leader that stands by for each second, and `sched` for each half second between: both in one process."""
-    ours, theirs = Late(), Late()
+    """Run a leader on every full second and `sched` on every half second, in one process."""
+    ours, theirs = Delays(), Delays()
 
     class Worker(TokenWorker):
         group, schedule, announce = "bench", "* * * * * *", False
@@ -47,16 +47,16 @@ def latency_rows(store: str) -> Iterator[Row]:
     def follow(due: float) -> None:
         theirs.note(due)
         if not theirs.enough.is_set():
-            line.enterabs(due + 1, 1, follow, (due + 1,))
+            scheduler.enterabs(due + 1, 1, follow, (due + 1,))
 
-    line = sched.scheduler(time.time, time.sleep)
+    scheduler = sched.scheduler(time.time, time.sleep)
     with Worker(store=store):
         while not ours.found:
             time.sleep(0.01)
         ours.found.clear()
         begin = int(time.time()) + 1.5
-        line.enterabs(begin, 1, follow, (begin,))
-        line.run()
+        scheduler.enterabs(begin, 1, follow, (begin,))
+        scheduler.run()
         ours.enough.wait()
     mine, other = ours.row, theirs.row
     for what, ms, their_ms in zip((f"median of {TICKS}", f"worst of {TICKS}"), mine, other, strict=True):
@@ -64,7 +64,7 @@ def latency_rows(store: str) -> Iterator[Row]:
 
 
 def waiting_rows(port: int) -> Iterator[Row]:
-    """A hundred jobs of which none is due: CPU, round trips and questions in 20 s, and threads."""
+    """Measure the CPU, round trips and threads of 100 idle jobs over 20 s."""
     url = f"memcached://127.0.0.1:{port}"
     with contextlib.closing(open_register(url)) as register:
         trips = count_trips(register)
@@ -74,24 +74,24 @@ def waiting_rows(port: int) -> Iterator[Row]:
         free(register, *jobs.jobs)
         before = threading.active_count()
         with jobs:
-            time.sleep(5)  # each has made its record
-            begun, cpu, trips_then = time.monotonic(), time.process_time(), trips()
+            time.sleep(5)  # let every job write its record
+            started, cpu, trips_then = time.monotonic(), time.process_time(), trips()
             time.sleep(20)
-            seconds = time.monotonic() - begun
+            seconds = time.monotonic() - started
             share, rate = (time.process_time() - cpu) / seconds, (trips() - trips_then) / seconds
             threads = threading.active_count() - before
-    yield "CPU of a hundred waiting jobs / one core", f"{share * 100:.2f} %", f"{share:.4f}", "<= 0.02"
+    yield "CPU of 100 idle jobs / one core", f"{share * 100:.2f} %", f"{share:.4f}", "<= 0.02"
     yield (
-        "round trips of a hundred waiting jobs in a second / 1",
+        "round trips per second of 100 idle jobs / 1",
         f"{rate:.2f}, each for 100 cells",
         f"{rate:.2f}",
         "<= 1.1",
     )
-    yield "threads of a hundred waiting jobs / 1", f"{threads}", f"{threads}", "<= 1"
+    yield "threads of 100 idle jobs / 1", f"{threads}", f"{threads}", "<= 1"
 
 
 def count_trips(register: Register) -> Callable[[], int]:
-    """Return a function that says how many times the register has been asked for anything."""
+    """Return a function that reports the number of requests made through the register."""
     count = 0
     use = register._use  # type: ignore[attr-defined]
 
@@ -105,7 +105,6 @@ def count_trips(register: Register) -> Callable[[], int]:
 
 
 def rows() -> Iterator[Row]:
-    """All rows."""
     with memcached() as port:
         yield from waiting_rows(port)
         store = f"memcached://127.0.0.1:{port}"

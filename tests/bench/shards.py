@@ -1,4 +1,4 @@
-"""What shards cost: CPU of 256 on ten members at rest, and how long it takes until a killed member is made up for."""
+"""The idle CPU use of 256 shards on ten members, and the time to rebalance after a member is killed."""
 
 import contextlib
 import random
@@ -19,23 +19,21 @@ MEMBERS, SHARDS, KILLS = 10, 256, 5
 
 
 class Member(ShardWorker):
-    """Owns shards, and does nothing."""
-
     group, shards = "bench", SHARDS
 
     def perform(self, shard: int, term: Term) -> None:
-        """Return: the shard stays ours."""
+        """Do nothing. The member keeps the shard."""
 
 
 def member(store: str, ttl: float) -> None:
-    """Be a member; print the seconds of CPU used so far for each line that arrives."""
+    """Run a member, and print its CPU seconds for each line on stdin."""
     with Member(store=store, lease_ttl=ttl):
         for _ in sys.stdin:
             print(time.process_time(), flush=True)
 
 
-class Crowd:
-    """Ten members, each in a process."""
+class Group:
+    """A group of member processes."""
 
     def __init__(self, store: str, ttl: float, register: Register) -> None:
         self.command = [sys.executable, "-m", "tests.bench.shards", store, str(ttl)]
@@ -44,78 +42,80 @@ class Crowd:
             self.join()
 
     def join(self) -> None:
-        """Start one more."""
         self.members.append(subprocess.Popen(self.command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
 
-    def rest(self) -> None:
-        """Wait until those who live share all shards evenly."""
+    def wait_until_balanced(self) -> None:
+        """Wait until the live members own all shards in equal shares."""
         while True:
             found = describe_ownership(
                 read_shard_records(partial(look, self.register), "bench"), 0.0
             )  # a dead owner counts until it is replaced
             counts = {owner["pid"]: owner["count"] for owner in found["owners"]}
             even = counts and max(counts.values()) - min(counts.values()) <= 1
-            if even and not found["free"] and counts.keys() == {each.pid for each in self.members}:
+            if even and not found["free"] and counts.keys() == {process.pid for process in self.members}:
                 return
             time.sleep(0.02)
 
     def cpu(self) -> list[float]:
-        """The seconds of CPU that each has used."""
+        """Return each member's CPU seconds."""
         found = []
-        for each in self.members:
-            assert each.stdin
-            assert each.stdout
-            each.stdin.write("\n")
-            each.stdin.flush()
-            found.append(float(each.stdout.readline()))
+        for process in self.members:
+            assert process.stdin
+            assert process.stdout
+            process.stdin.write("\n")
+            process.stdin.flush()
+            found.append(float(process.stdout.readline()))
         return found
 
     def end(self) -> None:
-        """Kill them all."""
-        for each in self.members:
-            each.kill()
-            each.communicate()
+        for process in self.members:
+            process.kill()
+            process.communicate()
 
 
 @contextlib.contextmanager
-def crowd(ttl: float) -> Iterator[Crowd]:
-    """Ten members at rest, on a memcached of their own."""
+def balanced_group(ttl: float) -> Iterator[Group]:
+    """Yield a balanced group on a dedicated memcached."""
     with memcached() as port, contextlib.closing(open_register(f"memcached://127.0.0.1:{port}")) as register:
         free(register, *(shard_lease_name("bench", shard) for shard in range(SHARDS)))
-        members = Crowd(f"memcached://127.0.0.1:{port}", ttl, register)
+        members = Group(f"memcached://127.0.0.1:{port}", ttl, register)
         try:
-            members.rest()
+            members.wait_until_balanced()
             yield members
         finally:
             members.end()
 
 
 def rows() -> Iterator[Row]:
-    """All rows."""
-    with crowd(ttl=10.0) as members:
+    with balanced_group(ttl=10.0) as members:
         time.sleep(5)
-        begun, before = time.monotonic(), members.cpu()
+        started, before = time.monotonic(), members.cpu()
         time.sleep(20)
-        seconds = time.monotonic() - begun
+        seconds = time.monotonic() - started
         shares = [(now - then) / seconds for now, then in zip(members.cpu(), before, strict=True)]
     most = max(shares)
     what = f"CPU of {SHARDS} shards on {MEMBERS} members, the busiest member / one core"
     yield what, f"{most * 100:.2f} % (median {statistics.median(shares) * 100:.2f} %)", f"{most:.4f}", "<= 0.05"
     ttl = 4.0
-    with crowd(ttl) as members:
+    with balanced_group(ttl) as members:
         found = []
         for _ in range(KILLS):
             gone = members.members.pop(random.randrange(MEMBERS))
             time.sleep(random.random() * ttl / 3)  # anywhere between two renewals
-            begun = time.monotonic()
+            started = time.monotonic()
             gone.kill()
-            members.rest()
-            found.append(time.monotonic() - begun)
+            members.wait_until_balanced()
+            found.append(time.monotonic() - started)
             gone.communicate()
             members.join()
-            members.rest()
+            members.wait_until_balanced()
     median, worst = statistics.median(found), max(found)
-    yield "time to rest after a kill / lease", f"{median:.2f} s (worst {worst:.2f} s)", f"{median / ttl:.2f}", "<= 1.5"
+    yield (
+        "time to rebalance after SIGKILL / lease",
+        f"{median:.2f} s (worst {worst:.2f} s)",
+        f"{median / ttl:.2f}",
+        "<= 1.5",
+    )
 
 
 if __name__ == "__main__":

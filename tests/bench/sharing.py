@@ -1,7 +1,6 @@
-"""Sharing: how long it takes to report a bucket and get the next one, against a raw TCP round trip and a call.
+"""The time to report a bucket and receive the next one, compared with a raw TCP round trip and a remote call.
 
-Before the leader answers, it writes into the store (here memcached) what is assigned and done. So this takes a call and
-a swap, and cannot be as quick as a call alone.
+The leader records the assignment in the store (memcached here) before it responds, so the cost is a call plus a swap.
 """
 
 import contextlib
@@ -34,11 +33,10 @@ threading.Event().wait()
 
 
 def rows() -> Iterator[tuple[str, str, str, str]]:
-    """What was measured, the figure, its ratio, and what it should be."""
     policy, clock = LeasePolicy(TTL), SystemClock()
     with contextlib.ExitStack() as stack:
         store = stack.enter_context(Memcached())
-        until(lambda: int(store.stats()["uptime"]) > 3 * TTL + 4, "a store that knows that nobody has led before")
+        until(lambda: int(store.stats()["uptime"]) > 3 * TTL + 4, "a store old enough to rule out an earlier leader")
         url = f"{store.url}?timeout=10"
         stack.enter_context(_child(sys.executable, "-c", LEADER, url))
         register = stack.enter_context(contextlib.closing(open_register(url)))

@@ -1,7 +1,7 @@
-"""What a lease costs in each store: against a raw compare-and-swap of the same store in the same run.
+"""The cost of a lease in each store, compared with a raw compare-and-swap on the same server.
 
-A store is an entry of `RAW`: its kind (tests/hosts/kinds.py starts its servers), and a function that makes the raw call
-with the store's own client, without our code. A store whose server or library is not there is a row that says so.
+`RAW` maps each store to a baseline that uses only its client library, and tests/hosts/kinds.py starts the servers. A
+store whose server or library is not installed gets a "missing" row.
 """
 
 import contextlib
@@ -27,10 +27,10 @@ from tests.hosts.kinds import KINDS, Kind
 from tests.support.servers.proxy import Proxy
 
 BATCH = 20
-AWAY = 0.0005
-"""Seconds to a memcached on another host and back, beside the time that proxies take."""
-WATCHED = 5.0
-"""Seconds for which the requests of a standby are counted, under a lease of 10 s."""
+ROUND_TRIP_SECONDS = 0.0005
+"""The emulated round-trip time to a memcached on another host in seconds, excluding the proxy's overhead."""
+COUNT_SECONDS = 5.0
+"""Seconds for which a standby's requests are counted, with a 10 s lease."""
 Trip = Callable[[], object]
 
 
@@ -41,7 +41,7 @@ def port_of(url: str) -> int:
 
 @contextlib.contextmanager
 def raw_memcached(url: str, data: bytes) -> Iterator[Trip]:
-    """`ms` with the CAS id that the one before has returned, over a bare socket."""
+    """`ms` with the previous response's CAS ID, over a bare socket."""
     with socket.create_connection(("127.0.0.1", port_of(url))) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
@@ -62,7 +62,7 @@ def raw_memcached(url: str, data: bytes) -> Iterator[Trip]:
 
 @contextlib.contextmanager
 def raw_sqlite(url: str, data: bytes) -> Iterator[Trip]:
-    """One UPDATE that is written through to the disk, as ours is, in a file beside the store."""
+    """One UPDATE with the same durability as ours, in a file next to the store."""
     file = sqlite3.connect(f"{urlsplit(url).path[1:]}.raw", isolation_level=None)
     with contextlib.closing(file):
         file.execute("PRAGMA journal_mode=WAL")
@@ -97,7 +97,7 @@ def raw_redis(url: str, data: bytes) -> Iterator[Trip]:
 
 @contextlib.contextmanager
 def raw_postgresql(url: str, data: bytes) -> Iterator[Trip]:
-    """One UPDATE in a transaction of its own."""
+    """One autocommitted UPDATE."""
     import psycopg
 
     with psycopg.connect(url, autocommit=True) as client:
@@ -114,7 +114,7 @@ def raw_postgresql(url: str, data: bytes) -> Iterator[Trip]:
 
 @contextlib.contextmanager
 def raw_mysql(url: str, data: bytes) -> Iterator[Trip]:
-    """One UPDATE in a transaction of its own."""
+    """One autocommitted UPDATE."""
     import pymysql
 
     where = {"host": "127.0.0.1", "port": port_of(url), "user": "politics", "database": "politics"}
@@ -180,7 +180,7 @@ RAW: dict[str, Callable[[str, bytes], contextlib.AbstractContextManager[Trip]]] 
 
 @contextlib.contextmanager
 def serving(kind: Kind) -> Iterator[tuple[str, list[Any]]]:
-    """The URL of such a store, and its servers, on this machine."""
+    """Start a store's servers on loopback, and yield its URL and the servers."""
     with tempfile.TemporaryDirectory(prefix="politics-bench-") as name, contextlib.ExitStack() as stack:
         servers = []
         for number in range(kind.servers):
@@ -193,7 +193,7 @@ def serving(kind: Kind) -> Iterator[tuple[str, list[Any]]]:
 
 
 class Counted(Register):
-    """A register that counts what it is asked. Without `hints` it says that the store sends none."""
+    """A register that counts requests. Without `hints`, it hides the store's change notifications."""
 
     def __init__(self, register: Register, hints: bool) -> None:
         self.register, self.hints, self.calls, self.hinted = register, hints, 0, False
@@ -206,22 +206,19 @@ class Counted(Register):
         return super().__getattribute__(name)
 
     def generation(self, version: Any) -> str:
-        """What the store says."""
         return self.register.generation(version)
 
     def watch(self, name: str, news: Callable[[], object]) -> Hints | None:
-        """The store's own, if it may."""
         found = self.register.watch(name, news) if self.hints else None
         self.hinted = found is not None
         return found
 
     def close(self) -> None:
-        """Close it."""
         self.register.close()
 
 
 def lease_rows(store: str, url: str) -> Iterator[Row]:
-    """Raw round trip; acquire, renew, and a takeover by a candidate that has seen nothing yet."""
+    """Measure the raw swap, a renewal, an acquisition, and a takeover by a new candidate."""
     with contextlib.closing(open_register(url)) as register:
         free(register, "bench")
         owner = unkept(register)
@@ -232,9 +229,9 @@ def lease_rows(store: str, url: str) -> Iterator[Row]:
 
         def hand_over(how: str, candidate: Candidate) -> None:
             held.pop().resign()
-            begun = time.perf_counter()
+            started = time.perf_counter()
             term = candidate.attempt()
-            acquired[how].append(time.perf_counter() - begun)
+            acquired[how].append(time.perf_counter() - started)
             assert term
             held.append(term)
 
@@ -251,12 +248,12 @@ def lease_rows(store: str, url: str) -> Iterator[Row]:
     raw = times["raw"]
     yield f"{store}: a raw compare-and-swap", f"{raw * 1e6:.0f} us", "1", ""
     for what in ("renew", "acquire", "takeover"):
-        name = {"takeover": "takeover of an open lease by a newcomer"}.get(what, what)
+        name = {"takeover": "takeover of a released lease by a new candidate"}.get(what, what)
         yield f"{store}: {name} / raw", f"{figures[what] * 1e6:.0f} us", f"{figures[what] / raw:.2f}", ""
 
 
 def standby_rows(store: str, url: str) -> Iterator[Row]:
-    """Requests per second of a standby while a leader of a lease of 10 s lives, with and without hints."""
+    """Measure a standby's requests per second under a healthy leader, with and without change notifications."""
     with contextlib.closing(open_register(url)) as register:
         free(register, "watched")
         term = Candidate(register, "watched", LeasePolicy(ttl=10)).campaign()
@@ -267,29 +264,29 @@ def standby_rows(store: str, url: str) -> Iterator[Row]:
                 standby = Candidate(counted, "watched", LeasePolicy(ttl=10))
                 thread = threading.Thread(target=stand_by, args=(standby, stop))
                 thread.start()
-                time.sleep(1)  # it has looked around
-                begun = counted.calls
-                time.sleep(WATCHED)
-                rates[hints] = (counted.calls - begun) / WATCHED
+                time.sleep(1)  # skip its initial requests
+                started = counted.calls
+                time.sleep(COUNT_SECONDS)
+                rates[hints] = (counted.calls - started) / COUNT_SECONDS
                 stop.set()
                 thread.join()
                 hinted = counted.hinted
         term.resign()
-    yield f"{store}: requests of a standby, without hints", f"{rates[False]:.2f} /s", "1", ""
+    yield f"{store}: standby requests without notifications", f"{rates[False]:.2f} /s", "1", ""
     if hinted:
         ratio = rates[True] / rates[False]
-        yield f"{store}: requests of a standby, with / without hints", f"{rates[True]:.2f} /s", f"{ratio:.2f}", "<= 0.2"
+        what = f"{store}: standby requests with / without notifications"
+        yield what, f"{rates[True]:.2f} /s", f"{ratio:.2f}", "<= 0.2"
 
 
 def stand_by(standby: Candidate, stop: threading.Event) -> None:
-    """Campaign until it is stopped."""
     with contextlib.suppress(NotElected, StoreUnavailable):
         standby.campaign(stop=stop)
 
 
 @contextlib.contextmanager
-def distant(servers: list[Any], delay: float) -> Iterator[list[int]]:
-    """The ports of proxies before these servers, in a process of their own: so many seconds away, in each direction."""
+def delayed_proxies(servers: list[Any], delay: float) -> Iterator[list[int]]:
+    """Yield the ports of proxies that add `delay` seconds in each direction. They run in a child process."""
     context = multiprocessing.get_context("fork")
     ready, proxies = context.Event(), [Proxy(server.port) for server in servers]
 
@@ -310,8 +307,8 @@ def distant(servers: list[Any], delay: float) -> Iterator[list[int]]:
         process.join()
 
 
-def against_one(ports: list[int]) -> tuple[float, float]:
-    """The seconds of a renewal in the quorum of these memcacheds, and in the first of them alone."""
+def renewal_times(ports: list[int]) -> tuple[float, float]:
+    """Return the seconds per renewal on a quorum of these servers, and on the first one alone."""
     name, hosts, terms = f"compared {ports[0]}", [f"127.0.0.1:{port}" for port in ports], []
     with contextlib.ExitStack() as stack:
         for url in ("quorum+memcached://" + ",".join(hosts), f"memcached://{hosts[0]}"):
@@ -324,11 +321,11 @@ def against_one(ports: list[int]) -> tuple[float, float]:
 
 
 def quorum_rows(url: str, servers: list[Any]) -> Iterator[Row]:
-    """Renewal against one of its memcacheds, and the longest time without a leader when one of them is killed."""
-    with distant(servers, AWAY / 2) as ports:
-        compared = {"on this machine": [each.port for each in servers], f"{AWAY * 1000:g} ms away": ports}
+    """Compare renewals with a single memcached, and measure the time without a leader when a server is killed."""
+    with delayed_proxies(servers, ROUND_TRIP_SECONDS / 2) as ports:
+        compared = {"on loopback": [each.port for each in servers], f"{ROUND_TRIP_SECONDS * 1000:g} ms away": ports}
         for where, each in compared.items():
-            ours, single = against_one(each)
+            ours, single = renewal_times(each)
             name = f"quorum: renew / renew in one memcached, {where}"
             yield name, f"{ours * 1e6:.0f} us", f"{ours / single:.2f}", "<= 1.8"
     with contextlib.closing(open_register(url)) as quorum:
@@ -338,12 +335,12 @@ def quorum_rows(url: str, servers: list[Any]) -> Iterator[Row]:
             term = Candidate(quorum, name, LeasePolicy(ttl=ttl)).campaign()
             time.sleep(ttl)
             server.stop()
-            gaps.append(unled(term, 3 * ttl))
+            gaps.append(longest_gap(term, 3 * ttl))
             server.start()
-            time.sleep(ttl)  # the next renewals fill it again
+            time.sleep(ttl)  # the next renewals repopulate it
             term.resign()
         yield (
-            "quorum: without a leader, one server killed / ttl",
+            "quorum: leaderless time after one server is killed / ttl",
             f"{max(gaps):.2f} s",
             f"{max(gaps) / ttl:.2f}",
             "<= 0",
@@ -356,16 +353,21 @@ def quorum_rows(url: str, servers: list[Any]) -> Iterator[Row]:
             server.stop()
 
         waits.append(takeover(url, 2.0, strike))
-        server.start()  # the renewals of the next leader fill it again
+        server.start()  # the next leader's renewals repopulate it
     worst = max(waits)
-    yield "quorum: without a leader, it dies with a server / ttl", f"{worst:.2f} s", f"{worst / 2:.2f}", "<= 1.3"
+    yield (
+        "quorum: failover after leader and one server are killed / ttl",
+        f"{worst:.2f} s",
+        f"{worst / 2:.2f}",
+        "<= 1.3",
+    )
 
 
-def unled(term: LeaseTerm, seconds: float) -> float:
-    """The longest time in which this term did not lead, of the next so many seconds."""
-    begun = led = time.monotonic()
+def longest_gap(term: LeaseTerm, seconds: float) -> float:
+    """Return the longest time for which the term is invalid during the next `seconds`."""
+    started = led = time.monotonic()
     longest = 0.0
-    while (now := time.monotonic()) < begun + seconds:
+    while (now := time.monotonic()) < started + seconds:
         if term.valid:
             led = now
         else:
@@ -375,8 +377,7 @@ def unled(term: LeaseTerm, seconds: float) -> float:
 
 
 def rows() -> Iterator[Row]:
-    """All rows of the table."""
-    # Servers on one core and we on the other, or all on one: so a row means the same each time.
+    # Pin the servers and this process to separate cores if there are two, so that runs are comparable.
     cores = next(each for _, each in reversed(list(layouts())) if each)
     for store in RAW:
         try:

@@ -1,4 +1,4 @@
-"""What tuples cost in this process: against a queue, against Ruby's Rinda, and many of them against few."""
+"""An in-process tuple space, compared with `queue.Queue` and Ruby's Rinda, and at different sizes."""
 
 import queue
 import shutil
@@ -30,36 +30,35 @@ puts timed(20) { |number| space.read(["name", nil, number * 7919 % 18_000, nil],
 
 
 def rinda() -> dict[str, float]:
-    """Seconds of each call in Ruby's Rinda, in one process as here; nothing where there is no Ruby with Rinda."""
+    """Return the seconds per call of in-process Rinda, or an empty dict if it is not installed."""
     if shutil.which("ruby") is None:
         return {}
-    answer = subprocess.run(["ruby", "-e", RINDA], capture_output=True, text=True, check=False)
-    return dict(zip(("write", "read", "take", "later"), map(float, answer.stdout.split()), strict=False))
+    result = subprocess.run(["ruby", "-e", RINDA], capture_output=True, text=True, check=False)
+    return dict(zip(("write", "read", "take", "later"), map(float, result.stdout.split()), strict=False))
 
 
 def against(ruby: dict[str, float], what: str, name: str, ours: float, aim: str) -> Row:
-    """A row that compares ours with Rinda's."""
     if not ruby:
         return what, "missing: no Ruby with Rinda", "", aim
     return what, f"{ours * 1e6:.1f} µs", f"{ruby[name] / ours:.1f}", aim
 
 
 def filled(size: int) -> TupleSpace:
-    """A space as a registry has it: names, addresses and numbers, each different."""
+    """Return a space of unique, registry-like tuples."""
     space = TupleSpace(background=False)
     for number in range(size):
         space.write(("name", f"service {number}", number, "description"))
     return space
 
 
-def hurried(space: TupleSpace, size: int) -> Callable[[], object]:
-    """Reads on the third field, each time another tuple."""
+def reader(space: TupleSpace, size: int) -> Callable[[], object]:
+    """Return a function that reads a different tuple on each call, matching on the third field."""
     numbers = iter(range(0, 1 << 62, 7919))
     return lambda: space.read(("name", None, next(numbers) % size, None), 0)
 
 
 def basics(ruby: dict[str, float]) -> Iterator[Row]:
-    """Write, read and take, beside the standard library's queue, which is the least that they could cost."""
+    """Measure write, read and take, with `queue.Queue` as the lower bound."""
     space, peer = TupleSpace(), queue.Queue[tuple[str, int]]()
     space.write(("first", 0))
     written = iter(range(1 << 62))
@@ -81,68 +80,68 @@ def basics(ruby: dict[str, float]) -> Iterator[Row]:
 
 
 def growth(ruby: dict[str, float]) -> Iterator[Row]:
-    """Reads on a later field, few tuples and many."""
+    """Measure reads that match on a later field, in small and large spaces."""
     few, many = filled(FEW), filled(MANY)
-    times = interleaved(few=hurried(few, FEW), many=hurried(many, MANY))
+    times = interleaved(few=reader(few, FEW), many=reader(many, MANY))
     what = "read on the third of four fields"
     yield against(ruby, f"tuples: {what}, Rinda's of 18,000 / ours of {MANY:,}", "later", times["many"], ">= 1000")
     rate = 1 / times["many"]
-    yield f"tuples: {what} of {MANY:,}, a second / 35,000", f"{rate:,.0f}/s", f"{rate / 35_000:.2f}", ">= 1"
+    yield f"tuples: {what} in {MANY:,} tuples, per second / 35,000", f"{rate:,.0f}/s", f"{rate / 35_000:.2f}", ">= 1"
     grown = f"{times['many'] / times['few']:.2f}"
-    yield f"tuples: the same of {MANY:,} / of {FEW}", f"{times['many'] * 1e6:.1f} µs", grown, "<= 1.5"
-    begun = time.process_time()
+    yield f"tuples: the same in {MANY:,} / in {FEW}", f"{times['many'] * 1e6:.1f} µs", grown, "<= 1.5"
+    started = time.process_time()
     most = filled(MOST)
-    written = time.process_time() - begun
+    written = time.process_time() - started
     for field, template in (("name", (None, "service 1", None, None)), ("number", (None, None, 1, None))):
-        begun = time.process_time()
+        started = time.process_time()
         most.read(template, 0)
-        built = time.process_time() - begun
-        what = f"tuples: CPU of the first read by {field}, which indexes {MOST:,} / writing these"
+        built = time.process_time() - started
+        what = f"tuples: CPU of the first read by {field}, which indexes {MOST:,} / writing them"
         yield what, f"{built:.2f} s", f"{built / written:.2f}", "<= 0.3"
 
 
 def memory() -> Iterator[Row]:
-    """Bytes for each tuple, its own four fields and their values not counted."""
+    """Measure the bytes per tuple, excluding the tuple itself and its values."""
     plain = [("name", f"service {number}", number, f"description {number}") for number in range(MANY)]
     tracemalloc.start()
     space = TupleSpace(background=False)
     space.write_all(plain)
     alone = tracemalloc.get_traced_memory()[0] / MANY
-    yield "tuples: memory for each, not yet searched", f"{alone:.0f} bytes", "1", ""
+    yield "tuples: memory per tuple, unindexed", f"{alone:.0f} bytes", "1", ""
     for indexed in 1, 2, 3:
         space.read(tuple(value if field == indexed else None for field, value in enumerate(plain[1])), 0)
     used = tracemalloc.get_traced_memory()[0] / MANY
     tracemalloc.stop()
-    what = "tuples: memory for each, indexed on three fields of unique values / not yet searched"
+    what = "tuples: memory per tuple, indexed on three unique fields / unindexed"
     yield what, f"{used:.0f} bytes", f"{used / alone:.2f}", "<= 2"
 
 
 def fan_out() -> Iterator[Row]:
-    """How long a write takes to reach the last of a hundred threads that listen, and what listeners cost a writer."""
-    space, heard, samples = TupleSpace(), threading.Semaphore(0), []
+    """Measure how long a write takes to reach 100 listener threads, and how much they slow other writes."""
+    space, notified, samples = TupleSpace(), threading.Semaphore(0), []
 
     def listen(stream: object) -> None:
         for _ in stream:  # type: ignore[attr-defined]
-            heard.release()
+            notified.release()
 
     threads = []
     for _ in range(LISTENERS):
         threads.append(threading.Thread(target=listen, args=(space.notify("write", ("news", None)),)))
         threads[-1].start()
     for number in range(50):
-        begun = time.perf_counter()
+        started = time.perf_counter()
         space.write(("news", number))
         for _ in range(LISTENERS):
-            heard.acquire()
-        samples.append(time.perf_counter() - begun)
+            notified.acquire()
+        samples.append(time.perf_counter() - started)
     quiet = TupleSpace()
-    times = interleaved(alone=lambda: quiet.write(("other", 1)), heard=lambda: space.write(("other", 1)))
+    times = interleaved(alone=lambda: quiet.write(("other", 1)), notified=lambda: space.write(("other", 1)))
     space.close()
     for thread in threads:
         thread.join()
     yield f"tuples: a write reaches {LISTENERS} listeners", f"{sorted(samples)[25] * 1e3:.1f} ms", "", ""
-    what = f"tuples: a write beside {LISTENERS} who listen for something else"
-    yield f"{what} / alone", f"{times['heard'] * 1e6:.1f} µs", f"{times['heard'] / times['alone']:.2f}", "<= 2"
+    what = f"tuples: a write with {LISTENERS} listeners on another template"
+    yield f"{what} / with none", f"{times['heard'] * 1e6:.1f} µs", f"{times['heard'] / times['alone']:.2f}", "<= 2"
 
 
 def rows() -> Iterator[Row]:
