@@ -9,7 +9,7 @@ the faults, their targets and their durations of up to 2.5 leases, but the outco
 three overlaps with a second one.
 
 Workers log a leadership claim every 20 ms, and every write to a file guarded by `FenceGuard`, to a shared event log
-(`diary`). `report` checks it afterwards for two leaders at once and for slots repeated without `takeover`. A fenced-off
+(`diary`). `report` checks it afterwards for overlapping terms and for slots repeated without `takeover`. A fenced-off
 write is normal: the process stalled between its last check and the write.
 
 Every server is killed, restarted, kept down, frozen and partitioned. memcached is also flushed and forced to evict. A
@@ -45,7 +45,7 @@ lease, one poll and one second: 2.06 s.
     most packets lost              46           2.32 s           1.90 s
     packets held up                53           3.01 s           1.37 s
 
-    two at once (no bound)        504           4.25 s           1.45 s
+    two overlapping (no bound)    504           4.25 s           1.45 s
 """
 
 import argparse
@@ -119,7 +119,7 @@ class Chaos:
         diary.write("chaos", "fault", kind=kind)
         with self.faults[kind].inject(self.cluster):
             yield
-            diary.write("chaos", "mended", kind=kind)
+            diary.write("chaos", "repaired", kind=kind)
 
     def rounds(self, seconds: float) -> None:
         """Inject every kind of fault in random order for `seconds`. One in three overlaps with another fault."""

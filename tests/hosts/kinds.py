@@ -121,7 +121,7 @@ class Program:
 
 
 def family(pid: int) -> list[int]:
-    """Return a process ID and those of its descendants."""
+    """Return a process ID followed by the IDs of its descendants."""
     parents: dict[int, list[int]] = {}
     for file in Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(OSError):

@@ -17,7 +17,7 @@ BOUND = TTL * (1 + DRIFT) + POLL + 1.0
 SPARED_GAP_SECONDS = TTL / 2
 """The maximum seconds between claims that host load can explain, after a quorum loses one server."""
 _SKIP_MESSAGE = re.compile(r"(?:skipping missed|not rerunning) slots? (\d+)(?: to (\d+))?")
-SEVERAL = "two at once"
+SEVERAL = "two overlapping"
 
 Event = dict[str, Any]
 
