@@ -46,4 +46,5 @@ def run_official(kubeconfig, name, path):
 
 if __name__ == "__main__":
     logging.disable()
+    print("started", flush=True)
     {"politics": run_politics, "official": run_official}[sys.argv[1]](*sys.argv[2:])

@@ -28,14 +28,15 @@ class Group:
         self.path.touch()
         self._command = sys.executable, "-m", "tests.bench._kubernetes_worker", library
         self._stack, self._standby_kubeconfig = stack, standby_kubeconfig
-        self.leader = self._start(kubeconfig)
+        self.leader = self._start(kubeconfig).popen
 
     def _start(self, kubeconfig):
-        return self._stack.enter_context(running(*self._command, kubeconfig, self.path.name, self.path)).popen
+        return self._stack.enter_context(running(*self._command, kubeconfig, self.path.name, self.path))
 
     def start_standby(self):
         until(lambda: self.work_of(self.leader))
-        self.standby = self._start(self._standby_kubeconfig)
+        self.standby_process = self._start(self._standby_kubeconfig)
+        self.standby = self.standby_process.popen
 
     def work_of(self, process):
         """Return the times at which a process worked."""
@@ -44,18 +45,18 @@ class Group:
 
 
 @contextlib.contextmanager
-def groups(cluster, library, label):
-    """Start the groups. Yield them, and the proxy that the standbys use."""
-    with tempfile.TemporaryDirectory() as directory, Proxy(cluster.port) as proxy, contextlib.ExitStack() as stack:
+def groups(cluster, library, label, standby_endpoint=""):
+    """Start the groups, and yield them once the standbys have had time to see their leaders."""
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         # The official client needs `update`, which the Role of politics lacks.
-        direct, proxied = cluster.api.admin_kubeconfig, f"http://127.0.0.1:{proxy.port}"
-        configs = direct, cluster.api.write_kubeconfig("admin", endpoint=proxied)
+        configs = cluster.api.admin_kubeconfig, cluster.api.write_kubeconfig("admin", endpoint=standby_endpoint)
         started = [Group(stack, library, f"{library}-{label}-{n}", Path(directory), *configs) for n in range(GROUPS)]
         for group in started:
             group.start_standby()
-        until(lambda: all(proxy.sent(f"/leases/{group.path.name} ".encode()) for group in started))
+        for group in started:
+            group.standby_process.line("started")
         time.sleep(TTL / 2)
-        yield started, proxy
+        yield started
 
 
 def takeover_seconds(started, number):
@@ -82,14 +83,16 @@ def overlap_seconds(started):
 
 def measure(cluster, library):
     """Return the takeover times after SIGTERM and SIGKILL, the overlap after a pause, and a standby's request rate."""
-    with groups(cluster, library, "term") as (started, proxy):
+    # Only this part uses the proxy, because `kubectl proxy` delays watch events by up to 0.2 s.
+    with Proxy(cluster.port) as proxy, groups(cluster, library, "idle", f"http://127.0.0.1:{proxy.port}"):
         before = proxy.sent(b" HTTP/1.1\r\n")
         time.sleep(COUNT_SECONDS)
         rate = (proxy.sent(b" HTTP/1.1\r\n") - before) / COUNT_SECONDS / GROUPS
+    with groups(cluster, library, "term") as started:
         terminated = takeover_seconds(started, signal.SIGTERM)
-    with groups(cluster, library, "kill") as (started, _):
+    with groups(cluster, library, "kill") as started:
         killed = takeover_seconds(started, signal.SIGKILL)
-    with groups(cluster, library, "pause") as (started, _):
+    with groups(cluster, library, "pause") as started:
         takeover_seconds(started, signal.SIGSTOP)
         return terminated, killed, overlap_seconds(started), rate
 
