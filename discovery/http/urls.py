@@ -3,8 +3,9 @@
 import contextlib
 import functools
 import re
+import string
 from typing import NamedTuple
-from urllib.parse import SplitResult, unquote, urljoin, urlsplit
+from urllib.parse import SplitResult, quote, unquote, urljoin, urlsplit
 
 from discovery.errors import BadURL
 from discovery.registry.url import SCHEME, ServiceQuery, check_name
@@ -65,11 +66,12 @@ def is_service_url(url: str) -> bool:
 
 @functools.lru_cache(4096)
 def http_endpoint(url: str) -> SplitResult | None:
-    """Split a provider's registered URL, without any credentials. Return None unless it is a valid HTTP URL."""
+    """Split and percent-encode a registered URL, without any credentials. Return None unless it is an HTTP URL."""
     with contextlib.suppress(ValueError):
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
-            return parts._replace(netloc=parts.netloc.rpartition("@")[2])
+            path, query = quote(parts.path, string.punctuation), quote(parts.query, string.punctuation)
+            return parts._replace(netloc=parts.netloc.rpartition("@")[2], path=path, query=query)
     return None
 
 
