@@ -40,7 +40,7 @@ class ServiceRequest(NamedTuple):
         return cls(_parse_base(base), base, path, query)
 
     def target(self, provider: SplitResult) -> str:
-        """Return the path and query to send to a provider. They extend those of its registered URL."""
+        """Return the path and query to send to a provider, appended to its registered path and query."""
         path = provider.path.rstrip("/") + self.path if self.path else provider.path or "/"
         query = "&".join(filter(None, (provider.query, self.query)))
         return f"{path}?{query}" if query else path
