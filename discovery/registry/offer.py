@@ -277,7 +277,7 @@ def _verify(name: str, properties: Mapping[str, str], secret: bytes, now: float)
     if not mac:
         raise InvalidOffer("unsigned")
     if not hmac.compare_digest(mac.encode(), _signature(secret, name, signed).encode()):
-        raise InvalidOffer("forged, or signed with another secret")
+        raise InvalidOffer("forged, or signed with another shared key or secret")
     if not abs(now - _parse_number(signed.get("time", "0"))) <= MAX_CLOCK_SKEW_SECONDS:
         raise InvalidOffer(f"signed more than {MAX_CLOCK_SKEW_SECONDS:g} s ago, or the clocks differ by that much")
 

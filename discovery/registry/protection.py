@@ -37,8 +37,11 @@ class Protection:
         """Log once if any host on the network can call the services of `server`."""
         if self._should_warn and not (is_ip_address(server.bound) and ipaddress.ip_address(server.bound).is_loopback):
             self._should_warn = False
+            fix = (
+                "Once every process has the shared key, remove POLITICS_SHARED_KEY_MODE or required=False"
+                if self.key
+                else "Set POLITICS_SHARED_KEY on all hosts, or POLITICS_INTERFACES=127.0.0.1 to stay on this one"
+            )
             log.warning(
-                "any host that reaches port %d can call and borrow this registry's services. Set POLITICS_SHARED_KEY "
-                "on all hosts, or POLITICS_INTERFACES=127.0.0.1 to stay on this one",
-                server.port,
+                "any host that reaches port %d can call and borrow this registry's services. %s", server.port, fix
             )

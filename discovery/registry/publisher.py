@@ -258,7 +258,7 @@ class Publisher:
                 host = other.server[0] if other.server else "another host"
                 raise ServiceTaken(
                     f"{service_url} is already registered by a process on {host}. Use another app or name, or "
-                    "register it with shared=True in every provider"
+                    "register it with shared=True (or --shared) in every provider"
                 )
 
     def _publish(self, draft: Offer, target: Any, *, skip_wait: bool, has_check: bool) -> Offer:

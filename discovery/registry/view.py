@@ -279,7 +279,8 @@ class ServiceView:
                 f"distributed://{text}" for text in _similar_names(f"{app}/{service}", {"/".join(one) for one in known})
             ]
         hint = f". Did you mean {' or '.join(similar)}?" if similar else ""
-        return ServiceNotFound(f"No {requested} among the {len(known)} services known from {where}{hint}")
+        count = "1 service" if len(known) == 1 else f"{len(known)} services"
+        return ServiceNotFound(f"No {requested} among the {count} known from {where}{hint}")
 
     def _reindex(self, old: Offer | None, new: Offer | None) -> None:
         """Replace `old` with `new` in the indexes. The caller holds the lock."""

@@ -58,7 +58,7 @@ def borrow(
 
     Exit status:
       COMMAND's own, or 128 + n if signal n killed it
-      1    the service was not found
+      1    the service was not found, or requires a shared key
       2    usage error
       75   not run: the service is on loan
       124  stopped: the loan was lost
@@ -77,4 +77,7 @@ def borrow(
         except ServiceOnLoan as exc:
             print_error(exc)
             status = EXIT_NOT_ACQUIRED
+        except PermissionError as exc:  # the owner requires a shared key
+            print_error(exc)
+            status = 1
     raise typer.Exit(status)

@@ -129,6 +129,21 @@ def test_unprotected_registry_warns_once(interfaces, key, warnings, app, caplog)
     assert caplog.text.count("POLITICS_SHARED_KEY") == warnings
 
 
+def test_warning_in_optional_mode_names_the_remaining_step(app, caplog):
+    with caplog.at_level(logging.WARNING), Registry(app, interfaces=["lo"], shared_key=OPTIONAL) as registry:
+        registry.register("Counter", Counter())
+    assert "POLITICS_SHARED_KEY_MODE" in caplog.text
+
+
+def test_borrow_command_reports_a_missing_key(app, tmp_path):
+    with Registry(app, shared_key=KEY) as owner:
+        url = owner.register("Counter", Counter())
+        done = politics("borrow", url, "--wait", DEADLINE, "--", "touch", tmp_path / "ran")
+    assert done.status == 1
+    assert "POLITICS_SHARED_KEY" in done.err
+    assert not (tmp_path / "ran").exists()
+
+
 def test_commands_call_and_borrow_over_mutual_tls(app, tmp_path):
     make_certificates(tmp_path)
     files = [tmp_path / name for name in ("server.pem", "server.key", "ca.pem")]
