@@ -46,7 +46,7 @@ def ask(
         ("127.0.0.1:7648", 200),
         ("[::1]:7648", 200),
         ("localhost", 200),
-        ("Status.Example.org", 200),
+        ("Status.Example.com", 200),
         ("evil.example", 403),
         ("127.0.0.1.evil.example:80", 403),
         ("[::1", 403),
