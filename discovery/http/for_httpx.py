@@ -1,6 +1,5 @@
 """httpx transports for `distributed://` URLs."""
 
-import functools
 from urllib.parse import SplitResult
 
 from discovery.errors import BadURL, DiscoveryError
@@ -113,7 +112,7 @@ class _HttpxFailover(Failover):
             raise httpx.ConnectError(str(exc)) from exc
 
     def request_to(self, provider: SplitResult) -> httpx.Request:
-        old, url = self._original, _url_at(provider, self.request.target(provider))
+        old, url = self._original, httpx.URL(f"{provider.scheme}://{provider.netloc}{self.request.target(provider)}")
         default_host = (b"Host", old.url.netloc)  # any other value was set by the caller
         headers = [(b"Host", url.netloc) if header == default_host else header for header in old.headers.raw]
         return httpx.Request(old.method, url, headers=headers, stream=old.stream, extensions=old.extensions)
@@ -122,19 +121,3 @@ class _HttpxFailover(Failover):
         if response.has_redirect_location:
             response.headers["Location"] = self.request.redirect(provider, response.headers["Location"])
         return response
-
-
-def _url_at(provider: SplitResult, target: str) -> httpx.URL:
-    """Return a provider's URL with another path and query, which must be percent-encoded.
-
-    The public `copy_with` parses the whole URL again, which would be a large part of the transport's overhead.
-    """
-    url = httpx.URL(_origin(provider))
-    path, _, query = target.partition("?")
-    url._uri_reference = url._uri_reference._replace(path=path, query=query or None)
-    return url
-
-
-@functools.lru_cache(4096)
-def _origin(provider: SplitResult) -> httpx.URL:
-    return httpx.URL(f"{provider.scheme}://{provider.netloc}")

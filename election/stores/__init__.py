@@ -203,6 +203,12 @@ def address_of(register: Register) -> str:
     return str(redacted(_urls.get(id(register), ("", None))[0]))
 
 
+def is_network_store(register: Register) -> bool:
+    """Return whether this is a built-in store on a server."""
+    address = address_of(register)
+    return bool(address) and not address.startswith(("sqlite:", "memory:"))
+
+
 def public_url(register: Register) -> str:
     """Return a store's URL without user, password or client-side options, so that it can be announced on the network.
 

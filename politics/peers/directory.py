@@ -20,7 +20,7 @@ from election import Register
 from election.clock import SystemClock
 from election.runtime.forks import fork_detector
 from election.runtime.greenlets import join_thread
-from election.stores import address_of
+from election.stores import is_network_store
 from election.stores.prefix import adapter_of, prefix_of
 from politics.peers.peer import (
     ANNOUNCEMENT_KIND,
@@ -248,9 +248,7 @@ def is_shared(register: Register) -> bool:
 
     It must be a built-in network store, since a custom register may only support leases. On Kubernetes it is opt-in.
     """
-    address = address_of(register)
-    networked = bool(address) and not address.startswith(("sqlite:", "memory:"))
-    return networked and getattr(adapter_of(register), "announces_peers", True)
+    return is_network_store(register) and getattr(adapter_of(register), "announces_peers", True)
 
 
 @contextlib.contextmanager

@@ -18,17 +18,17 @@ IDLE_SECONDS = 3.0
 
 
 def counting(register, name: str) -> collections.Counter[str]:
-    """Count the register's reads and swaps of the history of `name`."""
+    """Count the reads and swaps of the history of `name`, on any connection to this kind of store."""
     counts = collections.Counter[str]()
 
     def wrap(method: str) -> None:
-        call = getattr(register, method)
+        call = getattr(type(register), method)
 
-        def counted(key: str, *args):
+        def counted(self, key: str, *args):
             counts[method] += key == history_key(name)
-            return call(key, *args)
+            return call(self, key, *args)
 
-        setattr(register, method, counted)
+        setattr(type(register), method, counted)
 
     wrap("read")
     wrap("swap")

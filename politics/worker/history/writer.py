@@ -1,6 +1,7 @@
 """`HistoryWriter`: appends runs to their histories on a background thread, so that no job or election waits for it."""
 
 import contextlib
+import copy
 import functools
 import logging
 import threading
@@ -12,6 +13,7 @@ from election.record import Record
 from election.retries import LogThrottle
 from election.runtime.greenlets import join_thread
 from election.runtime.overrides import new_thread
+from election.stores import is_network_store
 from politics.worker.history.crashes import add_unfinished_run
 from politics.worker.history.runs import MAX_RUNS, RunRecord, add_run, decode_runs, encode_runs, history_key
 
@@ -31,10 +33,14 @@ class HistoryWriter:
 
     The thread exists only while there is something to write. After a store error the runs stay buffered, up to
     `MAX_RUNS` per name, and are written together with the next one.
+
+    A network store gets a second connection, so that a renewal never queues behind a slow history request.
     """
 
     def __init__(self, register: Register) -> None:
-        self._register, self._lock = register, threading.Lock()
+        self._owns_register, self._closed = is_network_store(register), False
+        self._register = copy.copy(register) if self._owns_register else register  # a copy connects on first use
+        self._lock = threading.Lock()
         self._buffered: dict[str, deque[Entry]] = {}
         self._due: dict[str, None] = {}  # an ordered set
         self._thread: threading.Thread | None = None
@@ -59,11 +65,12 @@ class HistoryWriter:
 
     def close(self) -> None:
         """Write what is still buffered, waiting for at most `CLOSE_TIMEOUT_SECONDS`."""
+        self._closed = True
         self.flush(*tuple(self._buffered))
         if thread := self._thread:
             with contextlib.suppress(RuntimeError):  # another thread has yet to start it
                 join_thread(thread, CLOSE_TIMEOUT_SECONDS)
-        elif self._due:  # no thread could be started
+        else:  # nothing is due, or no thread could be started
             self._write_due()
 
     def _write_due(self) -> None:
@@ -71,7 +78,7 @@ class HistoryWriter:
             with self._lock:
                 if not self._due:
                     self._thread = None
-                    return
+                    break
                 del self._due[name := next(iter(self._due))]
                 entries = self._buffered.pop(name, deque())
             try:
@@ -81,6 +88,8 @@ class HistoryWriter:
                     self._buffered[name] = deque([*entries, *self._buffered.get(name, ())], MAX_RUNS)
                 if self._errors.due("error"):
                     log.info("%s: cannot write the run history: %s", name, exc)
+        if self._closed and self._owns_register:
+            self._register.close()
 
     def _append(self, name: str, entries: deque[Entry]) -> None:
         server, key = self._register.shard(name), history_key(name)
