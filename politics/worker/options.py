@@ -74,6 +74,7 @@ def check_options(worker: Any, defaults: type, given: Collection[str]) -> dict[s
     Raises:
         BadPolicy: a setting is invalid.
     """
+    _warn_of_stray_commas(worker, given)
     for name in ("iteration_length", "grace"):
         check_duration(name, getattr(worker, name))
     for name in ("sticky", "announce"):
@@ -145,6 +146,16 @@ def warn_of_reassigned_options(worker: Any) -> None:
         log_warning(f"{type(worker).__name__} was given an invalid setting after __init__: {exc}")
     if "iteration_length" in changed and worker._tick_rules:
         warn_ignored(worker, "iteration_length", "the worker has a schedule")
+
+
+def _warn_of_stray_commas(worker: object, given: Collection[str]) -> None:
+    """Name the likely cause of a one-element tuple in a setting. The value is left out: it may contain a password."""
+    for name in WorkerOptions.__annotations__:
+        if name in given or name in ("schedule", "servers"):  # these two accept a tuple
+            continue
+        value = getattr(type(worker), name, None)
+        if isinstance(value, tuple) and len(value) == 1:
+            log_warning(f"{type(worker).__name__}.{name} is a tuple. Remove the comma after its value")
 
 
 def _read_flag(worker: object, name: str) -> bool:

@@ -183,6 +183,18 @@ def test_truthy_flag_is_accepted_with_a_warning(switch: str, caplog: Any) -> Non
             TokenWorker(**OPTIONS | {switch: wrong})
 
 
+@pytest.mark.parametrize(("name", "value"), [("iteration_length", 60), ("lease_ttl", 5), ("on_failover", "skip")])
+def test_stray_comma_is_named_as_the_cause(name, value, caplog):
+    mailer = type("Mailer", (TokenWorker,), {name: (value,)})
+    with logs_warning(caplog, f"{name} .* comma"), pytest.raises(BadPolicy):
+        mailer(group="mailer", store="memory://")
+
+
+def test_schedule_and_servers_may_be_one_element_tuples(caplog):
+    type("Mailer", (TokenWorker,), {"schedule": ("0 3 * * *",), "servers": ("localhost:11211",)})(group="mailer")
+    assert "comma" not in caplog.text
+
+
 def test_annotations_are_not_evaluated(tmp_path: Path, caplog: Any) -> None:
 
     class Mailer(TokenWorker):
