@@ -69,7 +69,7 @@ class Row {
     const actions = [];
     if (this.canAct) {
       if (group.leader) actions.push(["Hand over", "resign", name, `Ask ${group.leader} to hand over ${name}?`]);
-      if (group.scheduled) actions.push(["Run now", "run", name, `Run ${name} once now?`]);
+      if (group.scheduled || group.slot !== null) actions.push(["Run now", "run", name, `Run ${name} once now?`]);
       if (group.paused) actions.push(["Resume", "resume", name, `Resume ${name}?`]);
       else if (group.work !== null) actions.push(["Pause", "pause", name, `Pause the runs of ${name}?`]);
     }

@@ -51,12 +51,14 @@ export function arrange(parent, elements) {
   if (parent.contains(focused)) focused.focus({ preventScroll: true });
 }
 
-/** Format a Unix time or an ISO date as a time of day, with the date unless it is today. */
+/** Format a Unix time or an ISO date as a time of day, with the date and year unless they are the current ones. */
 export function time(seconds) {
   const date = new Date(typeof seconds === "string" ? seconds : seconds * 1000);
   if (Number.isNaN(date.getTime())) return String(seconds);
-  const today = date.toDateString() === new Date().toDateString();
-  return today ? clock.format(date) : `${day.format(date)} ${clock.format(date)}`;
+  const now = new Date();
+  if (date.toDateString() === now.toDateString()) return clock.format(date);
+  const year = date.getFullYear() === now.getFullYear() ? "" : ` ${date.getFullYear()}`;
+  return `${day.format(date)}${year} ${clock.format(date)}`;
 }
 
 /** Like `time`, but return a <time> element with millisecond precision. */

@@ -236,6 +236,26 @@ def test_actions_work_only_with_the_token(make_stage: MakeStage, old_store: str,
         assert letters.claim(0)
 
 
+def test_run_now_triggers_an_interval_worker(make_stage: MakeStage, old_store: str, visit: Visit) -> None:
+    group = f"hourly {os.getpid()}"
+    stage = make_stage(old_store, group=group, iteration_length=3600.0, seconds=0.0, lease_ttl=5.0)
+    stage.start()
+    first = stage.wait("slot")
+    with dashboard(group, "--store", old_store, "--port", 0, POLITICS_TOKEN=TOKEN) as (_, url):
+        page = visit(url)
+        group_of(page, group).locator("summary").click()
+        page.get_by_role("button", name="Run now").click()
+        page.get_by_label("Token").fill(TOKEN)
+        page.get_by_role("button", name="Yes").click()
+        expect(page.locator("#answer")).to_contain_text("Triggered")
+        assert stage.wait("slot", slot=first["slot"] + 1)
+
+
+def test_time_in_another_year_shows_the_year(visit: Visit) -> None:
+    with serve_rows() as url:
+        assert "2020" in visit(url).evaluate("import('./text.js').then(text => text.time('2020-06-15T03:00:00Z'))")
+
+
 @pytest.mark.parametrize("in_store", [False, True])
 def test_services_are_shown_with_their_loans(memcached: Memcached, visit: Visit, in_store: bool) -> None:
     with Registry(f"lab{os.getpid()}", interfaces=["127.0.0.1"], store=memcached.url if in_store else None) as lab:
