@@ -127,7 +127,7 @@ class _TriggeredRun:
             work = FAILED
         else:  # a slot that was given up is done too, but records no new success
             work = INTERRUPTED if slot.succeeded == self._earlier_success else RAN
-        return self._check_run(record, slot.number, f"slot {slot.number}", work, slot.attempts)
+        return self._check_run(record, slot.number, f"iteration {slot.number}", work, slot.attempts)
 
     def _check_tick(self, record: Record, tick: Tick) -> int | None:
         if tick.trigger == self._trigger_id:
@@ -148,7 +148,7 @@ class _TriggeredRun:
 
     def _check_pending(self, record: Record) -> int | None:
         if not lease_left(record, time.time()):
-            self._report("no leader: the next leader will run it")
+            self._report("no leader right now: the next available worker will run it")
         elif SystemClock().now() > self._slow_at:
             self._report("still waiting: an earlier run is not finished, or the leader does not support this trigger")
         return None
