@@ -24,8 +24,8 @@ class Transport(httpx.BaseTransport):
         client = httpx.Client(transport=Transport(registry))
         client.get("distributed://shop/Api/orders/7")
 
-    Requests rotate among the available providers. One that cannot connect goes to the next provider, and one that may
-    have been received is never repeated. If no provider is left, it raises `httpx.ConnectError` or
+    Requests rotate among the available providers. If connecting fails, the next provider is tried, but a request that
+    may have been received is never repeated. If no provider is left, the transport raises `httpx.ConnectError` or
     `httpx.ConnectTimeout`. Other URLs are sent unchanged.
 
     Args:

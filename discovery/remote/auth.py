@@ -74,7 +74,7 @@ def configured_key(setting: KeySetting) -> SharedKey | None:
 
 
 def authenticate_server(connection: MessageSocket, challenge: bytes, key: SharedKey, timeout: float) -> None:
-    """Run the client's side of the handshake, after the greeting. Raises `PermissionError` if it fails."""
+    """As a client, answer the server's challenge and verify its proof. Raises `PermissionError` if that fails."""
     if len(challenge) != NONCE_BYTES:
         if key.required:
             raise PermissionError("the server has no shared key. Set the same POLITICS_SHARED_KEY on both sides")
@@ -87,10 +87,10 @@ def authenticate_server(connection: MessageSocket, challenge: bytes, key: Shared
 
 
 def authenticate_client(connection: MessageSocket, key: SharedKey, timeout: float) -> Message | None:
-    """Greet a client and run the server's side of the handshake.
+    """As a server, send a challenge, verify the client's proof and send our own.
 
     Returns:
-        None if the client proved the key, or its first call if it did not try. That call has not been decoded.
+        None if the client proved the key. If it skipped the handshake, its first call, which is not decoded yet.
 
     Raises:
         PermissionError: the client has a different key.

@@ -70,10 +70,8 @@ def find_exiting_term(lock: object, caller: FrameType) -> LeaseTerm | None:
     3. Otherwise the block was entered in another thread. If the lock has only one block, that is it. If it has several,
        choose one that has lost its lease, because releasing that is harmless.
     """
-    blocks, generator = (
-        [block for block in list(_open_blocks.values()) if block.lock is lock],
-        _suspendable_frame(caller),
-    )
+    blocks = [block for block in list(_open_blocks.values()) if block.lock is lock]
+    generator = _suspendable_frame(caller)
     matches = [block for block in blocks if generator and block.generator == generator]
     same_style = [block for block in blocks if block.via_exit_stack == _is_exit_stack(caller)] or blocks
     matches = matches or sorted(
@@ -115,9 +113,9 @@ def _close_generators() -> None:
     """
     thread_id = threading.get_ident()
     blocks = [block for block in list(_open_blocks.values()) if block.thread == thread_id]
-    generator = {block.generator[0]: block.term for block in blocks if block.generator}
-    for obj in gc.get_objects() if generator else ():
-        if type(obj) is GeneratorType and (term := generator.get(id(obj.gi_frame))):
+    term_by_frame_id = {block.generator[0]: block.term for block in blocks if block.generator}
+    for obj in gc.get_objects() if term_by_frame_id else ():
+        if type(obj) is GeneratorType and (term := term_by_frame_id.get(id(obj.gi_frame))):
             obj.close()
             term.resign()
 

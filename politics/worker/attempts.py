@@ -71,8 +71,8 @@ class Attempts:
         crashes: the runs whose process died.
         errors: the runs that failed under `on_error="retry"`, which reruns them like interrupted ones.
         retries: the retries that have started under `Retry`.
-        retry_ms: when the pending retry is due, or 0 if there is none. For a tick this is Unix time, and for a slot the
-            time before its end.
+        retry_ms: when the pending retry is due, or 0 if there is none. For a tick this is Unix time. For a slot, it
+            counts back from the end of the slot.
     """
 
     crashes: int = 0

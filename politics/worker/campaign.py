@@ -139,7 +139,7 @@ class LeaseRun(Run):
             self._candidate.nudge()
 
     def _abandon(self, lease: LeaseTerm) -> None:
-        """Abandon the job. A foreground run exits the process, and others campaign again once the job returns."""
+        """Abandon the job. A foreground run exits the process; a background run resumes once the job returns."""
         super()._abandon(lease)
         self.hangs = True
         if self.foreground:
@@ -278,11 +278,11 @@ class TokenRun(LeaseRun):
         if rivals:  # each slot is a new race, so let the standbys poll first
             pause = min(1.2 * poll, length / 4)
         if self._executor.will_retry:  # the slot may succeed on another worker
-            longest = max(poll, min(MAX_RETRY_PAUSE_SECONDS, length))
-            pause += backoff(failures, self._rng(), first=2 * poll, longest=longest)
-        longest = min(self._worker.policy.ttl, length) / 2
+            max_pause = max(poll, min(MAX_RETRY_PAUSE_SECONDS, length))
+            pause += backoff(failures, self._rng(), first=2 * poll, longest=max_pause)
+        max_yield = min(self._worker.policy.ttl, length) / 2
         yields = self._executor.hook_error or should_yield(failures, rivals=rivals)
-        self._yield_seconds = failure_backoff(self._failures(), poll=poll, longest=longest) if yields else 0.0
+        self._yield_seconds = failure_backoff(self._failures(), poll=poll, longest=max_yield) if yields else 0.0
         return pause
 
     def _end(self) -> None:
@@ -345,8 +345,8 @@ class TokenRun(LeaseRun):
     def _releases_to_standby(self, assignment: Assignment) -> bool:
         """Return whether to release the lease without running the job, because `on_elected` has raised.
 
-        This happens once. If no standby takes over, the job runs here anyway and is recorded as failed. So does a job
-        that the next leader would skip.
+        This happens once. If no standby takes over, or the next leader would skip the job, it runs here anyway and is
+        recorded as failed.
         """
         failed, offered = bool(self._executor.hook_error), self._offered_to_standby
         self._offered_to_standby = failed

@@ -67,8 +67,8 @@ class WorkExecutor:
 
     def perform(self, term: Term) -> tuple[bool, bool]:
         """Run the job. Return whether the iteration is done, and whether the job failed."""
-        takeover = ", which a previous leader may have started" if term.takeover else ""
-        takeover += f", attempt {term.attempt}" if term.attempt > 1 else ""
+        detail = ", which a previous leader may have started" if term.takeover else ""
+        detail += f", attempt {term.attempt}" if term.attempt > 1 else ""
         started_at, group, label = self._clock.now(), self._group, term.label
 
         def emit_end(kind: EventKind, **details: Any) -> dict[str, Any]:
@@ -78,7 +78,7 @@ class WorkExecutor:
         try:
             fields = self._emit(EventKind.SLOT_STARTED, term.fence, term.event_fields, takeover=term.takeover)
             term.check()  # the term may have ended already, or during `on_event`
-            log.info("%s: running %s%s (fence %d)", group, label, takeover, term.fence, extra=fields)
+            log.info("%s: running %s%s (fence %d)", group, label, detail, term.fence, extra=fields)
             self._call_job(term)
             log.debug("%s: %s is done", group, label, extra=emit_end(EventKind.SLOT_DONE))
         except WorkAbandoned:
@@ -211,7 +211,8 @@ class AgendaExecutor(WorkExecutor):
         """
         assert self._serving
         lease, assignment = self._serving
-        policy, retry_in = self._retry_policy if self.error else None, None
+        policy = self._retry_policy if self.error else None
+        retry_in = None
         if policy and policy.allows_retry(assignment.attempt):
             first = to_seconds(policy.backoff, "backoff")
             retry_in = backoff(assignment.attempt, self._rng(), first=first, longest=YEAR_SECONDS)

@@ -12,7 +12,7 @@ class Preference:
     def __init__(self, priority: int, clock: Clock) -> None:
         self._standing, self._clock = Standing(priority), clock
         self._bid_fence: int | None = None
-        """The fencing token at the last bid. A full record drops bids, so without this one could repeat forever."""
+        """The term of the last bid. It limits bids to one per term, because a full record would drop them forever."""
 
     # While standing by.
 
@@ -55,7 +55,7 @@ class Preference:
         self._standing = self._standing.after_run(failures)
 
     def end_term(self, lease: LeaseTerm, *, again: bool) -> bool:
-        """Call this just before the release. If `again`, the release bids for the next term. Return whether it does."""
+        """Before the release, bid for the next term if this worker will campaign `again`. Return whether it did."""
         if self._standing.priority and lease.reason:  # e.g. `politics resign`, which an immediate bid would undo
             self._standing = self._standing.after_absence()
         elif again and self._standing.rank > read_bid(lease.orders, lease.fence):

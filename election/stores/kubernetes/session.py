@@ -1,4 +1,4 @@
-"""One process's conversation with the API server: reconnects, reloads credentials and interprets error responses."""
+"""Sends one process's requests to the API server. Reconnects, reloads credentials and interprets error responses."""
 
 import contextlib
 import json

@@ -23,7 +23,7 @@ _FLOCK = struct.Struct("hhqqi4x")
 
 
 class WriterPresence:
-    """Marks a register as a writer of `path` until it is garbage-collected, which a valid term prevents."""
+    """Marks a register as a writer of `path`. The mark lasts as long as the register, which a valid term references."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -41,10 +41,11 @@ def shows_unfinished_run(record: Record) -> bool:
 def add_unfinished_run(runs: Sequence[RunRecord], record: Record) -> list[RunRecord]:
     """Return the history with the run in a former leader's `record`, unless that leader has recorded it itself."""
     slot, tick = slots.read_note(record.note, 0.0, math.inf), ticks.read_note(record.note)
-    attempts, iteration = read_attempts(record.note), slot.number if slot else tick.term_tick if tick else None
+    attempts = read_attempts(record.note)
+    iteration = slot.number if slot else tick.term_tick if tick else None
     in_term = [run for run in runs if (run.fence, run.pid) == (record.fence, record.pid) and run.outcome != SKIPPED]
-    # One term runs an iteration again only as a backfill or under `Retry`. Otherwise the attempt is not compared,
-    # because the record may already count the next one.
+    # Has the leader recorded this run? A term repeats an iteration only under `Retry` or as a backfill. In other cases
+    # the attempt numbers are not compared, because the record may already count the next attempt.
     if any(
         run.iteration == iteration
         and (run.attempt == attempts.number or not attempts.retries)
@@ -76,19 +77,19 @@ def _with_earlier_crashes(runs: list[RunRecord], last: RunRecord, crashes: int) 
         return runs
     numbers = [attempt for attempt in range(last.attempt - 1, 0, -1) if attempt not in known][:missing]
     unknown = replace(last, seconds=0.0, host="", pid=None, fence=None, error=CRASH_ERROR)
-    after = runs.index(last) + 1
-    return [*runs[:after], *(replace(unknown, attempt=attempt) for attempt in numbers), *runs[after:]][:MAX_RUNS]
+    index = runs.index(last) + 1
+    return [*runs[:index], *(replace(unknown, attempt=attempt) for attempt in numbers), *runs[index:]][:MAX_RUNS]
 
 
 def _estimate_start_ms(record: Record, previous: RunRecord | None) -> int:
     """Return the earliest time at which the run can have started. `previous` is the run before it in the same term."""
-    earliest = [record.fence]  # the token approximates the election time
+    lower_bounds = [record.fence]  # the token approximates the election time
     if tick := ticks.read_note(record.note):
-        earliest.append(tick.at)
+        lower_bounds.append(tick.at)
     if previous:
         previous_ms = to_unix_ms(previous.started)
-        earliest.append(previous_ms + round(previous.seconds * 1000))
+        lower_bounds.append(previous_ms + round(previous.seconds * 1000))
         slot = slots.read_note(record.note, record.at_ms / 1000, math.inf)
         if slot and (passed := slot.number - (previous.iteration or 0)) > 0:  # slots have equal lengths
-            earliest.append(previous_ms + round((slot.ends * 1000 - previous_ms) * passed / (passed + 1)))
-    return min(max(earliest), record.at_ms)
+            lower_bounds.append(previous_ms + round((slot.ends * 1000 - previous_ms) * passed / (passed + 1)))
+    return min(max(lower_bounds), record.at_ms)

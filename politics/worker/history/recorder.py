@@ -33,7 +33,7 @@ class RunRecorder:
     Args:
         name: the lease name.
         writer: writes the history.
-        on_event: the application's hook, which `on_event` passes each event on to.
+        on_event: the application's hook, to which every event is forwarded.
     """
 
     def __init__(self, name: str, writer: HistoryWriter, on_event: OnEvent) -> None:
@@ -47,7 +47,7 @@ class RunRecorder:
             self._predecessor = view.record if view.record and view.record.holder != me else None
 
     def record(self, serve: Callable[[LeaseTerm, Assignment], bool], lease: LeaseTerm, assignment: Assignment) -> bool:
-        """Return `serve(lease, assignment)`, and then write its run and its skips together."""
+        """Call `serve(lease, assignment)` and return its result. Its run and its skips are then written together."""
         self._attempt = assignment.attempt
         predecessor, self._predecessor = self._predecessor, None
         if predecessor and shows_unfinished_run(predecessor):
@@ -77,7 +77,8 @@ class RunRecorder:
             return local_run(
                 self._started_ms, event.seconds, outcome, attempt=self._attempt, error=event.reason, **fields
             )
-        if event.kind is EventKind.SLOTS_SKIPPED:  # otherwise an iteration was given up after too many crashes
+        # Without `seconds`, this is a skip, or a failure that reports an iteration given up after too many crashes.
+        if event.kind is EventKind.SLOTS_SKIPPED:
             fields |= {"count": event.count} | ({"iteration": event.slot - 1} if event.slot else {})
         return local_run(wall_ms(), 0.0, SKIPPED, error=event.reason or "it was missed", **fields)
 

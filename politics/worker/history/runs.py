@@ -128,8 +128,8 @@ def decode_runs(data: bytes) -> list[RunRecord]:
 def _to_row(run: RunRecord) -> list[object]:
     error = run.error and first_line(run.error, MAX_ERROR_BYTES)
     times = [to_unix_ms(run.started), round(run.seconds * 1000)]
-    which = [run.iteration, run.tick is not None, run.fence, run.count]
-    return [*times, run.host, run.pid, run.outcome, run.attempt, error, *which]
+    identity = [run.iteration, run.tick is not None, run.fence, run.count]
+    return [*times, run.host, run.pid, run.outcome, run.attempt, error, *identity]
 
 
 def _from_row(row: Any) -> RunRecord | None:
