@@ -77,7 +77,7 @@ __all__ = [
     "run_while_leading",
 ]
 
-__version__ = "0.3.0.dev0"
+__version__ = "0.3.0"
 
 _HOMES = {
     "BadPolicy": "election",
