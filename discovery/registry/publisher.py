@@ -163,19 +163,19 @@ class Publisher:
 
     def withdraw(self, mine: Offer) -> bool:
         """Withdraw an offer, but not a later one with the same service name. Return whether it was offered."""
-        name = mine.key
+        key = mine.key
         with self._lock:
             if not self._is_offered(mine):
                 return False
-            self._owner.remove(name)
+            self._owner.remove(key)
             with self._announcing:
-                del self.offers[name]
+                del self.offers[key]
                 self.announced.discard(mine.name)
                 self._transport.withdraw(mine.name)
                 self._view.drop(mine.name)
-            address = self._served.pop(name, None)
-            self._unique.discard(name)
-            cleanup = self._cleanups.pop(name, None)
+            address = self._served.pop(key, None)
+            self._unique.discard(key)
+            cleanup = self._cleanups.pop(key, None)
         if cleanup is not None:
             cleanup()
         if address is not None:

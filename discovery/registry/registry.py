@@ -222,7 +222,7 @@ class Registry(ServiceConsumer):
 
         A new registry first listens for 0.4 seconds to see whether the name is taken. That does not guarantee
         uniqueness: processes in different network partitions can register the same name. For mutual exclusion, use a
-        loan or an election.
+        lock or an election.
 
         Args:
             name: the service name, unique within `app`.

@@ -21,7 +21,7 @@ def keep_up(
     term: LeaderTerm | None,
     records: StandardRecords | None,
 ) -> None:
-    """Connect a published offer to whichever of the three it has, until it is withdrawn. Withdraw it if that fails."""
+    """Connect an offer to its `monitor`, `term` and `records` until it is withdrawn. Withdraw it if that fails."""
 
     def set_health(reason: str) -> None:
         try:

@@ -342,8 +342,8 @@ def _choose(known: Tick, rules: TickPolicy, wall: int, paused: bool) -> tuple[in
     runnable = [tick for tick in recent if not skip_reason(tick)]
     run_all = rules.catch_up == "all"
     chosen = runnable[0 if run_all else -1] if runnable else None
-    passed = [tick for tick in recent if chosen is None or tick < chosen]
-    return chosen, _skip(backlog, passed, lambda tick: skip_reason(tick) or ("many" if run_all else "later"))
+    skipped = [tick for tick in recent if chosen is None or tick < chosen]
+    return chosen, _skip(backlog, skipped, lambda tick: skip_reason(tick) or ("many" if run_all else "later"))
 
 
 def _skip(backlog: _Backlog | None, ticks: list[int], reason_for: Callable[[int], str]) -> list[Skip]:
