@@ -56,7 +56,7 @@ def render_to_fit(rows: list[Row], hint: str, troubles: Sequence[Incident], *, w
         problems.setdefault(item.about, []).append(item.text)
     rows = sorted(rows, key=lambda row: [*problems, row["group"]].index(row["group"]))
     table = _with_source(
-        [("group", "state", "leader"), *((row["group"] or "-", row["state"], leader(row)) for row in rows)], rows
+        [("group", "state", "leader"), *((row["group"] or "-", state(row), leader(row)) for row in rows)], rows
     )
     title, *groups = _with_title(table)
     lines, last, left = screen_lines(title), screen_lines(Text("\n").join(_footer(rows, hint))), len(rows)
@@ -92,8 +92,8 @@ def _colour_state(line: Text, row: Row, *, troubled: bool) -> None:
     colour = "red" if row["split"] else STATE_COLOURS.get(row["state"], "")
     if troubled and colour != "red":
         colour = "yellow"
-    if (start := line.plain.find(row["state"], len(row["group"] or "-"))) >= 0:
-        line.stylize(colour, start, start + len(row["state"]))
+    if (start := line.plain.find(state(row), len(row["group"] or "-"))) >= 0:
+        line.stylize(colour, start, start + len(state(row)))
 
 
 def _announced_store(row: Row) -> list[str]:
@@ -138,12 +138,17 @@ def cells(row: Row, wide: bool) -> tuple[str, ...]:
     renewed = f"{format_duration(row['renewed'])} ago" if "renewed" in row else "-"
     return (
         row["group"] or "-",
-        row["state"],
+        state(row),
         f"{row['lease_left']:.1f} s" if row["leader"] and "lease_left" in row else "-",
         " ".join(slot) or "-",
         *((str(row.get("fence") or "-"), renewed) if wide else ()),
         leader(row),
     )
+
+
+def state(row: Row) -> str:
+    """Return a row's state for display. JSON keeps the released value `led`."""
+    return "active" if row["state"] == "led" else str(row["state"])
 
 
 def leader(row: Row) -> str:

@@ -124,7 +124,7 @@ if pid:
         assert process.result() == (0, "")
 
 
-INVALID = ("", "host:0", "host:x", "a,,b", "h?timeout=0", "h?timeout=nan", "h?ca=/x", "h?prefix=x")
+INVALID = ("", "host:0", "host:x", "a,,b", "h?timeout=0", "h?timeout=nan", "h?ca=/x", "h?colour=x")
 
 
 @pytest.mark.parametrize(

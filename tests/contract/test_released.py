@@ -34,7 +34,12 @@ os._exit(0)
 @pytest.mark.parametrize(
     ("commit", "stores"),
     [(FIRST, "sqlite"), (FIRST, "memcached"), *((commit, "sharded") for commit in LATER)]
-    + [pytest.param(commit, *each.values, marks=each.marks) for commit in LATER for each in released_kinds()],
+    + [
+        pytest.param(commit, *each.values, marks=each.marks)
+        for commit in LATER
+        for each in released_kinds()
+        if (commit, *each.values) != ("f83f0f4", "mysql")  # it had no MySQL store
+    ],
     indirect=["stores"],
 )
 def test_lease_of_an_earlier_release_keeps_its_note_and_fencing_order(stores: Stores, tmp_path: Path, commit) -> None:

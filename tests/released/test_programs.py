@@ -75,6 +75,7 @@ TEST_PATCHES = {
     },
     "5d01fb4": {
         **NEW_COMMANDS,
+        "job 4 is a dead letter": "Job 4 is a dead letter",
         "closed: no ring at": "closed: Found no ring at",
         # The test itself, not a documented program, imports a private name.
         "from election.record import _TYPES": "from election.record import _FIELD_TYPES as _TYPES",

@@ -42,7 +42,7 @@ class WriterPresence:
 
     def may_have_writers(self) -> bool:
         """Return False only if no live register has written to this path."""
-        locked = []
+        locked: list[bool] = []
         if sys.platform == "linux":
             import fcntl
 

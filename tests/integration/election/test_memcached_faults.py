@@ -118,7 +118,8 @@ def test_workers_recover_from_a_memcached_outage(own_memcached: Memcached, make_
     for phrase, most in (("waiting for the store", 3), ("cannot renew", 1), ("leadership ended", 1)):
         assert len([e for e in stage.events("log") if phrase in e["text"] and e["t"] > gone]) == most
     messages = [e["text"] for e in stage.events("log") if e["t"] > gone]
-    assert len([text for text in messages if "this process stalled" not in text]) <= 6
+    assert len([text for text in messages if "run history" in text]) <= 1
+    assert len([text for text in messages if "this process stalled" not in text and "run history" not in text]) <= 6
     own_memcached.start()
     back = now()
     successor, succession = stage.elected(after=back)

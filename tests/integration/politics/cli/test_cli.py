@@ -243,7 +243,7 @@ def test_status_shows_live_and_dead_leaders(make_stage: MakeStage, old_store: st
     assert (unknown["group"], unknown["state"], unknown["leader"]) == ("nobody's", "unknown", None)
     status, said = call("status", group, *where)
     assert status == 0
-    assert re.search(rf"{group} led \d+\.\d s 1 running {os.uname().nodename}:{process.pid}", said)
+    assert re.search(rf"{group} active \d+\.\d s 1 running {os.uname().nodename}:{process.pid}", said)
     group = f"dead {group}"
     (process,) = stage.start(group=group, lease_ttl=0.5)
     stage.elected(group=group)
@@ -282,7 +282,7 @@ def test_status_hides_old_locks_except_in_json(tmp_path: Path) -> None:
     with contextlib.closing(open_register(where[-1])) as register, Candidate(register, "zebra").campaign():
         leave_locks(register, names)
         _, zebra, _, hint = commands.politics(*where, **no_mdns).out.splitlines()
-        assert zebra.startswith("zebra  led ")
+        assert zebra.startswith("zebra  active ")
         assert hint.startswith("100 ")
         rows = json.loads(commands.politics(*where, "--json", **no_mdns).out)
     assert [row["group"] for row in rows] == [*names, "zebra"]
@@ -334,7 +334,7 @@ def test_status_fits_80_columns() -> None:
         out.print(render_status([LED, UNKNOWN]))
     assert captured.get().splitlines() == [
         "group         state    left   slot        leader",
-        "nightly-mail  led      9.5 s  12 running  db-replica-17.example.com:4194304",
+        "nightly-mail  active   9.5 s  12 running  db-replica-17.example.com:4194304",
         "  db-replica-17.example.com:4194304 leads",
         "  web-1:812 stands by",
         "mailer        unknown  -      -           -",
@@ -491,7 +491,7 @@ def test_demo_runs_to_completion(command: Start, workdir: Path) -> None:
     demo = command("demo")
     assert demo.wait() == 0, demo.text
     assert "\x1b" not in demo.text
-    story = "Alice discovers.*elected.*SIGKILL.*reruns.*SIGTERM.*reruns.*exactly once.*politics status.* led "
+    story = "Alice discovers.*elected.*SIGKILL.*reruns.*SIGTERM.*reruns.*exactly once.*politics status.* active "
     assert re.search(f"{story}.*remote://127.0.0.1:.*printed report.pdf.*on loan", demo.text, re.DOTALL), demo.text
     assert demo.text.count("failover took") == 2
     assert not demo.session_pids()

@@ -25,7 +25,7 @@ POLITICS = (sys.executable, "-m", "politics")
 WORKER = """
 import sys
 from politics import TokenWorker
-TokenWorker(group=sys.argv[1], store=sys.argv[2], lease_ttl=60, sticky=True).process(lambda term: None)
+TokenWorker(group=sys.argv[1], store=sys.argv[2], lease_ttl=5, sticky=True).process(lambda term: None)
 """
 
 
@@ -75,7 +75,7 @@ def test_status_without_a_store_shows_leader_and_standby(group, old_memcached, h
             assert (confirmed["source"], confirmed["fence"]) == ("store", row["fence"])
             with terminal(*POLITICS, "status", group, group[1:]) as screen:
                 assert screen.wait() == 0
-            assert "\x1b[32mled" in screen.text
+            assert "\x1b[32mactive" in screen.text
             assert f"  did you mean {group!r}?" in screen.lines
             assert not any(line.startswith("politics:") for line in screen.lines)
     assert list(home.iterdir()) == []

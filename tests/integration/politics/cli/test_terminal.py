@@ -60,7 +60,7 @@ def test_status_shows_the_leader_on_its_groups_line(old_store: str, columns: int
     ):
         assert term.valid
         (line,) = [line for line in status.lines if line.startswith(group)]
-        assert line.split()[1] == "led"
+        assert line.split()[1] == "active"
         assert line.endswith(f":{os.getpid()}")
 
 

@@ -332,8 +332,8 @@ def test_terminal_shows_progress_and_ctrl_c_exits(old_store: str) -> None:
         assert shown.popen.wait(SOON) != 0
 
 
-def test_terminal_explains_the_wait_on_a_new_store(tmp_path: Path) -> None:
-    with terminal(sys.executable, "-c", PROGRAM, f"sqlite:///{tmp_path}/new.db") as shown:
+def test_terminal_explains_the_wait_on_a_new_store() -> None:
+    with Memcached() as server, terminal(sys.executable, "-c", PROGRAM, server.url) as shown:
         until(lambda: re.search(r"numbers: starting in \d+ s", shown.text))
 
 

@@ -34,8 +34,8 @@ def test_long_leader_name_moves_into_the_member_list() -> None:
     ]
     found = row("reports-of-all-customers", leader=POD, members=members, lease_left=9.0)
     assert status_view.render_status([found]).plain.splitlines() == [
-        "group                     state  left   slot",
-        "reports-of-all-customers  led    9.0 s  7 running",
+        "group                     state   left   slot",
+        "reports-of-all-customers  active  9.0 s  7 running",
         "  mailer-deployment-7d9f8b6c5d-x2kqz:4194304 leads",
         "  db:1 stands by",
         "store: memcached://a",
