@@ -40,10 +40,18 @@ if TYPE_CHECKING:  # PyInstaller and similar tools only bundle modules named in 
 
 __all__ = ["open_register"]
 
-EXAMPLE_URLS = (
-    "memcached://host:11211, postgresql://user@host/database, mysql://user@host/database, redis://host/0, "
-    "etcd://a,b,c, zookeeper://a,b,c, kubernetes://, sqlite:////var/lib/politics.db, memory://"
-)
+EXAMPLE_URLS = {
+    "memcached": "memcached://host:11211",
+    "postgresql": "postgresql://user@host/database",
+    "mysql": "mysql://user@host/database",
+    "redis": "redis://host/0",
+    "etcd": "etcd://a,b,c",
+    "zookeeper": "zookeeper://a,b,c",
+    "kubernetes": "kubernetes://",
+    "sqlite": "sqlite:////var/lib/politics.db",
+    "memory": "memory://",
+}
+"""URL scheme -> example, for error messages."""
 ADAPTERS = {
     "memcached": "memcached",
     "memcacheds": "memcached",
@@ -165,11 +173,17 @@ def open_register(url: str) -> Register:
 def _split(url: str) -> SplitResult:
     """Split a store URL. Raises ValueError if it is malformed, TypeError or AttributeError if it is not a string."""
     text = strip_quotes(url)
-    raw, _, rest = text.partition(":")
-    scheme = SCHEME_ALIASES.get(raw.strip().lower(), raw.strip().lower())
+    scheme, rest = _split_scheme(text)
     if scheme in ADAPTERS and scheme not in HOSTLESS_SCHEMES:
         return split_url(f"{scheme}:{rest}")
     return urlsplit(text)
+
+
+def _split_scheme(text: str) -> tuple[str, str]:
+    """Return a URL's scheme, with aliases resolved, and the text after its colon."""
+    raw, _, rest = text.partition(":")
+    scheme = raw.strip().lower()
+    return SCHEME_ALIASES.get(scheme, scheme), rest
 
 
 def store_kind(register: Register) -> str:
@@ -193,9 +207,13 @@ def _open_server(url: str, index: int) -> Register:
 
 
 def _invalid_url(url: object, exc: Exception) -> BadStoreURL:
-    return BadStoreURL(
-        f"Invalid store URL {redacted(url)!r}: {describe_url_error(url, exc)}. Supported: {EXAMPLE_URLS}"
-    )
+    message = f"Invalid store URL {redacted(url)!r}: {describe_url_error(url, exc)}"
+    scheme, rest = _split_scheme(strip_quotes(url) if isinstance(url, str) else "")
+    if scheme not in ADAPTERS or not rest:
+        message += f". Supported: {', '.join(EXAMPLE_URLS.values())}"
+    elif scheme in EXAMPLE_URLS:
+        message += f". Example: {EXAMPLE_URLS[scheme]}"
+    return BadStoreURL(message)
 
 
 def address_of(register: Register) -> str:

@@ -18,7 +18,7 @@ from politics.cli.durations import DURATION, duration
 from politics.cli.leased_command import notifying_systemd, require_watchdog, signals_to_handle, start_error
 from politics.cli.logs import LogLevel, configure
 from politics.cli.services import InterfaceOption
-from politics.ops.command.process_group import RunningCommand
+from politics.ops.command.process_group import RunningCommand, check_executable
 from politics.settings import interfaces
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -83,6 +83,10 @@ def register(
         raise typer.BadParameter("--ring cannot be combined with --store or --servers")
     if command:
         require_watchdog("start the server separately, and run `politics register` with --check")
+        try:
+            check_executable(command[0])  # before clients can discover the service
+        except OSError as exc:
+            raise start_error(command, exc) from exc
     configure(LogLevel.INFO, as_json=False)
     with contextlib.ExitStack() as stack:
         opened = stack.enter_context(open_store(store, servers)) if store or servers else None

@@ -36,7 +36,7 @@ def render_status(rows: list[Row], hint: str = "", troubles: Sequence[Incident] 
         problems = [item.text for item in troubles if item.about == row["group"] and item.kind not in KINDS_IN_REMARKS]
         alone = below and row["leader"] and not any(member["leads"] for member in row["members"])
         reason = {"trouble": ""} if row["state"] == "unreachable" else {}  # shown once, in the footer
-        details = [*problems, *([f"{leader(row)} leads"] if alone else ()), *detail_lines(row | reason, wide)]
+        details = [*problems, *([f"{leader(row)} leader"] if alone else ()), *detail_lines(row | reason, wide)]
         _colour_state(line, row, troubled=bool(problems))
         line.append_text(_details([*details, *_announced_store(row)]))
     lines = lines if rows else [styled(("no groups", "bold"))]
@@ -72,10 +72,10 @@ def render_to_fit(rows: list[Row], hint: str, troubles: Sequence[Incident], *, w
 
 def _table(rows: list[Row], wide: bool) -> list[tuple[str, ...]]:
     """Return the titles and cells. Columns that only a store can fill are omitted if no row comes from one."""
-    titles = ("group", "state", "left", "slot", *(("fence", "renewed") if wide else ()), "leader")
+    titles = ("group", "state", "left", "iteration", *(("fence", "renewed") if wide else ()), "leader")
     table = [titles, *(cells(row, wide) for row in rows)]
     if all(map(is_announced, rows)):
-        kept = [index for index, title in enumerate(titles) if title not in ("left", "slot", "renewed")]
+        kept = [index for index, title in enumerate(titles) if title not in ("left", "iteration", "renewed")]
         table = [tuple(line[index] for index in kept) for line in table]
     return _with_source(table, rows)
 

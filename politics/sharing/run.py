@@ -244,7 +244,7 @@ class SharedRun(TokenRun):
         bucket, number = item.assignment.number, item.round
         tick = to_datetime(number) if self._bucket_worker.schedule else None
         slot = {"tick": format_instant(number)} if tick else {"slot": number}
-        label = f"bucket {bucket} of {' '.join(map(str, next(iter(slot.items()))))}"
+        label = f"bucket {bucket} of " + (f"tick {slot['tick']}" if tick else f"iteration {number}")
         fields = {**slot, "bucket": bucket}
         takeover = item.assignment.takeover
         return Term(item, Assignment(number, label, fields, {}, False, True, takeover, tick, (), item))

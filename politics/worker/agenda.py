@@ -166,7 +166,7 @@ class SlotAgenda:
         paused &= turn.run and not triggered
         if paused:
             turn = replace(turn, slot=replace(turn.slot, done=True), run=False)
-        dropped = dropped_retry(f"slot {known.number}", known.attempts, turn.slot.attempts) if known else ()
+        dropped = dropped_retry(f"iteration {known.number}", known.attempts, turn.slot.attempts) if known else ()
         return _slot_assignment(turn, dropped, paused=paused)
 
     def begin(self, assignment: Assignment) -> None:
@@ -212,21 +212,23 @@ def dropped_retry(label: str, before: Attempts, after: Attempts) -> tuple[Skippe
 
 def _slot_assignment(turn: Turn, dropped: tuple[SkippedWork, ...] = (), *, paused: bool = False) -> Assignment:
     number, skipped = turn.slot.number, list(dropped)
-    skipped += [SkippedWork(f"not rerunning slot {given_up}, which may be unfinished") for given_up in turn.given_up]
+    skipped += [SkippedWork(f"not rerunning iteration {lost}, which may be unfinished") for lost in turn.given_up]
     if failed := turn.failed:
-        skipped.append(SkippedWork.crashed(f"slot {failed.number}", {"slot": failed.number}, failed.attempts.error))
+        skipped.append(
+            SkippedWork.crashed(f"iteration {failed.number}", {"slot": failed.number}, failed.attempts.error)
+        )
     if turn.skipped:
         first, last = number - turn.skipped, number - 1
-        text = f"skipping missed slots {first} to {last}" if first < last else f"skipping missed slot {last}"
-        skipped.append(SkippedWork(text, {"slot": number, "count": turn.skipped}))
+        missed = f"iterations {first} to {last}" if first < last else f"iteration {last}"
+        skipped.append(SkippedWork(f"skipping missed {missed}", {"slot": number, "count": turn.skipped}))
     if paused:
         reason = "the group is paused"
         skipped.append(
-            SkippedWork(f"skipping slot {number}: {reason}", {"slot": number + 1, "count": 1, "reason": reason})
+            SkippedWork(f"skipping iteration {number}: {reason}", {"slot": number + 1, "count": 1, "reason": reason})
         )
     return Assignment(
         number=number,
-        label=f"slot {number}",
+        label=f"iteration {number}",
         event_fields={"slot": number},
         note=turn.slot.note,
         needs_write=True,

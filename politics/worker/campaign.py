@@ -34,6 +34,8 @@ log = logging.getLogger("politics")
 
 MAX_RETRY_PAUSE_SECONDS = 60.0
 """The longest backoff after a failure that will be retried. Shorter slots shorten it."""
+ITERATION_OVER_REASON = "the slot is over"
+"""An event `reason`, so its wording is API. The log calls a slot an iteration."""
 SLOW_HOOK_SECONDS = 60.0
 """A hook that runs longer than this is logged."""
 
@@ -398,7 +400,8 @@ class TokenRun(LeaseRun):
     def _log_ended(self, term: Term, seconds: float, reason: str) -> None:
         event = Event(EventKind.ENDED, self.group, term.fence, **term.event_fields, seconds=seconds, reason=reason)
         message = "%s: leadership ended after %.1f s (fence %d): %s"
-        log.info(message, self.group, seconds, term.fence, reason, extra=event.fields)
+        why = "the iteration is over" if reason == ITERATION_OVER_REASON else reason
+        log.info(message, self.group, seconds, term.fence, why, extra=event.fields)
 
     def _end_reason(self, lease: LeaseTerm, yielded: bool) -> str:
         """Return why we end the term voluntarily. These strings are the `reason` of an event, so they are API."""
@@ -410,14 +413,14 @@ class TokenRun(LeaseRun):
             return f"its work has failed {self._executor.failures} times in a row, and others may try"
         if self._preference.is_outbid(lease):
             return "a preferred worker is available"
-        return "not eligible any more" if self._agenda.keeps_lease else "the slot is over"
+        return "not eligible any more" if self._agenda.keeps_lease else ITERATION_OVER_REASON
 
     def _log_leader(self, record: Record | None) -> None:
         """Log the first leader that we see. Warn once if a leader uses slots and we use a schedule, or vice versa."""
         if record is None or record.state is not State.HELD or record.holder == self._me:
             return
         if not self._logged_units:
-            log.info("%s: %s leads (process %d)", self.group, record.host, record.pid)
+            log.info("%s: the leader is %s (process %d)", self.group, record.host, record.pid)
         ours, settings = self._agenda.unit, {"slot": "iteration_length", "tick": "a schedule"}
         for theirs in settings.keys() & record.note.keys() - {ours, *self._logged_units}:
             log.warning(

@@ -86,18 +86,18 @@ def check_options(worker: Any, defaults: type, given: Collection[str]) -> dict[s
     for name, reason in shadowed_settings(worker, defaults, given):
         warn_ignored(worker, name, reason)
         settings[name] = getattr(defaults, name)
-    check_policies(worker.on_failover, settings.pop("on_error"), "slot")
+    check_policies(worker.on_failover, settings.pop("on_error"), "iteration")
     return settings
 
 
 def check_policies(on_failover: str, on_error: str | Retry, unit: str) -> None:
-    """Raise `BadPolicy` if these settings are invalid or conflict. `unit` is "slot" or "tick", for the message."""
+    """Raise `BadPolicy` if these settings are invalid or conflict. `unit` is "iteration" or "tick"."""
     if on_failover not in ("rerun", "skip"):
         raise BadPolicy(f"on_failover must be 'rerun' or 'skip', not {on_failover!r}")
     if not isinstance(on_error, Retry) and on_error not in ("done", "retry"):
         raise BadPolicy(f"on_error must be 'done' or 'retry', not {on_error!r}. For a limit, use politics.Retry(...)")
     if on_error != "done" and on_failover == "skip":
-        raise BadPolicy(f"on_error={on_error!r} reruns a {unit}, which on_failover='skip' forbids. Change one of them")
+        raise BadPolicy(f"on_error={on_error!r} reruns {unit}s, which on_failover='skip' forbids. Change one of them")
 
 
 def check_handover_options(finish_on_stop: object, leader_priority: Any) -> None:
@@ -141,7 +141,7 @@ def warn_of_reassigned_options(worker: Any) -> None:
         for name in changed & {"sticky", "announce"}:
             _read_flag(worker, name)
         if changed & {"on_failover", "on_error"}:
-            check_policies(worker.on_failover, worker.on_error, "slot")
+            check_policies(worker.on_failover, worker.on_error, "iteration")
     except BadPolicy as exc:
         log_warning(f"{type(worker).__name__} was given an invalid setting after __init__: {exc}")
     if "iteration_length" in changed and worker._tick_rules:

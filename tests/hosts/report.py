@@ -16,7 +16,7 @@ BOUND = TTL * (1 + DRIFT) + POLL + 1.0
 """The maximum seconds without a leader after a single fault, allowing one second for scheduling delays."""
 SPARED_GAP_SECONDS = TTL / 2
 """The maximum seconds between claims that host load can explain, after a quorum loses one server."""
-_SKIP_MESSAGE = re.compile(r"(?:skipping missed|not rerunning) slots? (\d+)(?: to (\d+))?")
+_SKIP_MESSAGE = re.compile(r"(?:skipping missed|not rerunning) (?:iteration|slot)s? (\d+)(?: to (\d+))?")
 SEVERAL = "two overlapping"
 
 Event = dict[str, Any]

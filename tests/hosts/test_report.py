@@ -33,8 +33,8 @@ def test_early_takeover_in_the_log_is_reported() -> None:
 
 
 def test_repeated_slot_is_reported_unless_it_is_a_takeover() -> None:
-    skipped = {"event": "log", "text": "pork 1: skipping missed slot 2"}
-    not_rerun = {"event": "log", "text": "pork 1: not rerunning slot 4, which may be unfinished"}
+    skipped = {"event": "log", "text": "pork 1: skipping missed iteration 2"}
+    not_rerun = {"event": "log", "text": "pork 1: not rerunning iteration 4, which may be unfinished"}
     report = study([slot(1.0, 1), slot(1.5, 1, takeover=True), slot(2.0, 5), skipped, not_rerun], [])
     assert (report.broken, report.slots) == ([], {"run": 2, "run again": 1, "skipped": 3, "unsaid": 1, "eras": 1})
     assert len(study([slot(1.0, 1), slot(1.5, 1)], []).repeated) == 1

@@ -105,7 +105,7 @@ def test_one_worker_leads_and_only_interrupted_iterations_repeat(
             assert number not in done
             assert number not in begun or (event["takeover"] and on_failover == "rerun")
             begun.add(number)
-        elif "the slot is over" in event.get("text", ""):  # by now the record marks the iteration as done
+        elif event.get("text", "").endswith(("the slot is over", "the iteration is over")):  # recorded as done by now
             done.add(latest.get(event["who"], 0))
 
 

@@ -65,7 +65,7 @@ def test_status_doctor_and_resign_show_hosts_literally(store: str, monkeypatch: 
         checked = politics("doctor", "--store", store)
     assert [row["leader"]["host"] for row in rows] == HOSTS
     for group, host in groups.items():
-        for text in (group, f" {host}:4711\n", "web:4712 leads", f"memcached:{host}1"):
+        for text in (group, f" {host}:4711\n", "web:4712 leader", f"memcached:{host}1"):
             assert text in shown.out
         assert f"danger  peers of {group}: use 2 stores" in checked.out
         assert f"memcached:{host}1: web:4712" in checked.out

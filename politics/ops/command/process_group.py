@@ -18,6 +18,7 @@ from politics.ops.command import watchdog
 
 _WATCHDOG_SCRIPT = "import sys; sys.path.append(sys.argv.pop(1)); import watchdog; watchdog.main()"
 """The watchdog's `python -c` script. Importing the module this way also works from a zip file."""
+_EMPTY_NAME_HINT = "its name is empty. Check for an unset shell variable"
 _SHELL_BUILTINS = {"cd", "export", "source", ".", "ulimit", "umask", "set", "exec", "if", "for", "while", "(", "{"}
 CLEANUP_SIGNALS = {"SIGTERM": 1.0, "SIGKILL": 0.1}
 """Signals for processes that the command leaves behind, and the seconds to wait after each."""
@@ -214,6 +215,16 @@ def _signal(group: int, signum: int) -> bool:
     return True
 
 
+def check_executable(program: str) -> None:
+    """Raise FileNotFoundError if `program` is missing, or PermissionError if it is not executable."""
+    if not program:
+        raise FileNotFoundError(errno.ENOENT, _EMPTY_NAME_HINT)
+    if shutil.which(program) is None:
+        paths = [program] if "/" in program else [os.path.join(place, program) for place in os.get_exec_path()]
+        code = errno.EACCES if any(map(os.path.exists, paths)) else errno.ENOENT
+        raise OSError(code, os.strerror(code))
+
+
 def _start(command: Sequence[str], environment: Mapping[str, str], mask: Iterable[int]) -> int:
     """Start a command in a new process group and return its pid. Raises OSError on failure.
 
@@ -226,7 +237,7 @@ def _start(command: Sequence[str], environment: Mapping[str, str], mask: Iterabl
         return os.posix_spawnp(program, argv, environment, setpgroup=0, setsigmask=mask, setsigdef=defaults)
 
     if not command[0]:
-        raise FileNotFoundError(errno.ENOENT, "its name is empty. Check for an unset shell variable")
+        raise FileNotFoundError(errno.ENOENT, _EMPTY_NAME_HINT)
     try:
         return spawn(command[0], list(command))
     except OSError as exc:

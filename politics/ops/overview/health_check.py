@@ -103,7 +103,7 @@ def _describe(incident: Incident) -> str:
 
 def _describe_healthy(row: Mapping[str, Any]) -> str:
     if row["leader"]:
-        return "{}: {host}:{pid} leads.".format(row["group"], **row["leader"])
+        return "{}: {host}:{pid} is the leader.".format(row["group"], **row["leader"])
     if "shards" in row:
         return f"{row['group']}: each shard has an owner."
     return f"{row['group']}: {'the next tick is due at ' + row['next'] if row.get('next') else 'free'}."

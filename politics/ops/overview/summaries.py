@@ -56,9 +56,9 @@ def detail_lines(row: dict[str, Any], wide: bool) -> Iterator[str]:
         owns = (member["host"], member["pid"]) in owners
         if owns and not (wide or row["split"] or row["elsewhere"]):
             continue  # already listed as a shard owner
-        leads = "led last" if row["state"] == "silent" else "leads"
-        idle = "is running" if row["state"] == "running" else "stands by"  # announcements do not mention shards
-        activity = leads if member["leads"] else "owns shards" if owns else "works" if assignment else idle
+        leader = "last leader" if row["state"] == "silent" else "leader"
+        idle = "is running" if row["state"] == "running" else "standby"  # announcements do not mention shards
+        activity = leader if member["leads"] else "owns shards" if owns else "works" if assignment else idle
         if wide and member["leads"]:
             activity += f" (fence {member['fence']})"
         if assignment:

@@ -159,7 +159,7 @@ class GroupHistory:
                 if before.get("work") == "running":
                     during = " during a tick" if before.get("tick") else f" during iteration {before['slot']}"
                 self._incidents.drop(self.group, "leaderless")
-                outcome = "leads again" if who == last.leader else "took over"
+                outcome = "was re-elected" if who == last.leader else "took over"
                 text = f"{self._explain_expiry(last, during)}. {who} {outcome}."
                 self._incidents.add(self.group, text, last.renewed_at, since)
         if (

@@ -91,7 +91,7 @@ def test_iteration_lost_with_its_leader_is_a_takeover(
     standby.send(signal.SIGCONT)
     succession = stage.wait("elected", who=standby.name)
     assert succession["fence"] > election["fence"]
-    number = int(stage.log(standby.name, "elected leader")["text"].split("slot ")[1].rstrip(")"))
+    number = int(stage.log(standby.name, "elected leader")["text"].split("iteration ")[1].rstrip(")"))
     following = until(lambda: [e for e in stage.events("slot", who=standby.name) if e["slot"] > number])
     assert not following[0]["takeover"]
     announced = [event["takeover"] for event in stage.events("slot", who=standby.name, slot=number)]

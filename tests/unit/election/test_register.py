@@ -67,7 +67,10 @@ def test_invalid_url_error_has_the_url_and_an_example(url: str) -> None:
     with pytest.raises(BadStoreURL) as caught:
         open_register(url)
     assert repr(url) in str(caught.value)
-    assert "sqlite:///" in str(caught.value)
+    scheme = str(url).partition(":")[0]
+    known = scheme in ("memcached", "sqlite", "memory")
+    assert (f"Example: {scheme}://" in str(caught.value)) == known
+    assert ("zookeeper://" in str(caught.value)) != known
 
 
 def test_wrapper_can_delegate_methods_through_getattr(tmp_path: Path) -> None:

@@ -333,10 +333,10 @@ def test_status_fits_80_columns() -> None:
     with out.capture() as captured:
         out.print(render_status([LED, UNKNOWN]))
     assert captured.get().splitlines() == [
-        "group         state    left   slot        leader",
+        "group         state    left   iteration   leader",
         "nightly-mail  active   9.5 s  12 running  db-replica-17.example.com:4194304",
-        "  db-replica-17.example.com:4194304 leads",
-        "  web-1:812 stands by",
+        "  db-replica-17.example.com:4194304 leader",
+        "  web-1:812 standby",
         "mailer        unknown  -      -           -",
         "store: memcached://localhost:11211",
     ]
@@ -345,7 +345,7 @@ def test_status_fits_80_columns() -> None:
 
 def test_status_wide_adds_fence_renewal_and_stores() -> None:
     wide = render_status([LED], wide=True).plain.splitlines()
-    assert wide[0].split() == ["group", "state", "left", "slot", "fence", "renewed", "leader"]
+    assert wide[0].split() == ["group", "state", "left", "iteration", "fence", "renewed", "leader"]
     assert "12 running  1795516686474  0.5 s ago  db-replica-17" in wide[1]
     assert wide[2].endswith(f"1795516686474), memcached:{'a' * 32}")
 
@@ -353,7 +353,7 @@ def test_status_wide_adds_fence_renewal_and_stores() -> None:
 def test_status_shows_each_members_store_in_a_split() -> None:
     split = render_status([{**LED, "split": True}]).plain.splitlines()
     assert any(line.startswith("  SPLIT") for line in split)
-    assert f"  web-1:812 stands by, memcached:{'a' * 32}" in split
+    assert f"  web-1:812 standby, memcached:{'a' * 32}" in split
 
 
 @pytest.mark.parametrize("groups", [[], ["pork"]])

@@ -59,12 +59,22 @@ def test_without_a_command_it_holds_the_name_until_sigterm(ring, client):
     ("words", "status"),
     [
         (["--", "sh", "-c", "exit 7"], 7),
-        (["--", "/nowhere/command"], 127),
         (["--meta", "version"], 2),
         (["--check", "ftp://localhost"], 2),
     ],
-    ids=["command", "missing", "meta", "check"],
+    ids=["command", "meta", "check"],
 )
 def test_exit_status(ring, words, status):
     with running(POLITICS, "register", API, *ring, "--url", "http://192.0.2.1", *words) as process:
         assert process.result()[0] == status
+
+
+@pytest.mark.parametrize(
+    ("program", "status"), [("/nowhere/command", 127), ("no-such-command", 127), ("", 127), ("/", 126)]
+)
+def test_command_that_cannot_start_is_never_registered(ring, program, status):
+    with running(POLITICS, "register", API, *ring, "--url", "http://192.0.2.1", "--", program) as process:
+        result = process.result()
+    assert result[0] == status
+    assert "Cannot run" in str(result)
+    assert "registered" not in str(result)

@@ -121,7 +121,7 @@ def test_status_shows_bucket_holders_and_progress(share: Share, old_store: str) 
     assert known == {"items": 3, "done": 0, "hands": {name: [0]}}
     said = until(lambda: "0 of 3" in (said := politics(*command).said) and said)  # a busy leader may time out
     assert "buckets: 0 of 3 done" in said
-    assert re.search(f"{name} (leads|works), on bucket 0", said)
+    assert re.search(f"{name} (leader|works), on bucket 0", said)
 
 
 def test_worker_with_another_bucket_count_gets_none(

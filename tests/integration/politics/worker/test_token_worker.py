@@ -84,7 +84,7 @@ def test_worker_survives_a_job_that_raises(stage: Stage, caplog: pytest.LogCaptu
     until(lambda: len(stage.events("slot")) >= 3, "three slots")  # a busy host may miss slots
     assert not any(event["takeover"] for event in stage.events("slot"))
     failures = [record for record in caplog.records if record.exc_info]
-    assert "slot 1 failed" in failures[0].getMessage()
+    assert "iteration 1 failed" in failures[0].getMessage()
     assert failures[0].exc_info is not None
     assert "the pork is off" in str(failures[0].exc_info[1])
 
@@ -109,7 +109,7 @@ def test_failed_slot_is_retried_by_another_worker(old_store: str, caplog: pytest
     healthy.stop()
     assert (done[0].iteration, done[0].takeover) == (1, True)
     assert failed[0].reason == "OSError: [Errno 24] Too many open files"
-    assert "slot 1 failed, and the next leader" in caplog.text
+    assert "iteration 1 failed, and the next leader" in caplog.text
 
 
 def test_repeated_failures_back_off(old_store: str) -> None:
@@ -141,12 +141,12 @@ def test_overrunning_job_keeps_the_lease_and_skips_slots(stage: Stage, caplog: p
     stage.thread(sticky=True, seconds=0.85, iteration_length=0.2)
     until(lambda: len(stage.events("slot")) >= 3, "three slots")
     slots = [event["slot"] for event in stage.events("slot")][:3]
-    passed = [record.getMessage() for record in caplog.records if "missed slots" in record.getMessage()][:2]
+    passed = [record.getMessage() for record in caplog.records if "missed iterations" in record.getMessage()][:2]
     assert len(stage.events("elected")) == 1
     assert not any(event["takeover"] for event in stage.events("slot"))
     for (earlier, later), line in zip(pairwise(slots), passed, strict=True):
         assert later - earlier >= 4
-        assert f"slots {earlier + 1} to {later - 1}" in line
+        assert f"iterations {earlier + 1} to {later - 1}" in line
 
 
 def test_each_slot_is_a_new_election(stage: Stage) -> None:
@@ -451,14 +451,14 @@ def test_slot_is_recorded_once_the_store_is_back(caplog: pytest.LogCaptureFixtur
 
     link.before = before
     worker.start(work)
-    until(lambda: "recorded slot" in caplog.text, "the end of the outage")
+    until(lambda: "recorded iteration" in caplog.text, "the end of the outage")
     record, tried_after = look(link, "told"), list(pauses)
     worker.stop()
     assert len(tried_after) == 2
     assert max(tried_after) <= worker.policy.longest_pause
     assert record is not None
     assert record.note["work"] == "done"
-    assert caplog.text.count("cannot record slot 1") == caplog.text.count("recorded slot 1") == 1
+    assert caplog.text.count("cannot record iteration 1") == caplog.text.count("recorded iteration 1") == 1
 
 
 QUIET = """

@@ -34,14 +34,14 @@ def test_long_leader_name_moves_into_the_member_list() -> None:
     ]
     found = row("reports-of-all-customers", leader=POD, members=members, lease_left=9.0)
     assert status_view.render_status([found]).plain.splitlines() == [
-        "group                     state   left   slot",
+        "group                     state   left   iteration",
         "reports-of-all-customers  active  9.0 s  7 running",
-        "  mailer-deployment-7d9f8b6c5d-x2kqz:4194304 leads",
-        "  db:1 stands by",
+        "  mailer-deployment-7d9f8b6c5d-x2kqz:4194304 leader",
+        "  db:1 standby",
         "store: memcached://a",
     ]
     unheard = status_view.render_status([{**found, "members": []}]).plain
-    assert "\n  mailer-deployment-7d9f8b6c5d-x2kqz:4194304 leads\n" in unheard
+    assert "\n  mailer-deployment-7d9f8b6c5d-x2kqz:4194304 leader\n" in unheard
 
 
 def test_problems_are_visible_without_scrolling() -> None:

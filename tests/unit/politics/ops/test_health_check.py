@@ -58,7 +58,7 @@ def test_ran_within_checks_the_last_successful_run(ran: str | None, status: str,
 @pytest.mark.parametrize(
     ("found", "after", "status", "text"),
     [
-        (row(), 1, "OK", "mailer: web:1 leads."),
+        (row(), 1, "OK", "mailer: web:1 is the leader."),
         (row(**DEAD), 60, "CRITICAL", "mailer: No leader: web:1"),
         (row(**DEAD), UNUSED_AFTER_SECONDS + 60, "CRITICAL", "mailer: No leader: web:1"),
         (row(**FREE), 60, "CRITICAL", "mailer: No leader: the last leader has handed over"),
@@ -68,7 +68,7 @@ def test_ran_within_checks_the_last_successful_run(ran: str | None, status: str,
         (silent(), 1, "CRITICAL", "The store is unreachable: memcached at a:11211 did not answer"),
         (row(split=True), 1, "CRITICAL", "mailer: Its members use different stores"),
         (row(elsewhere=True, **FREE), 1, "CRITICAL", "mailer: Its members use a different store"),
-        (row(failures=1), 1, "OK", "mailer: web:1 leads."),
+        (row(failures=1), 1, "OK", "mailer: web:1 is the leader."),
         (row(failures=1, work="done"), 1, "WARNING", "mailer: The last iteration failed."),
         (row(failures=3), 1, "CRITICAL", "mailer: The job has failed 3 times in a row."),
         (

@@ -129,7 +129,7 @@ def test_store_outage_is_one_incident_and_keeps_the_last_known_state() -> None:
     assert page["group mailer"]["seen"] is None
 
 
-@pytest.mark.parametrize(("pid", "successor"), [(1, "web:1 leads again."), (2, "web:2 took over.")])
+@pytest.mark.parametrize(("pid", "successor"), [(1, "web:1 was re-elected."), (2, "web:2 took over.")])
 def test_lease_lost_in_a_store_outage_is_blamed_on_the_store(pid: int, successor: str) -> None:
     empty, found = row(pid=None, state="vacant"), row(pid=pid, since=NOON + 45, sign=NOON + 45)
     _, page = replay((2, row(sign=NOON + 1)), (3, silent()), (34, silent()), (35, empty))

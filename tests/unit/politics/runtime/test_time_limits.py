@@ -106,7 +106,7 @@ def test_overdue_job_is_logged_with_its_current_line(
     assert [round(seconds or 0) for seconds in late] == [60, 120, 240, 480, 960]
     output = [record.getMessage() for record in caplog.records if "has been running" in record.getMessage()]
     assert len(output) == 5
-    assert output[0].startswith("fetch: slot 1 has been running for 60 s, and the next one is due. It is at ")
+    assert output[0].startswith("fetch: iteration 1 has been running for 60 s, and the next one is due. It is at ")
     assert output[0].endswith("in perform: self.clock.advance(1000)")
 
 

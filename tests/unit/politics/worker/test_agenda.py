@@ -207,7 +207,7 @@ def test_invalid_trigger_id_is_ignored(wall: Wall, trigger: object) -> None:
 
 
 @pytest.mark.parametrize(
-    ("waited", "text"), [(130.0, "skipping missed slot 2"), (190.0, "skipping missed slots 2 to 3")]
+    ("waited", "text"), [(130.0, "skipping missed iteration 2"), (190.0, "skipping missed iterations 2 to 3")]
 )
 def test_missed_slots_are_reported(waited: float, text: str) -> None:
     clock = FakeClock(100.0)
@@ -226,7 +226,7 @@ def test_paused_group_runs_no_slot() -> None:
     assignment = slots.take(view(State.OPEN, {"paused": True}))
     assert (assignment.run, [each.text for each in assignment.skipped]) == (
         False,
-        ["skipping slot 1: the group is paused"],
+        ["skipping iteration 1: the group is paused"],
     )
     seen = view(State.OPEN, {"paused": True}, slot=7, work="running", left_ms=1000)
     slots.learn(seen, "me")
