@@ -3,6 +3,7 @@
 import contextlib
 import json
 import shlex
+import subprocess
 import threading
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -73,15 +74,19 @@ def test_leader_survives_a_forced_election(cluster, namespace, url, opened, edit
         assert term.valid
 
 
-def test_denial_prints_the_commands_that_fix_it_and_is_permanent_only_if_it_lasts(cluster, opened, monkeypatch):
-    cluster.api.kubectl("create", "namespace", "denied")
-    register = opened(cluster.url_of("denied"))
+@pytest.mark.parametrize("role", ["missing", "incomplete"])
+def test_denial_prints_the_commands_that_fix_it_and_is_permanent_only_if_it_lasts(cluster, opened, monkeypatch, role):
+    namespace = f"{role}-role"
+    cluster.api.kubectl("create", "namespace", namespace)
+    if role == "incomplete":
+        cluster.api.kubectl("-n", namespace, "create", "role", "politics", "--verb=watch", "--resource=leases")
+    register = opened(cluster.url_of(namespace))
     assert not read_error(register).permanent
     monkeypatch.setattr(session, "DENIAL_GRACE_SECONDS", 0.0)
     error = read_error(register)
     assert error.permanent
-    for command in str(error).split("kubectl ")[1:]:
-        cluster.api.kubectl(*shlex.split(command.rstrip("; ")))
+    script = str(error).partition("Role: ")[2].replace("kubectl", shlex.join(cluster.api.kubectl_command()))
+    subprocess.run(["sh", "-ec", script], check=True, timeout=DEADLINE)
     retry_until_available(register.names)
     assert register.remove([("a", register.swap("a", b"2", register.swap("a", b"1", None)))]) == 1
 

@@ -132,8 +132,9 @@ def permission_advice(denial: str, namespace: str) -> str:
     account = user.removeprefix("system:serviceaccount:")
     subject = f"--user={user}" if account == user else f"--serviceaccount={account}"
     binding = f"politics-{account.rpartition(':')[2]}"
+    # `auth reconcile` adds the missing verbs to a Role that already exists, and keeps its other rules.
     return (
         f". Grant this Role: kubectl -n {namespace} create role politics --verb={VERBS} "
-        f"--resource=leases.coordination.k8s.io; kubectl -n {namespace} create rolebinding {binding} "
-        f"--role=politics {subject}"
+        f"--resource=leases.coordination.k8s.io --dry-run=client -o yaml | kubectl -n {namespace} auth reconcile -f -; "
+        f"kubectl -n {namespace} create rolebinding {binding} --role=politics {subject}"
     )

@@ -54,6 +54,9 @@ def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
         yield fine(server.kind, "sends change notifications")
     elif server.hints is not None:
         missing = "change notifications do not arrive, so workers poll and handovers are slower"
-        yield advice(server.kind, missing, "connect directly, bypassing any connection pooler or proxy")
+        remedy = "connect directly, bypassing any connection pooler or proxy"
+        if server.kind == "kubernetes":
+            remedy = "grant this account the verb `watch` on leases, or bypass any proxy"
+        yield advice(server.kind, missing, remedy)
     if server.leases is not None:
         yield fine(server.kind, f"stores {'1 lease' if server.leases == 1 else f'{server.leases} leases'}")

@@ -248,6 +248,12 @@ def test_generic_store_findings(server: StoreServer, level: Level, text: str) ->
     assert all(finding.level is Level.FINE for finding in found if text not in finding.text)
 
 
+def test_missing_kubernetes_notifications_suggest_the_watch_permission() -> None:
+    assert any(
+        "`watch`" in finding.remedy for finding in check_generic_store(StoreServer("kubernetes", hints=False), 10)
+    )
+
+
 @pytest.mark.parametrize("kind", ["redis", "postgresql", "mysql", "etcd"])
 def test_probe_reports_the_kind_of_store(kind: str) -> None:
     assert measure_store(open_register(f"{kind}://127.0.0.1:1/?timeout=0.2")).kind == kind
