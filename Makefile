@@ -24,7 +24,7 @@ MINIMUM_TESTS := tests/unit tests/contract tests/jobs/test_queue.py \
 	politics/cli/test_cli.py politics/cli/test_terminal.py politics/cli/test_services.py politics/cli/test_metrics.py \
 	politics/integrations/test_apscheduler.py discovery/test_beacon.py discovery/test_dnssd.py discovery/test_http.py)
 
-.PHONY: help demo test test-all check docs mysql kubernetes minimum pythons release repeat bench simulate chaos clean memcached tools
+.PHONY: help demo test test-all check docs mysql kubernetes minimum pythons release repeat bench simulate fuzz chaos clean memcached tools
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
@@ -77,9 +77,11 @@ repeat: tools .venv/dev  ## run the suite repeatedly and count flaky tests: RUNS
 bench: tools .venv/bench $(if $(shell command -v micromamba),$(KUBERNETES_BIN))  ## benchmarks, as ratios against a baseline from the same run: ARGS=registry
 	@KUBERNETES_BIN=$$(ls -d $(KUBERNETES_BIN) 2>/dev/null) $(BIN)/python -m tests.bench $(ARGS)
 
-simulate: .venv/dev  ## deterministic simulation of the protocol under faults: STEPS=1000000 SEED=0
+simulate: fuzz  ## make fuzz, then the deterministic simulation of the protocol under faults: STEPS=1000000 SEED=0
 	@$(BIN)/python -m tests.simulation $(STEPS) $(or $(SEED),0)
 	@$(BIN)/python -m tests.quorum $(STEPS) $(STEPS) $(or $(SEED),0)
+
+fuzz: .venv/dev  ## the property-based tests, with twenty times as many examples
 	@$(BIN)/python $(PYTEST) --timeout 600 --hypothesis-profile thorough -m hypothesis tests/unit tests/security
 
 chaos: tools .venv/dev $(if $(filter kubernetes,$(STORE)),.venv/kubernetes $(KUBERNETES_BIN))  ## random faults across network namespaces: MINUTES=5 SEED=7 STORE=memcached (or any other store)

@@ -22,7 +22,7 @@ Every job has its own lease, with the same record as a scheduled `TokenWorker`. 
 import functools
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, Never, TypeVar
+from typing import Any, TypeVar
 
 from election import BadPolicy, Event, LeasePolicy, Register
 from election.candidate import Leader
@@ -133,8 +133,7 @@ class Scheduler(Daemon):
     def cron(
         self,
         expression: str | Sequence[str],
-        *extra: Never,
-        at_start: None = None,
+        *,
         timezone: str = "UTC",
         catch_up: str = "latest",
         deadline: Duration | None = None,
@@ -149,8 +148,6 @@ class Scheduler(Daemon):
         Args:
             expression: five fields, six with seconds first, or an alias such as `@daily`. Or a list of them, in which
                 `"@start"` also runs the job once when its group starts.
-            *extra: not supported. Pass several expressions as a list.
-            at_start: not supported. Add `"@start"` to the list.
             timezone: the time zone of the expression.
             catch_up: which missed ticks run: `"latest"`, `"all"` (up to 100) or `"skip"` (none).
             deadline: skip a tick that is later than this (default: no deadline).
@@ -167,10 +164,6 @@ class Scheduler(Daemon):
             BadPolicy: a setting is invalid, or the name is taken.
             RuntimeError: the scheduler is running.
         """
-        if extra:
-            raise TypeError(f"Unexpected argument {extra[0]!r}. Pass expressions as a list, and options by keyword")
-        if at_start is not None:
-            raise TypeError("cron() has no at_start. To also run at start, use cron([expression, '@start'])")
         if callable(expression):
             raise BadPolicy(_missing_schedule_message("cron", expression, "'0 3 * * *'"))
         options = {"catch_up": catch_up, "deadline": deadline, "jitter": jitter}

@@ -94,13 +94,6 @@ def test_invalid_configuration_is_rejected(mistake: Callable[[], object], fragme
     assert fragment in str(raised.value)
 
 
-def test_cron_suggests_a_list_instead_of_extra_arguments():
-    with pytest.raises(TypeError, match=r"'@hourly'.* list"):
-        jobs.cron("@daily", "@hourly")
-    with pytest.raises(TypeError, match="'@start'"):
-        jobs.cron("@daily", at_start=True)
-
-
 def twice(scheduler: Scheduler) -> None:
     scheduler.every(60, name="twice")(nothing)
     scheduler.every(60, name="twice")(nothing_async)
