@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from discovery.beacon import new_name
-from politics import Peer, TokenWorker
+from politics import Peer, TokenWorker, run_history
 from politics.peers.directory import process_directory
 from politics.peers.peer import ANNOUNCEMENT_KIND, MAX_PEERS
 from tests.support.packets import GROUP, announcement, packet, sender
@@ -65,6 +65,7 @@ def flood(packets: list[bytes]) -> None:
 
 def test_forged_peers_cause_no_store_traffic(worker: TokenWorker, own_memcached: Memcached) -> None:
     until(lambda: own_memcached.ask("get politics-names") != "END", "a lease")
+    until(lambda: run_history(worker.group, store=own_memcached.url), "the history, which has its own connection")
     before, started = own_memcached.stats(), time.monotonic()
     flood([forged(worker, number) for number in range(2 * PACKETS_PER_SECOND)])
     until(lambda: len(worker.peers()) >= MAX_PEERS - 1, "the forged members")

@@ -199,11 +199,20 @@ def _groups_with(variables: set[bytes]) -> set[int]:
     for path in glob.iglob("/proc/[0-9]*/environ") if variables else ():
         with contextlib.suppress(OSError):
             pid = int(path.split("/")[2])
-            if os.getsid(pid) == os.getsid(0):
-                with open(path, "rb") as environ:
-                    if variables <= set(environ.read().split(b"\0")):
-                        found.add(os.getpgid(pid))
+            if os.getsid(pid) == os.getsid(0) and variables <= _environment_of(pid):
+                found.add(os.getpgid(pid))
     return found
+
+
+def _environment_of(pid: int) -> set[bytes]:
+    """Return a process's environment. It reads as empty during `exec`, so an empty one is read again, for 50 ms."""
+    for _ in range(10):
+        with open(f"/proc/{pid}/environ", "rb") as environ:
+            if content := environ.read():
+                return set(content.split(b"\0"))
+        os.readlink(f"/proc/{pid}/exe")  # raises for zombies and kernel threads, whose environment stays empty
+        threading.Event().wait(0.005)
+    return set()
 
 
 def _signal(group: int, signum: int) -> bool:
