@@ -223,19 +223,10 @@ def test_connection_limit_is_a_temporary_error(kind, request, directory):
             "tls": f"memcacheds://{server.address}?ca={directory}/ca.pem&",
         }[kind]
         register = stack.enter_context(client(f"{url}timeout={SOON}"))
-        others = []
-
-        def is_full():
-            # Repeated, because the server may close its start-up probe late, which frees a slot.
-            others.extend(stack.enter_context(socket.create_connection((server.host, server.port))) for _ in range(45))
-            try:
-                register.read("a")
-            except StoreUnavailable:
-                return True
-            register.close()
-            return False
-
-        until(is_full)
+        # The server's single thread handles earlier disconnects before it responds, so no slot is freed later.
+        barrier = stack.enter_context(client(f"{url}timeout={SOON}"))
+        assert [barrier.read("a") for _ in range(3)] == [None] * 3
+        others = [stack.enter_context(socket.create_connection((server.host, server.port))) for _ in range(45)]
         with pytest.raises(StoreUnavailable, match="connection limit") as caught:
             register.read("a")
         assert not caught.value.permanent

@@ -41,6 +41,7 @@ def worker(own_memcached: Memcached) -> Iterator[TokenWorker]:
     worker.start(lambda term: None)
     assert elected.wait(DEADLINE)
     until(lambda: process_directory().mdns_peers.count(worker.group) == 1, "itself")  # or the flood could crowd it out
+    until(lambda: run_history(worker.group, store=own_memcached.url), "the history, which has its own connection")
     yield worker
     worker.stop()
 
@@ -65,7 +66,6 @@ def flood(packets: list[bytes]) -> None:
 
 def test_forged_peers_cause_no_store_traffic(worker: TokenWorker, own_memcached: Memcached) -> None:
     until(lambda: own_memcached.ask("get politics-names") != "END", "a lease")
-    until(lambda: run_history(worker.group, store=own_memcached.url), "the history, which has its own connection")
     before, started = own_memcached.stats(), time.monotonic()
     flood([forged(worker, number) for number in range(2 * PACKETS_PER_SECOND)])
     until(lambda: len(worker.peers()) >= MAX_PEERS - 1, "the forged members")
