@@ -221,7 +221,7 @@ def sending_ctrl_c(pause: Callable[[], float], stores: Stores) -> Iterator[Calla
         nonlocal armed
         if unraisable.exc_type is KeyboardInterrupt:
             armed = True  # a finalizer swallowed it, so try again
-        else:
+        elif not is_half_built_by_a_library(unraisable.exc_value):
             hook(unraisable)
 
     hook, sys.unraisablehook = sys.unraisablehook, ignored
@@ -236,8 +236,14 @@ def sending_ctrl_c(pause: Callable[[], float], stores: Stores) -> Iterator[Calla
             over.set()
             thread.join()
             signal.signal(signal.SIGINT, before)
-            sys.unraisablehook = hook
             gc.collect()
+            sys.unraisablehook = hook
+
+
+def is_half_built_by_a_library(error: BaseException | None) -> bool:
+    """Return whether a client library's finalizer missed an attribute, because Ctrl-C interrupted the constructor."""
+    package = type(error.obj).__module__.partition(".")[0] if isinstance(error, AttributeError) else None
+    return package in ("http", "urllib3", "pymysql")
 
 
 def test_ctrl_c_at_any_point_leaves_the_register_usable(stores: Stores, name: str) -> None:
